@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import os
 import sys
@@ -29,7 +30,14 @@ from palisade._lease import Lease
 
 T = TypeVar("T")
 
+
+class WorkFailed(Exception):
+    """The error of a job that is told to fail."""
+
+
 ERRORS = {
+    WorkFailed: "work",
+    palisade.RunFailed: "run_failed",
     palisade.LockHeld: "held",
     palisade.LockLost: "lost",
     palisade.Refused: "refused",
@@ -100,7 +108,7 @@ class User:
             calls |= {"cancel": self.cancel, "cycles": self.cycles, "tasks": self.tasks}
             calls |= {"take": self.take_many, "give_back": self.give_back, "plain_cycles": self.plain_cycles}
             calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
-            calls |= {"count_held": self.count_held}
+            calls |= {"count_held": self.count_held, "once": self.once}
             result = await calls[request["f"]](request)
         except BaseException as error:
             kind = next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
@@ -138,6 +146,23 @@ class User:
             self.end_wait = None
         self.token = lock.token
         return {"token": self.token}
+
+    async def once(self, request: dict[str, Any]) -> dict[str, Any]:
+        attempt: dict[str, Any] = {}
+
+        def work(lock: palisade.Lock | palisade.AsyncLock) -> None:
+            attempt.update(attempt=lock.attempt, previous=lock.previous_attempt)
+            if request.get("fails"):
+                raise WorkFailed("the work has failed")
+
+        async def work_in_task(lock: palisade.AsyncLock) -> None:
+            work(lock)
+
+        ttl = request["ttl_ms"] / 1000
+        options = {name: request[name] for name in ("max_attempts", "retry_failed") if name in request}
+        options |= {"ttl": ttl, "stop_time": min(1.0, ttl / 8), "timeout": request["timeout_ms"] / 1000}
+        once = functools.partial(self.client.once, request["name"], request["run"], **options)
+        return {"ran": await call(once, work if IS_BLOCKING else work_in_task), **attempt}
 
     async def check(self, _: dict[str, Any]) -> dict[str, int]:
         if self.lock is None:

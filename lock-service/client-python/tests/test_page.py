@@ -47,6 +47,7 @@ class Page(unittest.TestCase):
             "Report": Report,
             "compute_report": lambda: "new",
             "render": done.append,
+            "make_report": lambda token: None,
             "bill": lambda token: asyncio.sleep(0),
             "work": done.append,
             "delete_old_files": lambda: done.append("deleted"),
@@ -74,7 +75,7 @@ class Page(unittest.TestCase):
                     Report.objects.update(fence=2**60)
                     names["update_report"].apply(throw=True)
                     self.assertEqual(Report.objects.get().text, "new", "a later holder has been here")
-        expected = r"(?s)nobody else is here; fencing token \d+\n.*granted.*released.*superseded"
+        expected = r"(?s)nobody else is here; fencing token \d+\nTrue succeeded\n.*granted.*released.*superseded"
         self.assertRegex(printed.getvalue(), expected)
 
 

@@ -203,6 +203,14 @@ class Retries(unittest.TestCase):
         self.assertIsInstance(copy, palisade.Refused)
         self.assertEqual((copy.code, copy.maybe_applied), ("quota_exceeded", False))
 
+    def test_lasting_quota_refuses_a_lock(self) -> None:
+        # The pause is longer than the timeout, so no attempt can be cut off.
+        nodes = Nodes(self, 1, lambda *_: (429, {**OVERLOADED, "code": "quota_exceeded", "retry_after_ms": 600_000}))
+        with mock.patch.multiple(_call, ATTEMPT=60.0, LONGEST_RETRY_AFTER=600.0):
+            with self.assertRaises(palisade.Refused) as caught:
+                palisade.Client(nodes.urls, timeout=60).lock("a").acquire()
+        self.assertEqual((caught.exception.code, caught.exception.maybe_applied), ("quota_exceeded", False))
+
     def test_a_wait_survives_a_long_outage(self) -> None:
         rounds = 50  # If the time of an attempt doubled in each, it would soon be too long for a socket.
 

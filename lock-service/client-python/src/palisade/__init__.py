@@ -15,7 +15,8 @@ asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.
 """
 
 from ._client import AsyncClient, Client, Holder
-from ._errors import LockHeld, LockLost, PalisadeError, Refused, Stopped, Unavailable
+from ._errors import LockHeld, LockLost, PalisadeError, Refused, RunFailed, Stopped, Unavailable
+from ._history import History, RecordedHold, Run
 from ._lock import AsyncLock, Lock
 from ._observer import Observation
 from ._watch import Event
@@ -25,13 +26,17 @@ __all__ = [
     "AsyncLock",
     "Client",
     "Event",
+    "History",
     "Holder",
     "Lock",
     "LockHeld",
     "LockLost",
     "Observation",
     "PalisadeError",
+    "RecordedHold",
     "Refused",
+    "Run",
+    "RunFailed",
     "Stopped",
     "Unavailable",
 ]

@@ -14,7 +14,7 @@ import random
 from typing import Callable
 
 from ._background import CHECK_INTERVAL, now, warn
-from ._errors import LockHeld, Refused, Stopped, Unavailable
+from ._errors import LockHeld, Refused, RunFailed, Stopped, Unavailable
 from ._lease import Lease
 from ._renewal import Renewal
 from ._request import LEASE_IS_GONE, Json, Request
@@ -103,7 +103,9 @@ class Acquisition:
         self._lease.undecided = os.urandom(16).hex()
         ids = {"lease": self._lease.secret, "request_id": self._lease.undecided, "wait_ms": math.ceil(wait * 1000)}
         body = {**self._lease_fields, **self._options.request, **self._options.wanted, **ids}
-        request = Request("/v1/acquire", body, traceparent=self._traceparent())
+        request = Request(
+            "/v1/acquire" if self._options.job is None else "/v1/start", body, traceparent=self._traceparent()
+        )
         if wait:
             request.until, request.check_stop = self._until + self._nodes.timeout, self._check_stop
             # Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
@@ -159,7 +161,7 @@ class Acquisition:
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""
-        if self._options.stop is not None and self._options.stop.is_set():
+        if self._options.is_stopped:
             raise Stopped(f"{self._options.names}: the program has stopped waiting")
         if not self._lease.is_wanted:
             raise self._lease.loss_error("it is no longer wanted")
@@ -206,6 +208,10 @@ class Acquisition:
                     why = reason.partition(": ")[2] if "reason" in problem or "lease_end" in problem else ""
                 reason = f"{self._options.names} did not become free within {timeout} s" + (why and f": {why}")
             return LockHeld({**problem, "detail": f"{reason}; try again later, or wait longer with timeout=..."})
+        if error.code == "run_failed":
+            return RunFailed(problem)
+        if error.code == "not_found" and self._options.job is not None:
+            return Refused({**problem, "detail": "the cluster's version does not know jobs: upgrade its nodes"})
         if problem.get("field") == "minimum_hold_ms" and "unknown field" in problem["detail"]:
             advice = "the cluster's version does not know minimum_hold: upgrade its nodes, or take the lock without it"
             return Refused({**problem, "detail": advice})

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import math
 import numbers
 import os
 import socket
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
@@ -19,7 +20,8 @@ import httpx
 from ._background import call_in_thread_and_wait, now
 from ._cluster import Cluster
 from ._election import Follower, view_request
-from ._errors import LockHeld, LockLost, Stopped
+from ._errors import LockHeld, LockLost, Refused, Stopped
+from ._history import History, history_request
 from ._keeper import LONGEST_END, is_finishing, wait_until_finished
 from ._lease import Lease, Options
 from ._lock import AsyncLock, BaseLock, Lock, Lost
@@ -216,6 +218,21 @@ class BaseClient(Generic[L]):
         )
         return self._lock_type(Lease(self._cluster, options), lost)
 
+    def _job_lock(self, name: str, work: object, job: Json, options: dict[str, Any]) -> L:
+        """Creates a lock object whose hold is recorded. `job` has the fields of the request that name its run."""
+        if not isinstance(name, str):
+            raise TypeError(f"a job needs the name of one lock, not {name!r}")
+        for option in ("one_of", "shared", "permits", "limit"):
+            if (value := options.get(option)) is not None and value is not False:
+                raise ValueError(f"a job has one exclusive lock: leave out {option}")
+        if not callable(work):
+            raise TypeError(f"work must be a function that takes the lock, not {work!r}")
+        if inspect.iscoroutinefunction(work) and isinstance(self, Client):
+            raise TypeError("work is a coroutine function: use `AsyncClient`")
+        lock = self.lock(name, **options)
+        lock._lease.options.job = job
+        return lock
+
 
 class Client(BaseClient[Lock]):
     """A client of one cluster, for programs with threads. Make one for the whole process. Forked children may use it
@@ -335,6 +352,43 @@ class Client(BaseClient[Lock]):
         finally:
             follower.stop()
 
+    def once(
+        self,
+        name: str,
+        run: str,
+        work: Callable[[Lock], object],
+        *,
+        max_attempts: int = 3,
+        retry_failed: bool = False,
+        **options: Any,
+    ) -> bool:
+        """Calls `work` with the lock, unless this run has succeeded. Returns whether it has called `work`.
+
+        If `work` returns, the run has succeeded. If it raises an `Exception`, the run has failed. After a loss of the
+        lock, an interruption or `stop`, the attempt is unfinished, and the next caller takes over. Work that dies just
+        before its report runs again, so it must be repeatable or use the fencing token.
+
+        Raises `RunFailed` if the run gets no further attempt, and `LockLost` or `Unavailable` if the cluster does not
+        confirm the success.
+
+        run: the name of the run, such as a date or a version.
+        max_attempts: how many attempts the run may have, by all callers together.
+        retry_failed: also try again after a failure, and not only after an unfinished attempt.
+        options: the same options as for `lock`, for one exclusive lock.
+        """
+        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), options)
+        with _unless_done(lock):
+            lock._do_job(work)
+        return bool(lock._lease.tokens)
+
+    def record(self, name: str, work: Callable[[Lock], T], **options: Any) -> T:
+        """Like `once` without a run: always calls `work`, records how it has ended, and returns its result."""
+        return self._job_lock(name, work, {}, options)._do_job(work)
+
+    def history(self, name: str, run: str | None = None) -> History:
+        """Returns the holds of `once` and `record`. With `run`, it returns only those of this run, and its state."""
+        return cast(History, self._cluster.threads().call(history_request(name, run)))
+
     def holders(self, name: str) -> list[Holder]:
         """Returns who holds the lock now. If the lock is used with `lead`, the first holder is the leader."""
         return cast("list[Holder]", self._cluster.threads().call(view_request(name))["holders"])
@@ -433,6 +487,30 @@ class AsyncClient(BaseClient[AsyncLock]):
             if following:
                 following.cancel()
 
+    async def once(
+        self,
+        name: str,
+        run: str,
+        work: Callable[[AsyncLock], Coroutine[Any, Any, object]],
+        *,
+        max_attempts: int = 3,
+        retry_failed: bool = False,
+        **options: Any,
+    ) -> bool:
+        """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
+        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), options)
+        with _unless_done(lock):
+            await lock._do_job(work)
+        return bool(lock._lease.tokens)
+
+    async def record(self, name: str, work: Callable[[AsyncLock], Coroutine[Any, Any, T]], **options: Any) -> T:
+        """Like `Client.record`. Cancels the work when the lock is lost."""
+        return await self._job_lock(name, work, {}, options)._do_job(work)
+
+    async def history(self, name: str, run: str | None = None) -> History:
+        """Like `Client.history`."""
+        return cast(History, await self._cluster.tasks().call(history_request(name, run)))
+
     async def holders(self, name: str) -> list[Holder]:
         """Like `Client.holders`."""
         return cast("list[Holder]", (await self._cluster.tasks().call(view_request(name)))["holders"])
@@ -456,6 +534,26 @@ class AsyncClient(BaseClient[AsyncLock]):
 
 def _fence_request(name: str, token: int) -> Request:
     return Request(f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
+
+
+def _run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:
+    if not isinstance(run, str):
+        raise TypeError(f"run must be a string, such as a date or a version, not {run!r}")
+    if not run:
+        raise ValueError("run is empty: give it a name, such as a date or a version")
+    if not isinstance(max_attempts, int) or max_attempts < 1:
+        raise ValueError(f"max_attempts must be a whole number from 1 on, not {max_attempts!r}")
+    return {"once": run, "max_attempts": max_attempts, "retry_failed": retry_failed}
+
+
+@contextlib.contextmanager
+def _unless_done(lock: BaseLock) -> Iterator[None]:
+    """Swallows the answer that the run has succeeded, but no error of the work."""
+    try:
+        yield
+    except Refused as error:
+        if error.code != "run_done" or lock._lease.tokens:
+            raise
 
 
 def _decorator_options(name: object, skip: bool, options: dict[str, Any]) -> dict[str, Any]:

@@ -38,6 +38,12 @@ class LockHeld(Refused):
     _default_code = "lock_held"
 
 
+class RunFailed(Refused):
+    """The run gets no further attempt: its last attempt has failed, or its attempts are used up."""
+
+    _default_code = "run_failed"
+
+
 class Unavailable(PalisadeError):
     """No node could serve the request."""
 
@@ -63,7 +69,7 @@ class RefusedForNow(Refused, Unavailable):
 
 
 class Stopped(PalisadeError):
-    """The wait for a lock ended because the program has set its `stop`."""
+    """The program has set its `stop`, so a wait for a lock has ended, or the result of a job is not recorded."""
 
 
 class LockLost(PalisadeError):

@@ -14,17 +14,20 @@ from typing import Any, Callable
 from ._background import CHECK_INTERVAL, call_in_thread, now, warn
 from ._cluster import Cluster
 from ._connections import LONGEST_OVERTIME
-from ._errors import LockLost, PalisadeError, Refused, Unavailable
+from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._keeper import unfinished
 from ._observer import Observer, Reporter
 from ._renewal import Ticket
-from ._request import LEASE_IS_GONE, Json, Position, Request, position_of
+from ._request import LEASE_IS_GONE, NOT_HELD, Json, Position, Request, position_of
 from ._statement import WithStatement
 from ._threads import Threads
 
 # How long a caller waits for a release, unless the client's timeout is shorter. After this time, the client keeps
 # trying in the background.
 LONGEST_RELEASE = 5.0
+# The result of a job is sent for one TTL, or for this long if that is longer. Without it, the work runs again.
+SHORTEST_FINISH = 30.0
+MAX_MESSAGE_BYTES = 512
 # A renewal gives up this long before the deadline, so that `LockLost` can say why it failed.
 REPORT_TIME = 0.05
 # What a lock adds to the reply to a renewal besides its name, in bytes. Counting it keeps the reply small.
@@ -49,6 +52,11 @@ class Options:
     traceparent: str | None
     stop: Any
     observer: Observer | None
+    job: Json | None = None  # if the hold is recorded: the fields of the request that are about its run
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.stop is not None and bool(self.stop.is_set())
 
     @property
     def names(self) -> str:
@@ -58,7 +66,9 @@ class Options:
 
     @property
     def wanted(self) -> Json:
-        """The field of the acquire request that names the locks."""
+        """The fields of the acquire request that name the locks, and the run."""
+        if self.job is not None:
+            return {"lock": self.locks[0]["name"], **self.job}
         return {"one_of": [lock["name"] for lock in self.locks]} if self.is_one_of else {"locks": self.locks}
 
 
@@ -98,6 +108,9 @@ class Lease:
         # The `with` statement that has a reference to the lock object. If the object is deleted, its block has ended.
         self.statement: WithStatement | None = None
         self.tokens: dict[str, int] = {}
+        # What the grant says about the run.
+        self.attempt: int | None = None
+        self.previous_attempt: str | None = None
         self.deadline = 0.0
         # When a renewal is due, and from when on the lease joins the renewal of others. Infinite during a renewal.
         self.renew_at = self.may_renew_at = math.inf
@@ -206,6 +219,7 @@ class Lease:
         # Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
         # same secret: a late copy of the request creates one, after the lease that got the grant has expired.
         self._position, self._granted = position_of(reply), _tokens(reply["locks"])
+        self.attempt, self.previous_attempt = reply.get("attempt"), reply.get("previous_attempt")
         self.deadline, renew_at = self._times(sent, reply)
         if now() >= min(renew_at, self.deadline):
             return self.begin_renewal()
@@ -363,13 +377,44 @@ class Lease:
         """The last of `requests` has failed. Raises `LockLost` if the error says that the lock is not held."""
         failure = requests[-1].failure
         error.maybe_applied |= len(requests) > 1 or (failure is not None and failure.maybe_applied)
-        if isinstance(error, Refused) and error.code in (*LEASE_IS_GONE, "token_stale"):
+        if isinstance(error, Refused) and error.code in NOT_HELD:
             self.end_grant(f"the cluster refused to change its value ({error})")
             try:
                 self.check()
             except LockLost as loss:
                 loss.maybe_applied = error.maybe_applied
                 raise
+
+    # The result of a job.
+
+    def begin_finish(self, error: Exception | None) -> Request:
+        """Ends the hold, and returns the request that reports how the work has ended. The caller then ends the lease.
+
+        Raises `Stopped` if the work may have returned early.
+        """
+        if self.options.is_stopped:
+            raise Stopped(f"{self.options.names}: the program has stopped, so the result of the work is not recorded")
+        [(name, token)] = self.tokens.items()
+        body = {"lock": name, "lease": self.secret, "token": token, "result": "succeeded"}
+        if error is not None:
+            # The text of an error may contain secrets, and everybody can read a history.
+            message = type(error).__name__.encode()[:MAX_MESSAGE_BYTES].decode(errors="ignore")
+            body |= {"result": "failed", "message": message}
+        until = now() + max(self.options.ttl, SHORTEST_FINISH)
+        # In this order, so that the keeper neither ends the lease nor reports a loss.
+        self._caller_ends_until, self.is_wanted, self._loss = until + LONGEST_OVERTIME, False, RELEASED
+        return Request("/v1/finish", body, until=until, traceparent=self.options.traceparent)
+
+    def record_failed_finish(self, error: Refused | Unavailable, request: Request) -> LockLost | Unavailable:
+        """Returns the error for the caller. It is never `Refused`, which would say that the work has not run."""
+        maybe_applied = error.maybe_applied or (request.failure is not None and request.failure.maybe_applied)
+        code = error.code if isinstance(error, Refused) else None
+        # After a lost answer, later holds may have pushed a recorded result out of the history.
+        if code in NOT_HELD or (code == "hold_not_found" and not maybe_applied):
+            self._loss = f"the cluster refused the result of the work ({error})"
+            return self.loss_error(self._loss)
+        reason = error.reason if isinstance(error, Unavailable) else error
+        return Unavailable(f"the work has ended, but its result is not confirmed: {reason}", maybe_applied)
 
     # The end.
 

@@ -9,16 +9,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import inspect
 import sys
 import threading
 import time
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
 from ._acquisition import Acquisition
-from ._background import call_in_thread, is_background
+from ._background import call_in_thread, is_background, warn
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
@@ -84,6 +85,16 @@ class BaseLock:
         """The name of the first lock. With `one_of`, this is the lock that you got."""
         return self._lease.first_name()
 
+    @functools.cached_property
+    def attempt(self) -> int | None:
+        """In the work of `once`: the number of this attempt, from 1. Otherwise None."""
+        return self._lease.attempt
+
+    @functools.cached_property
+    def previous_attempt(self) -> str | None:
+        """From the second attempt on: `failed`, or `unfinished` if any part of the work may already be done."""
+        return self._lease.previous_attempt
+
     @property
     def token(self) -> int:
         """The fencing token. For several locks, it belongs to the first lock. Raises `LockLost` like `check`."""
@@ -106,6 +117,15 @@ class BaseLock:
         if value is not None and not isinstance(value, str):
             raise TypeError(f"value must be a string or None, not {type(value).__name__}")
         self.check()
+
+    @contextlib.contextmanager
+    def _warn_if_unreported(self) -> Iterator[None]:
+        """Surrounds the report of a failure, so that the caller gets the error of the work."""
+        try:
+            yield
+        except PalisadeError as error:
+            if not isinstance(error, LockLost):
+                warn("the failure of the job %s may not be recorded: %s", self.name, error)
 
     def _check_may_release(self, caller: object) -> None:
         if caller is not self._owner and caller in self._rejected_callers:
@@ -185,6 +205,30 @@ class Lock(BaseLock):
         except LockLost:
             if error is None:
                 raise
+
+    def _do_job(self, work: Callable[[Lock], T]) -> T:
+        """Acquires the lock, does the work, and reports its result. An interruption, such as Ctrl-C, is no result."""
+        with self:
+            try:
+                result = work(self)
+            except Exception as error:
+                with self._warn_if_unreported():
+                    self._finish(error)
+                raise
+            if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+                raise TypeError(f"the work has returned {result!r} instead of running, so no result is recorded")
+            self._finish(None)
+            return result
+
+    def _finish(self, error: Exception | None) -> None:
+        self.check()
+        request = self._lease.begin_finish(error)
+        try:
+            self._lease.cluster.threads().call(request)
+        except (Refused, Unavailable) as failure:
+            raise self._lease.record_failed_finish(failure, request) from None
+        finally:
+            self._end()
 
     def _wait(self) -> None:
         threads = self._lease.cluster.threads()
@@ -311,6 +355,29 @@ class AsyncLock(BaseLock):
             raise
         self.check()
         return result
+
+    async def _do_job(self, work: Callable[[AsyncLock], Coroutine[Any, Any, T]]) -> T:
+        """Like `Lock._do_job`. The work has its own task, so it cannot hide that the caller was cancelled."""
+        async with self:
+            try:
+                result = await self.run(work(self))
+            except Exception as error:
+                with self._warn_if_unreported():
+                    await self._finish(error)
+                raise
+            await self._finish(None)
+            return result
+
+    async def _finish(self, error: Exception | None) -> None:
+        await _cancel_and_wait(self._lease.work)
+        self.check()
+        request = self._lease.begin_finish(error)
+        try:
+            await self._lease.cluster.tasks().call(request)
+        except (Refused, Unavailable) as failure:
+            raise self._lease.record_failed_finish(failure, request) from None
+        finally:
+            await self._end()
 
     async def _wait(self) -> None:
         tasks, acquisition = self._lease.cluster.tasks(), Acquisition(self._lease)

@@ -17,9 +17,15 @@ Json = dict[str, Any]
 Position = tuple[int, ...]
 
 LEASE_IS_GONE = ("lease_ended", "lease_not_found")
+NOT_HELD = (*LEASE_IS_GONE, "token_stale")
+# The routes that grant locks.
+GRANTING = ("/v1/acquire", "/v1/start")
 # The fields that a successful reply of each route has.
 FIELDS = {
     "/v1/acquire": ("lease_id", "request_id", "granted", "locks"),
+    "/v1/start": ("lease_id", "request_id", "granted", "locks"),
+    "/v1/finish": ("token", "result"),
+    "/v1/history": ("lock", "holds"),
     "/v1/leases": ("lease_id", "lease"),
     "/v1/renew": ("lease_id", "holds", "ttl_ms", "remaining_ms", "renew_after_ms"),
     "/v1/update": ("lock",),
@@ -86,12 +92,12 @@ def is_answer_to(request: Request, reply: Json) -> bool:
     asked: Json = request.body or dict(parse_qsl(query))
     secret = asked.get("lease")
     ids = {"lease": secret, "lease_id": secret and lease_id(secret), "request_id": asked.get("request_id")}
-    if route == "/v1/update":
+    if route in ("/v1/update", "/v1/finish"):
         ids["token"] = asked["token"]
     if any(reply.get(name) not in (None, own) for name, own in ids.items()):
         return False
     if reply.get("granted") is False:
-        return route == "/v1/acquire"
+        return route in GRANTING
     if "code" in reply:
         return True
     if request.after and position_of(reply) <= request.after:
@@ -106,6 +112,13 @@ def is_answer_to(request: Request, reply: Json) -> bool:
         if "one_of" in asked:
             return len(granted) == 1 and granted <= set(asked["one_of"])
         return granted == {lock["name"] for lock in asked["locks"]}
+    if route == "/v1/start":
+        is_attempt = reply.get("attempt") is not None
+        return [hold["lock"] for hold in reply["locks"]] == [asked["lock"]] and is_attempt == ("once" in asked)
+    if route == "/v1/finish":
+        return bool(reply["result"] == asked["result"])
+    if route == "/v1/history":
+        return bool(reply["lock"] == asked.get("lock"))
     if route == "/v1/update":
         # Grants and reads name their lock too.
         return reply["lock"] == request.lock and reply.keys().isdisjoint(("granted", "holders", "verdict"))

@@ -30,6 +30,7 @@ class Event(TypedDict, total=False):
     owner: str | None
     token: int
     reason: str
+    unix_ms: int
 
 
 class Stream:

@@ -16,6 +16,7 @@ from .._background import now
 from .._client import AsyncClient, Client
 from .._cluster import Cluster
 from .._request import Json, lease_id
+from ._fake_jobs import FakeJobs
 
 ENDPOINT = "http://fake-cluster"
 # How long a request waits before the fake answers that it is still waiting.
@@ -39,10 +40,13 @@ class _Lease:
     is_one_of: bool = False
     waits_until: float = math.inf
     tokens: dict[str, int] = field(default_factory=dict)
+    # For a job: its request, and what the reply says about its run.
+    start: Json | None = None
+    run_reply: Json = field(default_factory=dict)
 
 
 class FakeCluster:
-    """Imitates a cluster with exclusive locks, without a process and without sockets. Leases never expire in it.
+    """Imitates a cluster with exclusive locks and jobs, without a process or sockets. Leases never expire in it.
 
     A `minimum_hold` lasts in real time. The fake refuses shared locks, permits and events with the code `not_imitated`.
     Use `TestNode` for those.
@@ -56,6 +60,7 @@ class FakeCluster:
         # The end of the last minimum hold of each lock.
         self._blocked_until: dict[str, float] = {}
         self._clients: list[Cluster] = []
+        self._jobs = FakeJobs()
         self._newest_token = 0
         self._position = 0
 
@@ -98,7 +103,7 @@ class FakeCluster:
             for client in self._clients:
                 if lease := client.local.keeper.leases.get(secret):
                     lease.end_grant("the cluster ended its lease (FakeCluster.lose)")
-            self._end(secret)
+            self._end(secret, "lease_revoked_by_id")
 
     def is_held(self, name: str) -> bool:
         """Whether the program or somebody else holds the lock."""
@@ -114,6 +119,11 @@ class FakeCluster:
                 reply = self._view(body["name"])
             elif route == "/fence":
                 reply = self._fence(body["lock"], int(body["token"]))
+            elif route == "/history":
+                reply = self._jobs.history(body["lock"], body.get("run"))
+            elif route == "/finish":
+                reply = self._jobs.finish(body)
+                self._end(body["lease"])
             elif "leases" in body:
                 reply = {"leases": [self._renew(secret) for secret in body["leases"]]}
             elif "lease" in body:
@@ -131,15 +141,18 @@ class FakeCluster:
             for name in self._leases[secret].tokens:
                 self._blocked_until.pop(name, None)
         if route in ("/cancel", "/leases/revoke"):
-            return {"result": "cancelled", "was_live": self._end(secret)}
-        if route in ("/leases", "/acquire") and secret not in self._ended:
+            how = "cancel" if route == "/cancel" else "lease_revoked"
+            return {"result": "cancelled", "was_live": self._end(secret, how)}
+        if route in ("/leases", "/acquire", "/start") and secret not in self._ended:
             self._leases.setdefault(secret, _Lease(body["owner"], body["ttl_ms"], is_explicit=route == "/leases"))
         lease = self._leases.get(secret)
         if lease is None:
             return {"code": "lease_ended", "detail": "the lease has ended"}
         if route == "/update":
             return _update(lease, body["token"], body["value"])
-        reply = self._acquire(lease, body) if route == "/acquire" else {}
+        if route == "/start":
+            lease.start = body = {**body, "locks": [{"name": body["lock"]}]}
+        reply = self._acquire(lease, body) if route in ("/acquire", "/start") else {}
         if "code" in reply:
             lease.wanted = []
             if not lease.is_explicit:
@@ -159,14 +172,16 @@ class FakeCluster:
             return {"code": "invalid_request", "detail": "the name of a lock is empty, or given twice"}
         if len(names) > MAX_LOCKS:
             return {"code": "invalid_request", "detail": f"expected 1 to {MAX_LOCKS} locks"}
-        if not lease.tokens and not lease.wanted:
+        if not (lease.tokens or lease.wanted or lease.run_reply):
             lease.wanted, lease.values = names, dict.fromkeys(names, body.get("value"))
             lease.is_one_of, lease.minimum_hold = "one_of" in body, body.get("minimum_hold_ms", 0) / 1000
             lease.waits_until = now() + body["wait_ms"] / 1000
             self._leases[body["lease"]] = self._leases.pop(body["lease"])  # It goes to the end of the queue.
         self._serve_queue()  # A minimum hold may have ended.
+        if "code" in lease.run_reply:
+            return lease.run_reply
         if lease.tokens or now() < lease.waits_until:
-            return {"granted": bool(lease.tokens), "request_id": body["request_id"]}
+            return {"granted": bool(lease.tokens), "request_id": body["request_id"], **lease.run_reply}
         owners = [(name, self._leases[holder].owner) for name in lease.wanted if (holder := self._holder(name))]
         if owners:
             reason, detail = "held", "{} is held by {}".format(*owners[0])
@@ -201,6 +216,9 @@ class FakeCluster:
         return {name for name, until in self._blocked_until.items() if now() < until}
 
     def _serve_queue(self) -> None:
+        for lease in self._leases.values():
+            if lease.wanted and lease.start and (refusal := self._jobs.refusal(lease.start)):
+                lease.wanted, lease.run_reply = [], refusal
         taken = {name for lease in self._leases.values() for name in lease.tokens} | self._blocked()
         for lease in self._leases.values():
             wanted = lease.wanted
@@ -214,14 +232,18 @@ class FakeCluster:
         lease.wanted = []
         for name in names:
             lease.tokens[name] = self._newest_token = self._newest_token + 1
+            if lease.start:
+                lease.run_reply = self._jobs.begin(lease.start, lease.tokens[name])
             if lease.minimum_hold:
                 self._blocked_until[name] = now() + lease.minimum_hold
 
-    def _end(self, secret: str) -> bool:
+    def _end(self, secret: str, how: str = "lease_unused") -> bool:
         self._ended.add(secret)
-        was_live = self._leases.pop(secret, None) is not None
+        lease = self._leases.pop(secret, None)
+        for name in lease.tokens if lease else ():
+            self._jobs.end(name, how)
         self._serve_queue()
-        return was_live
+        return lease is not None
 
 
 def _update(lease: _Lease, token: int, value: str | None) -> Json:

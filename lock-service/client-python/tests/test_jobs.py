@@ -1,0 +1,222 @@
+"""`once`, `record` and `history`. The same tests run against the fake and against a real node, so the two agree."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pickle
+import threading
+import unittest
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, Callable
+
+import palisade
+import test_testing
+from cluster import PATIENCE, SHORT_TTL, eventually, get
+from palisade.testing import FakeCluster
+from test_retries import Nodes
+
+setUpModule = test_testing.setUpModule
+
+
+def fail(_: object) -> None:
+    raise KeyError("a secret")
+
+
+def interrupt(_: object) -> None:
+    raise KeyboardInterrupt
+
+
+class Agreement:
+    create_cluster: Callable[[], Any]
+
+    def setUp(self) -> None:
+        self.cluster, self.name = self.create_cluster(), self.id()
+        self.seen: list[palisade.Observation] = []
+        self.client = self.cluster.client(owner="program", timeout=PATIENCE, observer=self.seen.append)
+        self.attempts: list[tuple[int | None, str | None]] = []
+        self.pool = ThreadPoolExecutor(8)
+        self.addCleanup(self.pool.shutdown)
+
+    def note(self, lock: palisade.Lock | palisade.AsyncLock) -> None:
+        self.attempts.append((lock.attempt, lock.previous_attempt))
+
+    def once(self, work: Callable[[palisade.Lock], object], **options: Any) -> bool:
+        return self.client.once(self.name, "v7", work, **options)
+
+    def start_waiters(self, *all_options: dict[str, Any]) -> list[Future[bool]]:
+        """Puts a further candidate into the queue for each set of options, in this order."""
+        waiters = []
+        for options in all_options:
+            waiters.append(self.pool.submit(self.once, self.note, timeout=PATIENCE, **options))
+            eventually("it waits", lambda: self.queue_length() == len(waiters))
+        return waiters
+
+    def state(self) -> str:
+        return self.client.history(self.name, "v7")["run"]["state"]
+
+    def test_one_of_several_candidates_does_the_work(self) -> None:
+        waiters = []
+        self.assertTrue(self.once(lambda _: waiters.extend(self.start_waiters({}, {}, {"metadata": {"a": "b"}}))))
+        self.assertEqual([waiter.result() for waiter in waiters], [False] * 3)
+        self.assertFalse(self.once(self.note, timeout=0))
+        self.assertTrue(self.client.once(self.name, "v8", self.note, timeout=0))
+        self.assertEqual(self.attempts, [(1, None)])
+
+    def test_waiter_takes_over_after_a_loss(self) -> None:
+        waiters = []
+
+        def work(lock: palisade.Lock) -> None:
+            waiters.extend(self.start_waiters({}))
+            self.cluster.lose(self.name)
+
+        self.assertRaises(palisade.LockLost, self.once, work)
+        self.assertTrue(waiters[0].result())
+        self.assertEqual(self.attempts, [(2, "unfinished")])
+        ends = [(hold["end"], hold.get("result")) for hold in self.client.history(self.name)["holds"]]
+        self.assertEqual(ends, [("release", "succeeded"), ("lease_revoked_by_id", None)])
+        eventually("the observer hears of the loss", lambda: "lost" in [each.kind for each in self.seen])
+
+    def test_failure_is_tried_again_only_on_request(self) -> None:
+        waiters = []
+
+        def work(lock: palisade.Lock) -> None:
+            waiters.extend(self.start_waiters({"retry_failed": True}, {}))
+            fail(lock)
+
+        self.assertRaises(KeyError, self.once, work)
+        self.assertTrue(waiters[0].result())
+        self.assertIsInstance(pickle.loads(pickle.dumps(waiters[1].exception())), palisade.RunFailed)
+        self.assertEqual(self.attempts, [(2, "failed")])
+        self.assertEqual(self.client.history(self.name)["holds"][1]["message"], "KeyError")
+
+    def test_interrupted_attempts_are_unfinished_and_limited(self) -> None:
+        for _ in range(2):
+            self.assertRaises(KeyboardInterrupt, self.once, interrupt, max_attempts=2)
+            self.assertEqual(self.state(), "unfinished")
+        self.assertRaises(palisade.RunFailed, self.once, self.note, max_attempts=2)
+        self.assertTrue(self.once(self.note))
+        self.assertEqual(self.attempts, [(3, "unfinished")])
+
+    def test_work_that_may_be_incomplete_has_no_result(self) -> None:
+        stop = threading.Event()
+        cases = [
+            (palisade.Stopped, lambda _: stop.set(), {"stop": stop}),
+            (palisade.LockLost, lambda lock: eventually("it is lost", lambda: not lock.held), {"maximum_hold": 0.01}),
+            (palisade.LockLost, lambda lock: lock.release(), {}),
+            (TypeError, lambda _: (yield), {}),
+        ]
+        for error, work, options in cases:
+            self.assertRaises(error, self.once, work, max_attempts=9, **options)
+            eventually("the lock is free", lambda: not self.cluster.is_held(self.name))
+            self.assertEqual(self.state(), "unfinished")
+
+    def test_record_runs_each_time(self) -> None:
+        self.assertEqual(self.client.history(self.name)["holds"], [])
+        token = self.client.record(self.name, lambda lock: self.note(lock) or lock.token)
+        self.assertRaises(KeyError, self.client.record, self.name, fail)
+        history = self.client.history(self.name)
+        self.assertEqual([hold["result"] for hold in history["holds"]], ["failed", "succeeded"])
+        success = history["last_success"]
+        fields = {"owner", "lease_id", "token", "began_unix_ms", "ended_unix_ms", "duration_ms", "end", "result"}
+        self.assertEqual((set(success), success["token"], success["owner"]), (fields, token, "program"))
+        self.assertNotIn("run", self.client.history(self.name, "v7"))
+        self.assertEqual(self.attempts, [(None, None)])
+        self.client.close()
+        self.assertEqual([each.kind for each in self.seen], ["waiting", "acquired", "released"] * 2)
+
+    def test_asynchronous_work_has_a_result_unless_it_is_cancelled(self) -> None:
+        async def main() -> None:
+            client, has_begun = self.cluster.async_client(timeout=PATIENCE), asyncio.Event()
+
+            async def hide_cancellation(_: palisade.AsyncLock) -> None:
+                has_begun.set()
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(PATIENCE)
+
+            async def lose(lock: palisade.AsyncLock) -> None:
+                self.cluster.lose(self.name)
+                await hide_cancellation(lock)
+
+            async def work(lock: palisade.AsyncLock) -> str:
+                self.note(lock)
+                if lock.attempt == 3:
+                    fail(lock)
+                return "done"
+
+            task = asyncio.ensure_future(client.once(self.name, "v7", hide_cancellation))
+            await asyncio.wait_for(has_begun.wait(), PATIENCE)
+            task.cancel()
+            with self.assertRaises(asyncio.CancelledError):
+                await task
+            with self.assertRaises(palisade.LockLost):
+                await client.once(self.name, "v7", lose, ttl=SHORT_TTL)
+            with self.assertRaises(KeyError):
+                await client.once(self.name, "v7", work)
+            for expected in (True, False):
+                self.assertIs(await client.once(self.name, "v7", work, max_attempts=4, retry_failed=True), expected)
+            self.assertEqual(await client.record(self.name, work), "done")
+            self.assertEqual((await client.history(self.name, "v7"))["run"]["attempts"], 4)
+            await client.close()
+
+        asyncio.run(main())
+        self.assertEqual(self.attempts, [(3, "unfinished"), (4, "failed"), (None, None)])
+
+
+class Real(Agreement, unittest.TestCase):
+    create_cluster = test_testing.RealCluster
+
+    def queue_length(self) -> int:
+        return len(get(f"{test_testing.node.endpoint}/v1/locks?name={self.name}")["queue"])
+
+    def test_lease_with_metadata_ends_with_the_job(self) -> None:
+        self.once(self.note, metadata={"zone": "b"})
+        lease = self.client.history(self.name)["last_success"]["lease_id"]
+        self.assertNotIn(lease, str(get(f"{test_testing.node.endpoint}/v1/leases")))
+
+    def test_events_have_a_date(self) -> None:
+        before = get(f"{test_testing.node.endpoint}/v1/locks?name={self.name}")["position"]
+        self.once(self.note)
+        with contextlib.closing(self.client.watch(self.name, after=before)) as events:
+            self.assertGreater(next(events)["unix_ms"], 0)
+
+
+class Fake(Agreement, unittest.TestCase):
+    create_cluster = FakeCluster
+
+    def queue_length(self) -> int:
+        with self.cluster._mutex:
+            return sum(bool(lease.wanted) for lease in self.cluster._leases.values())
+
+
+class WithoutJobs(unittest.TestCase):
+    def setUp(self) -> None:
+        self.nodes = Nodes(self, 1, lambda *_: (404, {"code": "not_found", "detail": "no such route"}))
+        self.client = palisade.Client(self.nodes.urls, timeout=PATIENCE)
+
+    def test_old_cluster_is_named_as_the_reason(self) -> None:
+        self.assertRaisesRegex(palisade.Refused, "upgrade its nodes", self.client.once, "a", "v7", fail)
+
+    def test_wrong_arguments_send_nothing(self) -> None:
+        async def coroutine(_: object) -> None:
+            pass
+
+        wrong: list[tuple[dict[str, Any], str]] = [
+            ({"shared": True}, "leave out shared"),
+            ({"permits": 1, "limit": 2}, "leave out permits"),
+            ({"one_of": ["b"]}, "leave out one_of"),
+            ({"name": ["a", "b"]}, "one lock"),
+            ({"run": None}, "run must be a string"),
+            ({"run": ""}, "run is empty"),
+            ({"max_attempts": 0}, "max_attempts"),
+            ({"work": None}, "work must be a function"),
+            ({"work": coroutine}, "use `AsyncClient`"),
+        ]
+        for arguments, message in wrong:
+            with self.subTest(arguments), self.assertRaisesRegex((TypeError, ValueError), message):
+                self.client.once(**{"name": "a", "run": "v7", "work": fail, **arguments})
+        self.assertEqual(self.nodes.requests, [])
+
+
+if __name__ == "__main__":
+    unittest.main()
