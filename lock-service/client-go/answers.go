@@ -20,9 +20,12 @@ type subject struct {
 	lease, requestID string
 	locks            []*lockOrder
 	isOneOf          bool
-	// The lock and the fencing token of a read or an update.
-	lock  string
-	token int64
+	// Whether a grant must have the number of an attempt.
+	isOnce bool
+	// The lock and the fencing token of a read, an update or the report of a result.
+	lock   string
+	token  int64
+	result RunState
 	// The position of an earlier reply. Nothing else tells one update from the next.
 	after string
 	// The leases of a renewal, in order.
@@ -86,7 +89,7 @@ func (r *request) isAnsweredBy(a *reply) bool {
 	}
 	route, _, _ := strings.Cut(r.path, "?")
 	if a.Granted != nil && !*a.Granted {
-		return route == "/v1/acquire"
+		return route == "/v1/acquire" || route == "/v1/start"
 	}
 	if a.Code != "" {
 		return true
@@ -95,8 +98,12 @@ func (r *request) isAnsweredBy(a *reply) bool {
 		return false
 	}
 	switch route {
-	case "/v1/acquire":
-		return a.Granted != nil && a.LeaseID != "" && a.RequestID != "" && s.isGrantedBy(a.Locks)
+	case "/v1/acquire", "/v1/start":
+		return a.Granted != nil && a.LeaseID != "" && a.RequestID != "" && s.isGrantedBy(a.Locks) && s.isOnce == (a.Attempt > 0)
+	case "/v1/finish":
+		return a.Token == s.token && RunState(a.Result) == s.result
+	case "/v1/history":
+		return a.Holds != nil && a.Lock == asSent(s.lock)
 	case "/v1/leases":
 		return a.LeaseID != "" && a.Lease != ""
 	case "/v1/renew":

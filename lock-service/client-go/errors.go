@@ -14,6 +14,9 @@ var (
 	ErrUnavailable = errors.New("no node could serve the request in time")
 	// ErrRefused means that the request was rejected and had no effect. Error.Code says why.
 	ErrRefused = errors.New("the cluster rejected the request")
+	// ErrRunFailed means that a run of [Client.Once] gets no further attempt: its last attempt has failed, or its attempts
+	// are used up. The error also matches ErrRefused.
+	ErrRunFailed = errors.New("the run has failed")
 )
 
 // Error is an error of one of the kinds above.
@@ -49,9 +52,10 @@ func (e *Error) Error() string {
 }
 
 // Is reports whether target is this error's kind. If the caller already holds the lock that it asked for, the error
-// matches both ErrRefused and ErrHeld.
+// matches both ErrRefused and ErrHeld. ErrRunFailed matches the code "run_failed".
 func (e *Error) Is(target error) bool {
-	return e.kind != nil && target == e.kind || target == ErrHeld && e.Code == "already_held"
+	return e.kind != nil && target == e.kind || target == ErrHeld && e.Code == "already_held" ||
+		target == ErrRunFailed && e.Code == "run_failed"
 }
 
 // Unwrap returns the cause of the error, for example the end of a context.

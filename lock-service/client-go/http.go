@@ -23,23 +23,25 @@ const longestReply = 16 << 20
 
 // reply has the fields of all answers that this client reads.
 type reply struct {
-	Position     string
-	Lease        string
-	LeaseID      string `json:"lease_id"`
-	RequestID    string `json:"request_id"`
-	Granted      *bool
-	Locks        []hold
-	Holds        []hold
-	Leases       []leaseResult
-	TTLMS        int64 `json:"ttl_ms"`
-	RemainingMS  int64 `json:"remaining_ms"`
-	RenewAfterMS int64 `json:"renew_after_ms"`
-	WasLive      *bool `json:"was_live"`
-	Result       string
-	Lock         string
-	Token        int64
-	Holders      []Holder
-	Verdict      Verdict
+	Position        string
+	Lease           string
+	LeaseID         string `json:"lease_id"`
+	RequestID       string `json:"request_id"`
+	Granted         *bool
+	Locks           []hold
+	Holds           []hold
+	Leases          []leaseResult
+	TTLMS           int64 `json:"ttl_ms"`
+	RemainingMS     int64 `json:"remaining_ms"`
+	RenewAfterMS    int64 `json:"renew_after_ms"`
+	WasLive         *bool `json:"was_live"`
+	Result          string
+	Lock            string
+	Token           int64
+	Holders         []Holder
+	Verdict         Verdict
+	Attempt         int
+	PreviousAttempt RunState `json:"previous_attempt"`
 
 	Code         string
 	Title        string
@@ -52,6 +54,8 @@ type reply struct {
 	RetryAfterMS int64 `json:"retry_after_ms"`
 
 	status int
+	// The whole body.
+	text []byte
 	// When the attempt that got this reply was sent.
 	sent time.Duration
 }
@@ -193,7 +197,7 @@ func read(response *http.Response) (*reply, error) {
 	if err != nil {
 		return nil, &noReply{reason: noReplyFor(err).reason, arrived: true}
 	}
-	answer := &reply{status: response.StatusCode}
+	answer := &reply{status: response.StatusCode, text: text}
 	if json.Unmarshal(text, answer) != nil {
 		// The body is not a reply of Palisade. It may be the error page of a proxy.
 		return &reply{status: response.StatusCode}, nil

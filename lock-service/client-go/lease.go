@@ -207,6 +207,14 @@ func (l *lease) lose(why string) {
 	l.endGrant(why)
 }
 
+// loseAfterRelease records that the locks had been lost before markReleased, and returns the error.
+func (l *lease) loseAfterRelease(why string) error {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.markLost(why)
+	return l.loss
+}
+
 // markHeld records that the program now holds the locks of grant, and starts the maximum hold. The lease calls
 // endContext when the locks are lost or released.
 func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(error)) error {

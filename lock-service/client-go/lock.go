@@ -30,7 +30,14 @@ type order struct {
 	Lease         string       `json:"lease"`
 	RequestID     string       `json:"request_id"`
 	WaitMS        int64        `json:"wait_ms"`
+	// The fields of a job.
+	Lock        *string `json:"lock,omitempty"`
+	Once        string  `json:"once,omitempty"`
+	MaxAttempts *int    `json:"max_attempts,omitempty"`
+	RetryFailed bool    `json:"retry_failed,omitempty"`
 
+	// Whether the hold is recorded.
+	isJob                            bool
 	ttl, stopTime, wait, maximumHold time.Duration
 	throughOutages                   bool
 	metadata                         map[string]string
@@ -69,6 +76,9 @@ func (o *order) names() string {
 func (o order) body() order {
 	if o.hasOr {
 		o.Locks, o.OneOf = nil, o.lockNames()
+	}
+	if o.isJob {
+		o.Locks, o.Lock = nil, &o.last().Name
 	}
 	return o
 }
@@ -171,6 +181,9 @@ func ThroughOutages() Option { return func(o *order) { o.throughOutages = true }
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	o := c.newOrder(name, options)
 	if err := o.checkOr(); err != nil {
+		return nil, err
+	}
+	if err := o.checkJob(); err != nil {
 		return nil, err
 	}
 	if o.stopTime < 0 || o.maximumHold < 0 {
@@ -293,8 +306,11 @@ func (c *Client) acquire(
 			lease.revokeInBackground(undecidedID)
 		}
 	}()
-	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr}
+	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr, isOnce: o.Once != ""}
 	call := request{path: "/v1/acquire", about: about}
+	if o.isJob {
+		call.path = "/v1/start"
+	}
 	if createsLeaseFirst {
 		body := map[string]any{"lease": o.Lease, "ttl_ms": o.TTLMS, "owner": o.Owner}
 		if len(o.metadata) > 0 {
@@ -340,6 +356,7 @@ func (c *Client) acquire(
 	lock = &Lock{
 		handle: handle, ctx: &lockContext{held, handle}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name,
 		updating: make(chan struct{}, 1), valuePosition: answer.Position,
+		attempt: answer.Attempt, previousAttempt: answer.PreviousAttempt,
 	}
 	runtime.SetFinalizer(handle, func(any) { go lease.handleForgotten(held) })
 	return lock, nil
@@ -361,6 +378,8 @@ func (o *order) explain(err error) error {
 			detail += ": " + why
 		}
 		return &Error{kind: ErrHeld, Code: e.Code, detail: detail}
+	case o.isJob && e.Code == "not_found":
+		return &Error{kind: ErrRefused, Code: e.Code, detail: "the cluster's version does not know jobs: upgrade its nodes"}
 	case e.problem.Field == "minimum_hold_ms" && strings.Contains(e.detail, "unknown field"):
 		return &Error{kind: ErrRefused, Code: e.Code,
 			detail: "the cluster's version does not know MinimumHold: upgrade its nodes, or take the lock without it"}
@@ -380,6 +399,9 @@ type Lock struct {
 	updating chan struct{}
 	// The position of the grant, or of the last update.
 	valuePosition string
+	// What the grant says about the run.
+	attempt         int
+	previousAttempt RunState
 }
 
 // handle detects forgotten locks. Only a Lock and its context point to the handle. So when the garbage collector

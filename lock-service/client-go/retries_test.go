@@ -255,3 +255,22 @@ func TestAQuietWatchForgetsOldRejections(t *testing.T) {
 		t.Error(first, err)
 	}
 }
+
+// quotaTransport answers each request with quota_exceeded. It ignores deadlines, so a busy machine cuts off no attempt.
+type quotaTransport struct{}
+
+func (quotaTransport) RoundTrip(*http.Request) (*http.Response, error) {
+	const problem = `{"code":"quota_exceeded","retryable":true,"outcome":"not_applied","retry_after_ms":10}`
+	return &http.Response{StatusCode: http.StatusTooManyRequests, Body: io.NopCloser(strings.NewReader(problem))}, nil
+}
+
+func TestALastingQuotaIsReportedAsRefused(t *testing.T) {
+	client := newClient(t, palisade.Config{
+		Endpoints: []string{"http://127.0.0.1:1"}, HTTPClient: &http.Client{Transport: quotaTransport{}}, Timeout: 300 * time.Millisecond,
+	})
+	_, err := client.TryLock(context.Background(), "a")
+	var refusal *palisade.Error
+	if !errors.Is(err, palisade.ErrRefused) || !errors.As(err, &refusal) || refusal.Code != "quota_exceeded" {
+		t.Error(err)
+	}
+}

@@ -55,14 +55,17 @@ func takeBoth(ctx context.Context, client *palisade.Client) error {
 }
 
 func makeReport(ctx context.Context, client *palisade.Client) error {
-	lock, err := client.TryLock(ctx, "reports/nightly", palisade.MinimumHold(5*time.Minute), palisade.MaximumHold(time.Hour))
-	if errors.Is(err, palisade.ErrHeld) {
-		return nil // another machine makes the report
-	} else if err != nil {
-		return err
+	today := time.Now().UTC().Format("2006-01-02")
+	ran, err := client.Once(ctx, "reports/nightly", today, func(ctx context.Context, lock *palisade.Lock) error {
+		if lock.PreviousAttempt() == palisade.Unfinished {
+			log.Print("attempt ", lock.Attempt(), " takes over")
+		}
+		return work(ctx, lock.Token())
+	}, palisade.Wait(2*time.Hour), palisade.MaximumHold(time.Hour))
+	if err == nil && !ran {
+		log.Print("today's report is already done")
 	}
-	defer lock.Unlock(ctx)
-	return work(lock.Context(), lock.Token())
+	return err
 }
 
 func lead(ctx context.Context, client *palisade.Client) error {

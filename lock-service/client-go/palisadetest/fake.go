@@ -13,8 +13,8 @@ import (
 )
 
 // FakeCluster is a cluster in memory, without a process or a socket. It imitates exclusive locks, waits, elections,
-// values, MinimumHold, Holders and Fence. It refuses shared locks, permits and Watch: test those with a [TestNode]. Its
-// leases never expire.
+// values, jobs, MinimumHold, Holders and Fence. It refuses shared locks, permits and Watch: test those with a [TestNode].
+// Its leases never expire.
 //
 // You can call its methods from any goroutine. A method that is used wrongly fails the test.
 type FakeCluster struct {

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	palisade "example.invalid/palisade/lock-service/client-go"
 	"example.invalid/palisade/lock-service/client-go/internal/fakelink"
 )
 
@@ -23,9 +24,11 @@ type claim struct {
 	minimumHold time.Duration
 	// When the wait ends.
 	until time.Time
-	// The fencing token of each name. They are set before granted is closed.
+	// It is nil unless the hold is recorded.
+	job *job
+	// The fencing token of each name. They are set before decided is closed, unless the job is refused.
 	tokens  []int64
-	granted chan struct{}
+	decided chan struct{}
 	// lose is set before handedOver is closed.
 	lose       fakelink.Lose
 	handedOver chan struct{}
@@ -42,12 +45,14 @@ type table struct {
 	// The newest fencing token of each lock, and of all locks.
 	newest    map[string]int64
 	lastToken int64
+	// The recorded holds of each lock, newest first.
+	histories map[string][]*palisade.RecordedHold
 }
 
 func newTable() *table {
 	return &table{
 		bySecret: map[string]*claim{}, holders: map[string]*claim{}, blockers: map[string]*claim{},
-		newest: map[string]int64{},
+		newest: map[string]int64{}, histories: map[string][]*palisade.RecordedHold{},
 	}
 }
 
@@ -61,7 +66,7 @@ func (t *table) add(c *claim) *claim {
 	if c.secret != "" {
 		t.bySecret[c.secret] = c
 	}
-	c.granted, c.handedOver = make(chan struct{}), make(chan struct{})
+	c.decided, c.handedOver = make(chan struct{}), make(chan struct{})
 	t.queue = append(t.queue, c)
 	t.grantWaiting()
 	return c
@@ -69,6 +74,7 @@ func (t *table) add(c *claim) *claim {
 
 // grantWaiting grants each claim whose locks are free, and not wanted by an earlier one. The caller holds t.mutex.
 func (t *table) grantWaiting() {
+	t.refuseRunsThatAreOver()
 	var waiting []*claim
 	wanted := make(map[string]bool)
 	isAvailable := func(name string) bool { return t.holders[name] == nil && t.blockers[name] == nil && !wanted[name] }
@@ -98,7 +104,10 @@ func (t *table) grantWaiting() {
 		if c.minimumHold > 0 {
 			t.startMinimumHold(c)
 		}
-		close(c.granted)
+		if c.job != nil {
+			t.beginJob(c)
+		}
+		close(c.decided)
 	}
 	t.queue = waiting
 }
@@ -143,14 +152,22 @@ func (t *table) valueOf(c *claim, name string) *string {
 	return c.values[name]
 }
 
-// remove ends the wait of the claim, and frees its locks.
-func (t *table) remove(c *claim) {
+// remove ends the wait of the claim, and frees its locks. end is the reason for the history.
+func (t *table) remove(c *claim, end string) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
+	t.removeLocked(c, end)
+}
+
+// removeLocked is like remove, but the caller holds t.mutex.
+func (t *table) removeLocked(c *claim, end string) {
 	delete(t.bySecret, c.secret)
 	for _, name := range c.names {
 		if t.holders[name] == c {
 			delete(t.holders, name)
+			if c.job != nil {
+				c.job.hold.End, c.job.hold.EndedUnixMS = end, time.Now().UnixMilli()
+			}
 		}
 	}
 	for i, waiting := range t.queue {
@@ -202,7 +219,7 @@ func (t *table) verdict(name string, token int64) string {
 func (t *table) holdForOther(name string) bool {
 	c := t.add(&claim{names: []string{name}, owner: "somebody else"})
 	if t.holderOf(name) != c {
-		t.remove(c)
+		t.remove(c, "cancel")
 		return false
 	}
 	return true
@@ -213,7 +230,7 @@ func (t *table) freeForOther(name string) bool {
 	if c == nil || c.secret != "" {
 		return false
 	}
-	t.remove(c)
+	t.remove(c, "release")
 	return true
 }
 
@@ -229,6 +246,6 @@ func (t *table) takeAway(name string) bool {
 		return false
 	}
 	c.lose()
-	t.remove(c)
+	t.remove(c, "lease_forced")
 	return true
 }

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	palisade "example.invalid/palisade/lock-service/client-go"
 	"example.invalid/palisade/lock-service/client-go/internal/fakelink"
 )
 
@@ -27,16 +28,20 @@ type transport struct{ table *table }
 
 // request has the fields of all request bodies that the fake reads.
 type request struct {
-	Lease         string
-	Leases        []string
-	Token         int64
-	RequestID     string `json:"request_id"`
-	Locks         []struct{ Name, Mode string }
-	OneOf         []string `json:"one_of"`
-	Owner         string
-	Value         *string
-	WaitMS        int64 `json:"wait_ms"`
-	MinimumHoldMS int64 `json:"minimum_hold_ms"`
+	Lease               string
+	Leases              []string
+	Token               int64
+	RequestID           string `json:"request_id"`
+	Locks               []struct{ Name, Mode string }
+	OneOf               []string `json:"one_of"`
+	Owner               string
+	Value               *string
+	WaitMS              int64 `json:"wait_ms"`
+	MinimumHoldMS       int64 `json:"minimum_hold_ms"`
+	Lock, Once, Message string
+	MaxAttempts         int  `json:"max_attempts"`
+	RetryFailed         bool `json:"retry_failed"`
+	Result              palisade.RunState
 }
 
 type object = map[string]any
@@ -80,16 +85,25 @@ func (t transport) answer(r *http.Request, body request) (object, error) {
 	case "/healthz":
 		return object{}, nil
 	case "/v1/acquire":
-		return t.acquire(r, body)
+		return t.acquire(r, body, nil)
+	case "/v1/start":
+		body.Locks = []struct{ Name, Mode string }{{Name: body.Lock}}
+		return t.acquire(r, body, newJob(body))
+	case "/v1/finish":
+		return t.table.finish(body), nil
+	case "/v1/history":
+		return t.table.history(query.Get("lock"), query.Get("run")), nil
 	case "/v1/leases":
 		return t.lease(body.Lease), nil
 	case "/v1/renew":
 		return t.renew(body), nil
 	case "/v1/cancel", "/v1/leases/revoke":
 		if c := t.table.find(body.Lease); c != nil {
-			t.table.remove(c)
 			if r.URL.Path == "/v1/cancel" {
+				t.table.remove(c, "cancel")
 				t.table.endMinimumHold(c)
+			} else {
+				t.table.remove(c, "lease_revoked")
 			}
 		}
 		return object{"lease_id": leaseID(body.Lease), "result": "cancelled", "was_live": true}, nil
@@ -110,7 +124,7 @@ func (t transport) answer(r *http.Request, body request) (object, error) {
 	return notImitated(r.URL.Path), nil
 }
 
-func (t transport) acquire(r *http.Request, body request) (object, error) {
+func (t transport) acquire(r *http.Request, body request, job *job) (object, error) {
 	if body.MinimumHoldMS < 0 {
 		return object{"code": "invalid_request", "detail": "minimum_hold_ms is negative"}, nil
 	}
@@ -134,14 +148,14 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 	until := time.Now().Add(time.Duration(body.WaitMS) * time.Millisecond)
 	c := t.table.add(&claim{
 		secret: body.Lease, names: names, isOneOf: body.OneOf != nil, owner: body.Owner, values: values, until: until,
-		minimumHold: time.Duration(body.MinimumHoldMS) * time.Millisecond,
+		minimumHold: time.Duration(body.MinimumHoldMS) * time.Millisecond, job: job,
 	})
 
 	// If the request times out first, the client repeats it, and the claim keeps its place.
 	timer := time.NewTimer(time.Until(c.until))
 	defer timer.Stop()
 	select {
-	case <-c.granted:
+	case <-c.decided:
 	case <-timer.C:
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
@@ -149,9 +163,15 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 	if len(t.table.holdsOf(c)) > 0 {
 		grant := t.lease(body.Lease)
 		grant["granted"], grant["request_id"], grant["locks"] = true, body.RequestID, grant["holds"]
+		if c.job != nil && c.job.run != "" {
+			grant["attempt"], grant["previous_attempt"] = c.job.hold.Attempt, c.job.previous
+		}
 		return grant, nil
 	}
-	t.table.remove(c)
+	t.table.remove(c, "cancel")
+	if c.job != nil && c.job.refusal != nil {
+		return c.job.refusal, nil
+	}
 	code := "wait_timeout"
 	if body.WaitMS == 0 {
 		code = "lock_held"

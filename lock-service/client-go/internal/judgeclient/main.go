@@ -33,6 +33,11 @@ type request struct {
 	Prefix    string
 	Token     int64
 
+	Run         string
+	MaxAttempts *int `json:"max_attempts"`
+	RetryFailed bool `json:"retry_failed"`
+	Fails       bool
+
 	RequestTimeoutMS int64 `json:"request_timeout_ms"`
 	Owner, Value     *string
 	Metadata         map[string]string
@@ -47,7 +52,10 @@ type request struct {
 // message is an answer or an event.
 type message map[string]any
 
-var errUsage = errors.New("wrong request")
+var (
+	errUsage = errors.New("wrong request")
+	errWork  = errors.New("the work has failed")
+)
 
 func usage(text string) error { return fmt.Errorf("%w: %s", errUsage, text) }
 
@@ -92,7 +100,7 @@ func main() {
 				continue
 			}
 			work = func() any { return u.take(ctx, r) }
-		case "tasks", "take", "give_back", "set_value", "fence", "holders":
+		case "tasks", "take", "give_back", "set_value", "fence", "holders", "once":
 		default:
 			u.answer(r.ID, work())
 			continue
@@ -137,6 +145,10 @@ func kind(err error) string {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return "cancelled"
+	case err == errWork:
+		return "work"
+	case errors.Is(err, palisade.ErrRunFailed):
+		return "run_failed"
 	case errors.Is(err, palisade.ErrHeld):
 		return "held"
 	case errors.Is(err, palisade.ErrLost):
@@ -213,6 +225,8 @@ func (u *user) do(r request) any {
 		return message{"verdict": verdict}
 	case "holders":
 		return u.holders(r)
+	case "once":
+		return u.once(r)
 	case "cycles":
 		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.cycle)
 	case "plain_cycles":
@@ -240,6 +254,32 @@ func (u *user) setValue(r request) error {
 		return lock.SetValue(context.Background(), "")
 	}
 	return lock.SetValue(context.Background(), *r.Value)
+}
+
+func (u *user) once(r request) any {
+	name, options := lockArguments(r)
+	if r.MaxAttempts != nil {
+		options = append(options, palisade.MaxAttempts(*r.MaxAttempts))
+	}
+	if r.RetryFailed {
+		options = append(options, palisade.RetryFailed())
+	}
+	answer := message{}
+	ran, err := u.client.Once(context.Background(), name, r.Run, func(_ context.Context, lock *palisade.Lock) error {
+		answer["attempt"], answer["previous"] = lock.Attempt(), nil
+		if previous := lock.PreviousAttempt(); previous != "" {
+			answer["previous"] = previous
+		}
+		if r.Fails {
+			return errWork
+		}
+		return nil
+	}, options...)
+	if err != nil {
+		return err
+	}
+	answer["ran"] = ran
+	return answer
 }
 
 func (u *user) holders(r request) any {
