@@ -25,7 +25,10 @@ fn spawn(mut command: Command) -> Child {
 async fn end_of(child: Child) -> (Option<i32>, String) {
     let output = patiently("palisade ends", child.wait_with_output()).await;
     let output = output.unwrap();
-    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    (
+        output.status.code(),
+        String::from_utf8(output.stdout).unwrap(),
+    )
 }
 
 async fn until_queued(cluster: &Cluster, count: usize) {
@@ -44,7 +47,11 @@ async fn results(cluster: &Cluster) -> Vec<Value> {
 async fn one_waiter_takes_over_from_a_job_that_was_told_to_stop() {
     let cluster = Cluster::pooled().await;
     let folder = tempfile::tempdir().unwrap();
-    let mut first = job(&cluster, "--once v1", "trap 'exit 0' TERM; touch began; while sleep 0.1; do :; done");
+    let mut first = job(
+        &cluster,
+        "--once v1",
+        "trap 'exit 0' TERM; touch began; while sleep 0.1; do :; done",
+    );
     first.current_dir(&folder);
     let first = spawn(first);
     until("it runs", async || folder.path().join("began").exists()).await;
@@ -84,7 +91,10 @@ async fn period_has_one_success() {
     }
     let text = cluster.http(0).get("/metrics/jobs?prefix=j").await;
     let metrics = Metrics::parse(text.expect(200).as_str().unwrap());
-    let date = metrics.get("palisade_last_success_timestamp_seconds", &[("lock", "job")]);
+    let date = metrics.get(
+        "palisade_last_success_timestamp_seconds",
+        &[("lock", "job")],
+    );
     assert!(date > Some(0.0), "{date:?}");
 }
 
@@ -95,7 +105,10 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
     for (body, field) in [
         (json!({"lock": "job", "once": ""}), "once"),
         (json!({"lock": "job", "once": "v".repeat(129)}), "once"),
-        (json!({"lock": "job", "once": "v1", "max_attempts": 0}), "max_attempts"),
+        (
+            json!({"lock": "job", "once": "v1", "max_attempts": 0}),
+            "max_attempts",
+        ),
         (json!({"lock": "job", "retry_failed": true}), "retry_failed"),
         (json!({"lock": "job", "mode": "shared"}), "mode"),
     ] {
