@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 use lock_api::path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tests::{Cluster, Metrics, holder, patiently, queue, run_to_end, send_signal, until};
+use tests::{Cluster, Scrape, holder, patiently, queue, run_to_end, send_signal, until};
 use tokio::process::{Child, Command};
 
 fn job(cluster: &Cluster, options: &str, script: &str) -> Command {
@@ -65,7 +65,7 @@ async fn one_waiter_takes_over_from_a_job_that_was_told_to_stop() {
     assert_eq!(end_of(second).await, (Some(0), "v1 2 unfinished\n".into()));
     assert_eq!(end_of(third).await, (Some(0), String::new()));
     assert_eq!(results(&cluster).await, [Value::Null, json!("succeeded")]);
-    end_of(first).await;
+    assert_eq!(end_of(first).await.0, Some(143));
 }
 
 #[tokio::test]
@@ -76,6 +76,36 @@ async fn attempts_are_bounded() {
         run_to_end(&mut job(&cluster, options, "exit 3"), status).await;
     }
     assert_eq!(results(&cluster).await, ["failed", "failed"]);
+}
+
+#[tokio::test]
+async fn job_whose_processes_are_stopped_has_failed() {
+    let cluster = Cluster::pooled().await;
+    for (options, status) in [("--once v1 --linger 1ms", 70), ("--once v2 --linger 0", 0)] {
+        run_to_end(&mut job(&cluster, options, "sleep 600 &"), status).await;
+    }
+    assert_eq!(results(&cluster).await, ["failed", "succeeded"]);
+}
+
+#[tokio::test]
+async fn command_that_cannot_run_is_no_attempt() {
+    let cluster = Cluster::pooled().await;
+    let mut missing = cluster.palisade("lock job --once v1 --max-attempts 1 -- no-such-program");
+    let (_, said) = run_to_end(&mut missing, 127).await;
+    assert_eq!(said.lines().count(), 1, "{said}");
+    run_to_end(&mut job(&cluster, "--once v1 --max-attempts 1", "true"), 0).await;
+}
+
+#[tokio::test]
+async fn release_frees_the_lock_even_if_its_result_cannot_be_recorded() {
+    let cluster = Cluster::pooled().await;
+    let (hold, _) = run_to_end(&mut cluster.palisade("acquire job"), 0).await;
+    for words in ["acquire --record", "already released"] {
+        let mut release = cluster.palisade("release --result succeeded");
+        let (_, said) = run_to_end(release.env("PALISADE_HOLD", hold.trim()), 0).await;
+        assert!(said.contains(words), "{said}");
+    }
+    run_to_end(&mut job(&cluster, "--try", "true"), 0).await;
 }
 
 #[tokio::test]
@@ -90,7 +120,7 @@ async fn period_has_one_success() {
         assert_eq!(run_to_end(&mut command, 0).await.0, output);
     }
     let text = cluster.http(0).get("/metrics/jobs?prefix=j").await;
-    let metrics = Metrics::parse(text.expect(200).as_str().unwrap());
+    let metrics = Scrape::parse(text.expect(200).as_str().unwrap());
     let date = metrics.get(
         "palisade_last_success_timestamp_seconds",
         &[("lock", "job")],

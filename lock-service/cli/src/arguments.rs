@@ -267,11 +267,11 @@ Exit status: that of the command (128+N if signal N ended it), or
   76   the run of --once or --once-per has failed, and is not tried again
   126  command cannot be run    127  command not found
 
-If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock
+If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock \
 expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).
 
-Palisade cannot stop work that a server does for the command, as with ssh, docker run, systemd-run, or
-sudo on a terminal. It can go on beside the next holder. Use ssh -tt or systemd-run --scope, or stop it
+Palisade cannot stop work that a server does for the command, as with ssh, docker run, systemd-run, or \
+sudo on a terminal. It can go on beside the next holder. Use ssh -tt or systemd-run --scope, or stop it \
 with --on-lost, and let the work check its fencing token.")]
 pub(crate) struct LockArguments {
     #[command(flatten)]
@@ -328,7 +328,7 @@ pub(crate) struct RequestArguments {
     pub(crate) others: Vec<LockName>,
 
     /// Instead of NAME: take the first of these locks that is free. Separate up to 1024 names with commas.
-    /// PALISADE_LOCK tells the command which lock it has
+    /// With `palisade lock`, PALISADE_LOCK tells the command which one it has
     #[arg(
         long,
         value_name = "NAMES",

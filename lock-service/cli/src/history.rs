@@ -35,10 +35,18 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
                 ),
                 None => format!("the run \"{run}\" is not known\n"),
             },
-            (holds, _) => output.table(
-                "BEGAN  RUN  ATTEMPT  OWNER  TOKEN  DURATION  RESULT",
-                holds.iter().map(row),
-            ),
+            (holds, run) => {
+                let table = output.table(
+                    "BEGAN  RUN  ATTEMPT  OWNER  TOKEN  DURATION  RESULT",
+                    holds.iter().map(row),
+                );
+                match run.as_ref().filter(|_| history.run.is_none()) {
+                    Some(run) => {
+                        format!("{table}the run \"{run}\" is forgotten, and can run again\n")
+                    }
+                    None => table,
+                }
+            }
         }
     });
     arguments
@@ -92,15 +100,19 @@ fn check_age(history: &HistoryResponse, max_age: Duration) -> Result<(), Failure
             format_args!("\"{lock}\" has no recorded success"),
         ));
     };
-    let age_ms = history.unix_ms.saturating_sub(ended);
+    let age_ms = history.unix_ms.abs_diff(ended);
     if Duration::from_millis(age_ms) <= max_age {
         return Ok(());
     }
     let (age, max_age) = (time(age_ms), duration::show(max_age));
-    Err(Failure::new(
-        NO,
-        format_args!("\"{lock}\" last succeeded {age} ago, which is more than {max_age}"),
-    ))
+    let message = if ended > history.unix_ms {
+        format!(
+            "the last success of \"{lock}\" is dated {age} in the future. Check the nodes' clocks"
+        )
+    } else {
+        format!("\"{lock}\" last succeeded {age} ago, which is more than {max_age}")
+    };
+    Err(Failure::new(NO, message))
 }
 
 async fn list(client: &Client, prefix: Option<String>, output: Output) -> Outcome {

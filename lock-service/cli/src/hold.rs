@@ -27,6 +27,11 @@ pub(crate) async fn acquire(
     arguments: &AcquireArguments,
     output: Output,
 ) -> Outcome {
+    if arguments.request.conflict_exit_code == 0 {
+        return Err(Failure::usage(
+            "--conflict-exit-code cannot be 0, because the next steps would run without the lock",
+        ));
+    }
     let file = match &arguments.hold.file {
         Some(path) => Some((path, prepare_file(client, path).await?)),
         None => {
@@ -186,12 +191,16 @@ pub(crate) async fn release(
             .await
             .map(|()| true),
         Err(Error::Refused { problem })
-            if result.is_none()
-                && matches!(
-                    problem.lease_end,
-                    Some(EndReason::LeaseRevoked | EndReason::LeaseUnused)
-                ) =>
+            if matches!(
+                problem.lease_end,
+                Some(EndReason::LeaseRevoked | EndReason::LeaseUnused)
+            ) =>
         {
+            if result.is_some() {
+                say(
+                    "the hold was already released, so this result is not recorded. See `palisade history`",
+                );
+            }
             Ok(false)
         }
         Err(error) => Err(error),
@@ -226,5 +235,13 @@ async fn end_hold(
         },
         message: None,
     };
-    client.finish(&request).await.map(drop)
+    match client.finish(&request).await {
+        Err(error) if error.code() == Some(&ErrorCode::HoldNotFound) => {
+            say(
+                "warning: the result is not recorded, because the history does not have this hold. Use `acquire --record`",
+            );
+            client.revoke_lease(&request.lease).await.map(drop)
+        }
+        finished => finished.map(drop),
+    }
 }

@@ -42,20 +42,25 @@ impl Period {
         Duration::from_secs(self.seconds.unsigned_abs())
     }
 
-    /// The name of the run at this moment, which is the beginning of its period. Periods of up to an hour are always
-    /// counted in UTC, because a local hour can occur twice.
+    /// The name of the run at this moment: the beginning of its period, and its length unless that is one day. Periods
+    /// of up to an hour are always counted in UTC, because a local hour can occur twice.
     pub(crate) fn run_at(self, now: DateTime<Utc>, zone: Option<Tz>) -> String {
         let zone = zone.filter(|_| self.seconds > HOUR);
-        let time = zone.map_or(now.naive_utc(), |zone| {
+        let beginning = self.beginning(zone.map_or(now.naive_utc(), |zone| {
             now.with_timezone(&zone).naive_local()
-        });
-        let format = match self.seconds {
-            seconds if seconds % DAY == 0 => return self.beginning(time).date().to_string(),
-            seconds if seconds % 60 == 0 => "%Y-%m-%dT%H:%M",
-            _ => "%Y-%m-%dT%H:%M:%S",
+        }));
+        // Machines of different versions must agree on this text, so it does not use what shows durations to people.
+        let (format, length) = match self.seconds {
+            DAY => return beginning.date().to_string(),
+            seconds if seconds % DAY == 0 => {
+                return format!("{}/{}d", beginning.date(), seconds / DAY);
+            }
+            seconds if seconds % HOUR == 0 => ("%FT%H:%M", format!("{}h", seconds / HOUR)),
+            seconds if seconds % 60 == 0 => ("%FT%H:%M", format!("{}m", seconds / 60)),
+            seconds => ("%FT%T", format!("{seconds}s")),
         };
         let suffix = if zone.is_none() { "Z" } else { "" };
-        format!("{}{suffix}", self.beginning(time).format(format))
+        format!("{}{suffix}/{length}", beginning.format(format))
     }
 
     fn beginning(self, time: NaiveDateTime) -> NaiveDateTime {
@@ -90,20 +95,21 @@ mod tests {
     }
 
     #[test]
-    fn run_is_named_by_the_beginning_of_its_period() {
+    fn run_is_named_by_the_beginning_and_length_of_its_period() {
         let rows = "
             1d  -             2026-12-28T03:00:01 2026-12-28
             1d  -             2026-12-28T23:59:05 2026-12-28
             1d  -             2026-12-28T23:59:58 2026-12-29
-            7d  -             2027-01-03T12:00:00 2026-12-28
-            6h  -             2026-12-28T11:00:00 2026-12-28T06:00Z
-            10s -             2026-12-28T11:00:18 2026-12-28T11:00:10Z
+            7d  -             2027-01-03T12:00:00 2026-12-28/7d
+            6h  -             2026-12-28T11:00:00 2026-12-28T06:00Z/6h
+            90m -             2026-12-28T06:10:00 2026-12-28T06:00Z/90m
+            10s -             2026-12-28T11:00:18 2026-12-28T11:00:10Z/10s
             1d  Asia/Tokyo    2026-12-28T18:00:00 2026-12-29
             1d  Europe/London 2026-03-29T00:00:00 2026-03-29
             1d  Europe/London 2026-03-29T23:00:00 2026-03-30
-            6h  Europe/London 2026-03-29T05:00:00 2026-03-29T06:00
-            1h  Europe/London 2026-10-25T00:00:00 2026-10-25T00:00Z
-            1h  Europe/London 2026-10-25T01:00:00 2026-10-25T01:00Z";
+            6h  Europe/London 2026-03-29T05:00:00 2026-03-29T06:00/6h
+            1h  Europe/London 2026-10-25T00:00:00 2026-10-25T00:00Z/1h
+            1h  Europe/London 2026-10-25T01:00:00 2026-10-25T01:00Z/1h";
         for row in rows.trim().lines() {
             let words: Vec<&str> = row.split_whitespace().collect();
             let run = Period::parse(words[0])

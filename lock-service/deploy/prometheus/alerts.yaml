@@ -279,14 +279,15 @@ groups:
       # Watches the locks with the prefix that the job `palisade-jobs` in prometheus.yml names.
       # A series that vanishes, because its history is lost or the scrape fails, still counts for 3 days.
       # The value 0 means no success so far. Such a job gets 26 hours from when Prometheus first sees it.
+      # A date far in the future comes from a wrong clock, and must not silence the alert.
       # A job that has never started has no series. To notice that, add a line for it at the end of `expr`:
       #   or absent_over_time(palisade_last_success_timestamp_seconds{lock="nightly/report"}[26h])
       - alert: PalisadeJobOverdue
         expr: >
-          time() - max by (cluster, namespace, service, lock) (
+          abs(time() - max by (cluster, namespace, service, lock) (
             max_over_time(palisade_last_success_timestamp_seconds{job="palisade-jobs"}[3d]) > 0
             or max_over_time(palisade_last_success_timestamp_seconds{job="palisade-jobs"}[2d] offset 26h)
-          ) > 26 * 3600
+          )) > 26 * 3600
         labels: {severity: warning}
         annotations:
           summary: The job {{ $labels.lock }} has not succeeded for more than 26 hours.

@@ -129,6 +129,8 @@ struct Supervisor {
     is_cut_short: bool,
     /// Whether a process was stopped while it worked on the command's output.
     is_output_cut: bool,
+    /// Whether processes were stopped that the user has not announced with `--linger 0`.
+    has_stopped_leftovers: bool,
     environment: Vec<(&'static str, String)>,
     on_lost: Option<String>,
     /// The process of `--on-lost` while it runs, and the end of its grace period.
@@ -202,6 +204,7 @@ impl Supervisor {
             maximum_end: arguments.maximum_hold.map(|hold| BootTime::now() + hold),
             is_cut_short: false,
             is_output_cut: false,
+            has_stopped_leftovers: false,
             environment,
             on_lost: arguments.on_lost.clone(),
             hook: None,
@@ -426,6 +429,7 @@ impl Supervisor {
         if processes.is_empty() {
             return;
         }
+        self.has_stopped_leftovers = !self.linger.is_zero();
         self.is_output_cut = leftovers::has_unfinished_reader(&processes);
         let warning = if self.is_output_cut {
             " THE OUTPUT MAY BE INCOMPLETE."
@@ -451,15 +455,26 @@ impl Supervisor {
         }
     }
 
+    /// The signal that has told this process to stop. Without a terminal, SIGHUP means to reload.
+    fn stop_signal(&self) -> Option<i32> {
+        let hang_up = self.terminal.is_some().then_some(libc::SIGHUP);
+        let stops = [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM].into_iter();
+        stops
+            .chain(hang_up)
+            .find(|it| self.signals.has_arrived(*it))
+    }
+
     /// What to report about the command. One that was killed or told to stop did not finish, even if it exits with 0.
     fn result(&self) -> Option<(JobResult, Option<String>)> {
-        let mut stops = [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM].into_iter();
-        if self.is_cut_short || stops.any(|it| self.signals.has_arrived(it)) {
+        if self.is_cut_short || self.stop_signal().is_some() {
             return None;
         }
         let failure = match self.ended? {
             Ended::Signalled(_) => return None,
             Ended::Exited(0) if self.is_output_cut => "its output was cut off".to_owned(),
+            Ended::Exited(0) if self.has_stopped_leftovers => {
+                "some of its processes were stopped".to_owned()
+            }
             Ended::Exited(0) => return Some((JobResult::Succeeded, None)),
             Ended::Exited(code) => format!("exit status {code}"),
         };
@@ -468,6 +483,8 @@ impl Supervisor {
 
     async fn finish(self, client: &Client, held: LockGuard, is_recorded: bool) -> ExitCode {
         let result = self.result().filter(|_| is_recorded);
+        let stop_of_run = self.stop_signal().filter(|_| held.attempt().is_some());
+        let is_incomplete = self.is_output_cut || (is_recorded && self.has_stopped_leftovers);
         // Dying of a signal runs no destructor.
         drop(self.relay);
         if let Some(terminal) = &self.terminal {
@@ -498,7 +515,9 @@ impl Supervisor {
         ExitCode::from(match self.ended {
             _ if lost || self.is_cut_short => exit::LOST,
             _ if is_script_interrupted => return signals::die_of(libc::SIGINT),
-            Some(Ended::Exited(0)) if self.is_output_cut => exit::LOST,
+            Some(Ended::Exited(0)) if is_incomplete => exit::LOST,
+            // With a run, status 0 says that it is done.
+            Some(Ended::Exited(0)) => stop_of_run.map_or(0, exit::status_by_signal),
             Some(Ended::Exited(code)) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
             Some(Ended::Signalled(signal)) if self.signals.has_arrived(signal) => {
                 return signals::die_of(signal);

@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, PipeReader, Read, Write};
+use std::mem::ManuallyDrop;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
@@ -77,7 +78,8 @@ pub(crate) fn main(mut link: Link, plan: Plan) -> io::Result<()> {
         ForkResult::Parent { child } => child,
         ForkResult::Child => {
             drop(opener);
-            return become_command(&link, &plan, gate);
+            // The link's timer does not exist in a child, so closing it would fail.
+            return become_command(&ManuallyDrop::new(link), &plan, gate);
         }
     };
     if plan.has_own_group {

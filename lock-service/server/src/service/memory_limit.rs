@@ -81,8 +81,8 @@ impl MemoryLimit {
         };
         let detail = format!(
             "{whose} uses {used} of the {max} bytes of memory that it may use, and this request needs {bytes} more; \
-             nothing was applied. Release locks that are not needed, retry later, or have an administrator give the \
-             nodes more memory"
+             nothing was applied. Release locks or forget histories that are not needed, retry later, or have an \
+             administrator give the nodes more memory"
         );
         Err(Problem {
             retry_after_ms: Some(RETRY_AFTER_MS),
