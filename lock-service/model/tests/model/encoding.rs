@@ -154,7 +154,7 @@ fn encoding_of_snapshots_does_not_change() {
             "now=320 cancel E r1",
             "now=330 cancel E r2",
             "now=340 start N nightly as=r1 ttl=5000 once=v1 by=ci date=300",
-            "now=350 finish N nightly 110 succeeded fine date=310",
+            "now=350 finish N nightly 109 succeeded fine date=310",
             "now=360 start O nightly as=r1 ttl=5000 once=v2 date=320",
             "now=370 start P nightly as=r1 ttl=5000 once=v2 wait=60000 date=330",
         ]),
