@@ -151,6 +151,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
     let by_id = json!({"lease_id": lease_id});
     let stale = json!({"lease": secret, "token": 1});
     let update = json!({"lease": secret, "token": 1, "value": null});
+    let finish = json!({"lock": "jobs/held", "lease": secret, "token": 1, "result": "failed"});
     let lease_path = path::LEASE.replace("{id}", lease_id.as_str().unwrap());
     let inspect = Rule {
         sent: Some(lease_path),
@@ -179,6 +180,14 @@ fn rules(lease: &Value) -> Vec<Rule> {
         post(path::RELEASE, stale, Somewhere("lock")),
         post(path::UPDATE, update, Somewhere("lock")),
         post(path::CANCEL, cancel, Somewhere("lock")),
+        post(path::START, one("jobs/f"), OnTheLock("lock")),
+        post(path::FINISH, finish, Somewhere("lock")),
+        get(path::HISTORY, "lock=jobs/f", OnTheLock("read")),
+        get(path::HISTORIES, "", Everywhere("read")),
+        get(path::HISTORIES, "prefix=jobs/", OnTheLock("read")),
+        get(path::JOB_METRICS, "", Everywhere("read")),
+        get(path::JOB_METRICS, "prefix=jobs/", OnTheLock("read")),
+        post(path::FORGET, one("jobs/f"), OnTheLock("admin")),
         post(path::LEASES, json!({"ttl_ms": 60_000}), Somewhere("lock")),
         get(path::LEASES, "", Everywhere("read")),
         inspect,

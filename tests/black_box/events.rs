@@ -62,6 +62,7 @@ async fn watch_reports_every_kind_of_event() {
         .collect();
     assert_eq!(found, expected);
     assert_eq!(events[6].data["token"], short.token);
+    assert!(events.iter().all(|event| event.data["unix_ms"].is_u64()));
     assert_in_order(&events);
 }
 

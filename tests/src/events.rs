@@ -7,11 +7,23 @@ use serde_json::Value;
 use crate::http::{Http, OpenReply, Reply};
 use crate::wait::patiently;
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct SentEvent {
     pub name: String,
     pub id: Option<String>,
     pub data: Value,
+}
+
+/// Leaves out the date, which each node takes from its own clock.
+impl PartialEq for SentEvent {
+    fn eq(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|event| {
+            let mut data = event.data.clone();
+            data["unix_ms"] = Value::Null;
+            (&event.name, &event.id, data)
+        });
+        own == others
+    }
 }
 
 #[derive(Debug)]

@@ -1,14 +1,12 @@
 //! The history of a lock: its last recorded holds, and what has become of its runs. The rules are in `apply::jobs`.
 
 use std::collections::VecDeque;
-use std::ops::Bound;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HoldEnd, JobResult, LeaseId, LockName, LockTable, Once, Owner, Principal, Report, RunName,
-    RunOver, Timestamp, Token,
+    JobResult, LeaseEnd, LeaseId, Once, Owner, Principal, ReleasedBy, Report, RunName, RunOver,
+    Timestamp, Token,
 };
 
 /// How many holds a history keeps. This is a rule of model version 9, so it must not change.
@@ -42,6 +40,12 @@ pub struct RecordedHold {
     /// `None` while the lock is held.
     pub end: Option<(Dated, HoldEnd)>,
     pub report: Option<Report>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HoldEnd {
+    Released(ReleasedBy),
+    LeaseEnded(LeaseEnd),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,63 +107,5 @@ impl History {
     pub(crate) fn refusal_for(&self, once: &Once) -> Option<RunOver> {
         let last = self.last_attempt(&once.run)?;
         (!self.is_running(&once.run) && last.refuses(once)).then_some(last)
-    }
-}
-
-impl LockTable {
-    pub fn history(&self, lock: &LockName) -> Option<&History> {
-        self.histories.get(lock).map(Arc::as_ref)
-    }
-
-    /// The histories of the locks whose names have this prefix and come after `after`, sorted by name.
-    pub fn histories<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a LockName>,
-    ) -> impl Iterator<Item = (&'a LockName, &'a History)> {
-        let from = match after.map(LockName::as_str) {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
-        };
-        self.histories
-            .range::<_, str>((from, Bound::Unbounded))
-            .take_while(move |(name, _)| name.as_str().starts_with(prefix))
-            .map(|(name, history)| (name, history.as_ref()))
-    }
-
-    /// The date that a hold would get at this time of the cluster clock; `None` if there is no history to need it.
-    pub fn unix_ms_at(&self, clock: Timestamp) -> Option<u64> {
-        (!self.histories.is_empty()).then(|| self.date.at(clock).unix_ms)
-    }
-
-    pub(crate) fn put_history(&mut self, lock: LockName, history: Arc<History>) {
-        self.index_history(&lock, &history);
-        self.histories.insert(lock, history);
-    }
-
-    pub(crate) fn index_history(&mut self, lock: &LockName, history: &History) {
-        let principal = history.principal.as_ref();
-        self.memory.add(principal, history.bytes(lock));
-        self.change_usage(principal, |usage| usage.locks += 1);
-    }
-
-    pub(crate) fn take_history(&mut self, lock: &LockName) -> Option<Arc<History>> {
-        let history = self.histories.remove(lock)?;
-        let principal = history.principal.as_ref();
-        self.memory.remove(principal, history.bytes(lock));
-        self.change_usage(principal, |usage| usage.locks -= 1);
-        Some(history)
-    }
-
-    /// Changes the history of a lock, if it has one.
-    pub(crate) fn change_history<R>(
-        &mut self,
-        lock: &LockName,
-        change: impl FnOnce(&mut History) -> R,
-    ) -> Option<R> {
-        let mut history = self.take_history(lock)?;
-        let result = change(Arc::make_mut(&mut history));
-        self.put_history(lock.clone(), history);
-        Some(result)
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{JobResult, LeaseEnd, Once, ReleasedBy, ResultMessage, Token};
+use crate::{JobResult, Once, ResultMessage, Token};
 
 /// Marks a request whose hold is recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,12 +17,6 @@ pub struct Job {
 pub struct Report {
     pub result: JobResult,
     pub message: Option<ResultMessage>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HoldEnd {
-    Released(ReleasedBy),
-    LeaseEnded(LeaseEnd),
 }
 
 /// How the last attempt of a run has ended.

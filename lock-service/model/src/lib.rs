@@ -102,6 +102,7 @@ mod command;
 mod commands;
 mod decided_requests;
 mod event;
+mod histories;
 mod history;
 mod invariants;
 mod job;
@@ -129,9 +130,9 @@ pub use command::{
     LockRequest, ModelVersion, NodeNumber, ONE_OF_MAX, SeenHolder, UnknownModelVersion,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
-pub use history::{Dated, HOLDS_MAX, History, RUNS_MAX, RecordedHold, RunAttempt};
+pub use history::{Dated, HOLDS_MAX, History, HoldEnd, RUNS_MAX, RecordedHold, RunAttempt};
 pub use invariants::Contradiction;
-pub use job::{HoldEnd, Job, Report, RunOver};
+pub use job::{Job, Report, RunOver};
 pub use lock_api::{
     ClusterId, FencingToken as Token, JobResult, LeaseId, LockName, LockValue as Value, Metadata,
     Mode, NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TokenHash,

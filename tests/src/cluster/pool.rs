@@ -48,19 +48,24 @@ impl Cluster {
                 let _cleaner = delete_after_this_process(cluster.folder());
                 return PooledCluster(Some(Idle { cluster, _cleaner }));
             };
-            if idle.cluster.end_all_leases().await {
+            if idle.cluster.clear().await {
                 return PooledCluster(Some(idle));
             }
         }
     }
 
-    /// Revokes all leases, and returns whether every lock is free now. A lock may stay blocked after a forced release.
-    async fn end_all_leases(&self) -> bool {
+    /// Revokes all leases, forgets all histories, and returns whether every lock is free now. A lock may
+    /// stay blocked after a forced release.
+    async fn clear(&self) -> bool {
         let http = self.http(0);
         for lease in http.list("leases").await {
             let body = json!({"lease_id": lease["lease_id"], "now": true});
             // The answer is 404 if the lease has expired meanwhile.
             http.post(lock_api::path::REVOKE_LEASE, &body).await;
+        }
+        for history in http.list("histories").await {
+            let body = json!({"lock": history["lock"]});
+            http.post(lock_api::path::FORGET, &body).await.expect(200);
         }
         // Wait for all nodes, because a node that lags would show the locks of the last test to the next test.
         self.wait_ready().await;

@@ -94,7 +94,7 @@ fn wait_that_was_asked_for_lasts_through_outages_and_reloads() {
     wait_until("it has given up a request", || count_leases() > 1);
     is_back.store(true, Ordering::SeqCst);
     let output = standby.wait_with_output();
-    assert_ends(&output, 0, &["until --wait is over"]);
+    assert_ends(&output, 0, &["until the wait is over"]);
     assert_eq!(stdout(&output), "active\n");
 }
 

@@ -194,7 +194,7 @@ fn control_c_ends_the_script_that_runs_palisade() {
     for job_control in ["", "set -m;"] {
         let script = format!(
             "{job_control} for i in 1 2; do
-                 palisade lock a -- sh -c 'echo round; exec sleep 600'
+                 palisade lock a -- sh -c 'echo round; while :; do sleep 0.1; done'
              done; echo after"
         );
         let server = healthy();
@@ -294,7 +294,9 @@ fn trapped_control_c_ends_a_script_without_a_trap() {
 
 #[test]
 fn control_c_reaches_a_command_that_leaves_the_group() {
-    let script = "exec palisade lock a -- timeout 600 sh -c 'echo started; sleep 600'";
+    // A shell that is interrupted while it starts a program ends only after that program, so each sleep is short.
+    let script =
+        "exec palisade lock a -- timeout 600 sh -c 'echo started; while :; do sleep 0.1; done'";
     let mut terminal = OnTerminal::start(&healthy(), script);
     terminal.wait_for("started");
     terminal.type_in("\u{3}");

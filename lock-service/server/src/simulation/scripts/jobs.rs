@@ -132,7 +132,7 @@ fn dates_include_an_outage_that_cluster_time_leaves_out() {
         cluster.restart(NODES).await;
         let hold = eventually("the lease expires", async || {
             let hold = history(&client).await["holds"][0].take();
-            (hold["end"] == "expired").then_some(hold)
+            (hold["end"] == "lease_expired").then_some(hold)
         })
         .await;
         let number = |field: &str| hold[field].as_u64().unwrap();
