@@ -181,7 +181,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
         post(path::UPDATE, update, Somewhere("lock")),
         post(path::CANCEL, cancel, Somewhere("lock")),
         post(path::START, one("jobs/f"), OnTheLock("lock")),
-        post(path::FINISH, finish, Somewhere("lock")),
+        post(path::FINISH, finish, OnTheLock("lock")),
         get(path::HISTORY, "lock=jobs/f", OnTheLock("read")),
         get(path::HISTORIES, "", Everywhere("read")),
         get(path::HISTORIES, "prefix=jobs/", OnTheLock("read")),
