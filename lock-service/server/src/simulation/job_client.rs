@@ -80,10 +80,11 @@ impl JobClient {
             until: grant.local_deadline(),
         };
         self.world.judge().begin_hold(self.number, hold);
-        let work = match chance(0.1) {
+        let work = if chance(0.1) {
             // The report meets the end of the lease.
-            true => TTL + random::millis(0..200) - Duration::from_millis(100),
-            false => self.habits.rest_time(),
+            TTL + random::millis(0..200) - Duration::from_millis(100)
+        } else {
+            self.habits.rest_time()
         };
         sleep(work).await;
         self.world.judge().end_hold(self.number);
