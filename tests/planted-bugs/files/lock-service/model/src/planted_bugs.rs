@@ -1,13 +1,13 @@
-//! Bugs that `palisade-jepsen self-test` must find.
+//! Bugs that `palisade-jepsen self-test` or the simulation must find.
 //!
-//! The rules contain no code for these bugs. Each bug changes the state or the command before or after the rules run.
+//! The rules contain no code for a [`ModelBug`]. It changes the state or the command before or after the rules run.
 
 use std::collections::BTreeSet;
 
 use crate::state::{LockTable, change_lock};
 use crate::{
-    Command, Entry, EntryOutcome, Frozen, LeaseId, LockName, Position, Released, RequestId,
-    Response, Timestamp, Token,
+    Command, Entry, EntryOutcome, Frozen, JobResult, LeaseId, LockName, Position, Released,
+    RequestId, Response, Timestamp, Token,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +78,15 @@ impl ModelBug {
             _ => {}
         }
         table.freeze()
+    }
+}
+
+/// The result that a run remembers of its last attempt.
+pub(crate) fn result_of_attempt(reported: Option<JobResult>) -> Option<JobResult> {
+    match std::env::var("PALISADE_PLANTED_BUG").as_deref() {
+        Ok("success-is-forgotten") => None,
+        Ok("unfinished-run-is-done") => reported.or(Some(JobResult::Succeeded)),
+        _ => reported,
     }
 }
 
