@@ -13,6 +13,7 @@ mod details;
 mod duration;
 mod exit;
 mod health;
+mod help;
 mod history;
 mod hold;
 mod inspect;
@@ -42,7 +43,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 use user_input::unquote;
@@ -62,7 +63,8 @@ fn main() -> ExitCode {
         _ => {}
     }
     clean_environment();
-    let arguments = match Arguments::try_parse() {
+    let matches = help::parser().try_get_matches();
+    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(mut error) => {
             add_tip(&mut error);

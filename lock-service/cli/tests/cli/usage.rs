@@ -68,8 +68,38 @@ fn output_is_lost_only_for_a_closed_pipe() {
     }
 }
 
+/// The commands that a help text lists under this heading, except `help`.
+fn commands_under<'a>(heading: &'a str, help: &'a str) -> impl Iterator<Item = &'a str> {
+    help.lines()
+        .skip_while(move |line| *line != heading)
+        .skip(1)
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !name.is_empty() && *name != "help")
+}
+
 #[test]
-fn manual_has_a_page_for_each_command() {
+fn help_groups_the_commands() {
+    for asked in ["--help", "-h", "help"] {
+        let help = print(&[asked]);
+        let under = |heading| commands_under(heading, &help).collect::<Vec<_>>();
+        assert!(under("Commands for users:").contains(&"lock"), "{help}");
+        assert!(
+            under("Commands for operators:").contains(&"members"),
+            "{help}"
+        );
+        // A new command appears here until it gets a group.
+        assert_eq!(
+            under("Other commands:"),
+            ["login", "logout", "completions", "man"]
+        );
+        assert!(!help.contains('\x1b'), "colours in a pipe: {help:?}");
+    }
+}
+
+/// The pages are made from all commands, so this also finds a command that the help leaves out.
+#[test]
+fn help_and_manual_have_each_command() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("share/man1");
     let said = print(&["man", "--out", out.to_str().unwrap()]);
@@ -79,22 +109,16 @@ fn manual_has_a_page_for_each_command() {
         .collect();
     let count = format!("{} pages in", pages.len());
     assert!(said.starts_with(&count), "{said}");
-    // The help lists the commands after the heading "Commands:", each indented by two spaces.
-    let commands_of = |help: String| {
-        help.lines()
-            .skip_while(|line| *line != "Commands:")
-            .skip(1)
-            .take_while(|line| !line.is_empty())
-            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
-            .filter(|name| !name.is_empty() && *name != "help")
-            .map(str::to_owned)
-            .collect::<Vec<_>>()
-    };
+
+    let help = print(&["--help"]);
     let mut expected = BTreeSet::from(["palisade.1".to_owned()]);
-    for command in commands_of(print(&["--help"])) {
+    for command in commands_under("Commands for users:", &help)
+        .chain(commands_under("Commands for operators:", &help))
+        .chain(commands_under("Other commands:", &help))
+    {
         expected.insert(format!("palisade-{command}.1"));
-        if ["members", "token"].contains(&command.as_str()) {
-            for change in commands_of(print(&[&command, "--help"])) {
+        if ["members", "token"].contains(&command) {
+            for change in commands_under("Commands:", &print(&[command, "--help"])) {
                 expected.insert(format!("palisade-{command}-{change}.1"));
             }
         }
