@@ -158,7 +158,7 @@ pub struct ForceReleaseRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndDelayRequest {
-    /// The lock that is delayed.
+    /// The lock that is blocked.
     pub lock: LockName,
 }
 

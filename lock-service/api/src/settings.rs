@@ -60,7 +60,7 @@ settings! {
     decided_max,
     /// How many leases can be live at once.
     leases_max,
-    /// How many locks can exist (be held, waited for or delayed) at once.
+    /// How many locks can exist (be held, waited for or blocked) at once.
     locks_max,
     /// How many requests can wait for one lock.
     queue_max,
@@ -98,7 +98,7 @@ pub struct Quota {
     pub tombstones_max: u64,
     /// Places in the queues of locks. A request that waits for three locks has three places.
     pub queue_places_max: u64,
-    /// Places in queues, plus locks that are held or delayed. This limit applies since model version 4.
+    /// Places in queues, plus locks that are held or blocked. This limit applies since model version 4.
     #[serde(default)]
     pub locks_max: u64,
 }
@@ -117,7 +117,7 @@ pub struct ChangeQuotaRequest {
     /// Places in the queues of locks.
     #[serde(default, deserialize_with = "optional")]
     pub queue_places_max: Option<u64>,
-    /// Places in queues, plus locks that are held or delayed. This limit needs model version 4.
+    /// Places in queues, plus locks that are held or blocked. This limit needs model version 4.
     #[serde(default, deserialize_with = "optional")]
     pub locks_max: Option<u64>,
 }
@@ -133,7 +133,7 @@ pub struct QuotaUsage {
     pub tombstones: u64,
     /// Places in the queues of locks.
     pub queue_places: u64,
-    /// Locks that the access token's leases hold, plus locks that are delayed because of these leases, plus the
+    /// Locks that the access token's leases hold, plus locks that are blocked because of these leases, plus the
     /// histories that they have begun.
     #[serde(default)]
     pub locks: u64,

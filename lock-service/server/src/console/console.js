@@ -114,10 +114,10 @@ const shortId = (id) => id.slice(0, 8);
 const owner = (named) => named || 'somebody without a name';
 
 const DELAYS = {
-  delayed: 'delayed after its holder failed',
-  held_back: 'held back, because an administrator ended a lease',
+  delayed: 'blocked after its holder failed',
+  held_back: 'blocked, because an administrator ended a lease',
   minimum_hold: 'kept for its minimum hold',
-  restored: 'held back, because the cluster was restored from a backup',
+  restored: 'blocked, because the cluster was restored from a backup',
 };
 
 const ago = (ms) => (ms < 1000 ? 'just now' : `${duration(ms)} ago`);
@@ -435,7 +435,7 @@ function drawLocks(data) {
   const shown = { all: data.all, waited: data.waited, delayed: data.delayed }[state.show];
   return [
     h('div', { class: 'search' }, searchField('lock or owner'),
-      h('div', { class: 'filters' }, filter('all', 'All', data.all), filter('waited', 'Waited for', data.waited), filter('delayed', 'Delayed', data.delayed))),
+      h('div', { class: 'filters' }, filter('all', 'All', data.all), filter('waited', 'Waited for', data.waited), filter('delayed', 'Blocked', data.delayed))),
     data.rows.length > 0
       ? h('table', { class: 'fold' },
         h('thead', null, h('tr', null, h('th', null, 'Lock'), h('th', null, 'Mode'), h('th', null, 'Holder'), h('th', { class: 'number' }, 'Held for'), h('th', { class: 'number' }, 'Waiting'))),
@@ -448,7 +448,7 @@ function drawLocks(data) {
 function emptyLocks(data) {
   if (searched()) return `No lock or owner contains “${searched()}”.`;
   if (state.show === 'waited') return 'Nobody waits for a lock.';
-  if (state.show === 'delayed') return 'No lock is delayed or held back.';
+  if (state.show === 'delayed') return 'No lock is blocked.';
   return [h('p', null, 'No lock is held.'), h('p', null, 'To see one here: ', h('code', null, 'palisade lock demo -- sleep 60'))];
 }
 
@@ -833,7 +833,7 @@ function drawCluster(data) {
     h('h2', null, data.missing.length > 0 ? `Recently, without the requests to ${data.missing.join(', ')}` : 'Recently'),
     h('div', { class: 'charts' },
       chart('Locking requests a second', rate, data, (value) => value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 2 : 0 })),
-      chart('99 of 100 writes take less than', data.write_p99_seconds, data, (value) => (value < 1 ? `${value * 1000} ms` : `${value} s`)),
+      chart('p99 latency of writes', data.write_p99_seconds, data, (value) => (value < 1 ? `${value * 1000} ms` : `${value} s`)),
       leadership(data)),
     cluster && h('p', { class: 'quiet foot' }, 'Cluster ', h('code', null, cluster.cluster_id), `, term ${cluster.term}`),
   ];
