@@ -14,12 +14,15 @@ use regex_lite::{Regex, escape};
 /// Random values: hexadecimal of 12 or 32 digits, or a number of 15 digits or more.
 const ID: &str = r"\b(?:[0-9a-f]{32}|[0-9a-f]{12}|[0-9]{15,})\b";
 
+/// In a date such as `2026-12-28T03:00:01Z`, the day and the hour are one word.
+const NUMBER: &str = "[0-9]+(?:T[0-9]+)?";
+
 /// Finds the parts of the shown output that need not match literally.
 static SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
     let lines = r"(?P<lines>(?m:^ *\.\.\.$))";
     let varying = r#"(?P<before>_ms":|osition":"|\bpid )[0-9.]+"#;
     let special =
-        format!(r"{lines}|(?P<any>\.\.\.)|{varying}|(?P<id>{ID})|(?P<number>\b[0-9]+)|[ \t]+");
+        format!(r"{lines}|(?P<any>\.\.\.)|{varying}|(?P<id>{ID})|(?P<number>\b{NUMBER})|[ \t]+");
     Regex::new(&special).unwrap()
 });
 
@@ -57,7 +60,7 @@ impl Bindings {
             } else if special.name("number").is_none() {
                 pattern += r"[ \t]+";
             } else if numbers_vary {
-                pattern += "[0-9]+";
+                pattern += NUMBER;
             } else {
                 pattern += whole.as_str();
             }
