@@ -214,8 +214,15 @@ fn quote_names(arguments: &RequestArguments) -> String {
 
 /// Whether the error means that somebody else holds the lock. During the wait after a restore, nobody holds it.
 fn is_held_by_others(error: &Error) -> bool {
-    let code = error.code();
-    let is_taken = matches!(code, Some(ErrorCode::LockHeld | ErrorCode::WaitTimeout));
+    let Error::Refused { problem } = error else {
+        return false;
+    };
+    let is_taken = match problem.code {
+        ErrorCode::LockHeld => true,
+        // Otherwise an outage has ended the request's lease, or its grant.
+        ErrorCode::WaitTimeout => problem.lease_end.is_none() && problem.token.is_none(),
+        _ => false,
+    };
     is_taken && exit::status_of(error) == exit::NOT_ACQUIRED
 }
 

@@ -507,10 +507,17 @@ async fn acquire_in_session(
 async fn pause_before_new_wait(
     client: &Client,
     wait_until: BootTime,
-    error: Error,
+    mut error: Error,
 ) -> Result<u64, Error> {
     let left = wait_until.saturating_since(client.now());
-    if left < SHORTEST_NEW_WAIT || !has_wait_ended_early(&error) {
+    if !has_wait_ended_early(&error) {
+        return Err(error);
+    }
+    if left < SHORTEST_NEW_WAIT {
+        // For the caller, the lock was not free in time. The detail still tells how the last request has ended.
+        if let Error::Refused { problem } = &mut error {
+            problem.code = ErrorCode::WaitTimeout;
+        }
         return Err(error);
     }
     tracing::info!(%error, "the wait ended early; asking again");

@@ -218,6 +218,15 @@ def one_of_believes_only_one_lock_of_its_list(user: User) -> None:
 
 
 @case()
+def wait_that_ends_early_with_no_time_left_is_a_timeout(user: User) -> None:
+    user.open(healthy)
+    for code in ("grant_ended", "lease_ended"):
+        user.nodes.script = always(ACQUIRE, reply(problem(409, code)))
+        answer = user.lock(timeout_ms=500)
+        assert answer.get("error") == "held", (code, answer)
+
+
+@case()
 def release_is_repeated_after_a_foreign_answer(user: User) -> None:
     user.open(at_first(RELEASES, change(lease_id=OTHER_ID, tokens=[{"token": 7, "was_held": True}])))
     user.hold()
