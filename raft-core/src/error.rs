@@ -131,6 +131,18 @@ pub enum ReadError {
     Behind,
 }
 
+/// Why [`Node::wait_for_state`](crate::Node::wait_for_state) has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// This node's state did not meet the condition before the deadline. The cluster's may, if this node is behind.
+    #[error("this node's state did not meet the condition before the deadline")]
+    TimedOut,
+    /// This node applies no more commands. [`RaftNode::failure`](crate::RaftNode::failure) says why.
+    #[error("this node has stopped")]
+    Stopped,
+}
+
 /// Why the states of the members were not compared.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -116,7 +116,8 @@ pub enum StartError {
     /// The cluster does not add this node, for example because a member has its name.
     #[error("the cluster rejects this node: {0}")]
     Rejected(MembershipError),
-    /// The node failed before it had finished starting.
+    /// The node failed before it had finished starting. [`NodeFailure::Machine`] means that the code of the state
+    /// machine must be corrected, and that the data is intact.
     #[error("raft cannot start: {0}")]
     Failed(NodeFailure),
 }
@@ -142,6 +143,9 @@ impl StartError {
             | Self::DirectoryOfAnotherMember { .. }
             | Self::SecondCluster(_) => Self::Configuration(self.to_string()),
             Self::Removed { .. } | Self::Rejected(_) => Self::NotAMember(self.to_string()),
+            Self::Failed(NodeFailure::Machine(failure @ MachineFailure::Restore(_))) => {
+                Self::Storage(failure.into())
+            }
             Self::Failed(failure) => Self::Raft(failure.to_string()),
             Self::Configuration(_)
             | Self::InUse(_)
@@ -168,8 +172,8 @@ pub enum NodeFailure {
     /// The node has begun a cluster alone, and one of its peers is in another.
     #[error("{0}")]
     SecondCluster(Box<SecondCluster>),
-    /// The node's data contradicts the cluster's. It cannot start again with its data directory. The text says how the
-    /// data differs.
+    /// The node's data contradicts the cluster's. This build cannot start again with its data directory. The text says
+    /// how the data differs, and whether a corrected build can.
     #[error("{}", divergence_message(.0))]
     Diverged(String),
     /// The node's data contradicts the leader's, and it is not known which is right. The node can start again. The text

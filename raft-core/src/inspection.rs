@@ -10,9 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::with_context;
 use crate::failure::{StartError, divergence_message};
-use crate::machine::{MachineFailure, StateMachine, decode_command, for_each_command};
+use crate::machine::{
+    Build, MachineFailure, StateMachine, decode_command, for_each_command, restore_machine,
+};
 use crate::membership::Membership;
 use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS};
+use crate::storage::diverged_builds;
 use crate::storage::log::{Examined, check_snapshot, examine};
 use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
 use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
@@ -113,13 +116,16 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
         }
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
     };
-    let mut state = |_, body: &mut dyn Read| machine.restore(body).map(drop);
+    let mut state = |_, body: &mut dyn Read| restore_machine(machine, body).map(drop);
     let mut seen = verify_with(directory, &mut state, &mut command)?;
     if let Some(snapshot) = &seen.snapshot {
         let version = SnapshotFile::open(&snapshot.path)?.command_version()?;
         let too_old = MachineFailure::check_version(version, M::COMMAND_VERSION).err();
         seen.problems.extend(too_old.map(|it| it.to_string()));
     }
+    let diverged = diverged_builds::reason(directory, Build::of::<M>().code)?;
+    seen.problems
+        .extend(diverged.as_deref().map(divergence_message));
     Ok(seen)
 }
 
@@ -160,6 +166,7 @@ pub(crate) fn inspect(
     if identity.log_made && !log.exists() {
         problems.push("its log is missing".to_owned());
     }
+    let is_readable = found.is_ok();
     let found = found.unwrap_or_else(|error| {
         problems.push(error.to_string());
         None
@@ -167,7 +174,10 @@ pub(crate) fn inspect(
     let (snapshot, in_snapshot) = found.unzip();
     let contents = examined.contents.unwrap_or_default();
     let covered = snapshot.as_ref().and_then(|snapshot| snapshot.last);
-    if let Err(missing) = check_snapshot(contents.purged, covered.map(|last| last.index)) {
+    // A snapshot that cannot be read is not missing.
+    if is_readable
+        && let Err(missing) = check_snapshot(contents.purged, covered.map(|last| last.index))
+    {
         problems.push(missing.to_string());
     }
     let index = |log_id: LogId| log_id.index;

@@ -59,7 +59,7 @@ pub use cluster::divergence::state_check::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;
-pub use error::{BackupError, CompareError, DataFault, ProposeError, ReadError};
+pub use error::{BackupError, CompareError, DataFault, ProposeError, ReadError, WaitError};
 pub use failure::{NodeFailure, SecondCluster, StartError};
 pub use inspection::{Inspection, LogPosition, SnapshotRecord, SyncedMark, VoteRecord, verify};
 pub use machine::{

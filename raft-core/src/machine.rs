@@ -2,20 +2,24 @@
 //!
 //! Nothing here touches a log, a file or a socket.
 
+mod build;
 mod encoding;
 mod erased;
 mod failure;
 mod skipped_fields;
+mod snapshot_errors;
 
 use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub(crate) use self::build::Build;
 pub(crate) use self::encoding::encode_readable;
 pub(crate) use self::erased::{ErasedMachine, ErasedResponse, decode_command, for_each_command};
 pub use self::failure::MachineFailure;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use self::failure::catch_panic;
+pub(crate) use self::snapshot_errors::{freeze_machine, restore_machine};
 use crate::types::FIRST_COMMAND_VERSION;
 
 /// A command's position in the log, and the stamp that the leader gave to its entry.
@@ -69,8 +73,8 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Sen
 /// memory twice while a node installs the leader's snapshot, or if `freeze` copies it.
 pub trait StateMachine: Send + Sync + Sized + 'static {
     /// The replicated command. Its encoding ([postcard](https://docs.rs/postcard)) is a disk
-    /// format: append variants, never reorder or change them. Give each new variant a higher
-    /// [version](Self::version_of).
+    /// format: append variants, and never reorder them or change their fields. Give each new variant a
+    /// higher [version](Self::version_of).
     ///
     /// postcard cannot read `serde_json::Value`, nor types with `flatten`, `untagged`, `tag` or `skip_serializing_if`.
     /// [`propose`](crate::Node::propose) refuses such a command.
@@ -79,7 +83,15 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     type Response: Send + 'static;
 
     /// The highest [version](Self::version_of) of commands that this build understands. 1 by default.
+    ///
+    /// Also raise it if the bytes of [`freeze_for_comparison`](Self::freeze_for_comparison) change, because only nodes
+    /// of the same version compare their states.
     const COMMAND_VERSION: u32 = FIRST_COMMAND_VERSION;
+
+    /// Promises that all builds with the same [`COMMAND_VERSION`](Self::COMMAND_VERSION) compute the same state, for
+    /// example because your tests compare each release with the earlier ones. A node whose state differs from a
+    /// majority's then never starts again, not even with another build. `false` by default.
+    const BUILDS_AGREE: bool = false;
 
     /// Applies one committed command.
     ///
@@ -109,9 +121,15 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     ///
     /// All nodes must skip the same commands. If any node has applied the command, the nodes diverge. So skip only a
     /// command that fails everywhere. Stop skipping before you restore a backup, because later indexes are used again.
+    ///
+    /// In a session, each retry of the command gets [`SessionError::Skipped`](crate::SessionError::Skipped).
     fn is_skipped(&self, _entry: EntryContext) -> bool {
         false
     }
+
+    /// Gets the encoding of a command that is skipped, so that [`Sessions`](crate::Sessions) can refuse its retries.
+    #[doc(hidden)]
+    fn note_skipped(&mut self, _command: &[u8]) {}
 
     /// Returns the priority of a command. Called on the node that proposes the command. [`Priority::Normal`] by
     /// default.
@@ -132,11 +150,15 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     }
 
     /// Captures the current state, so that the members can compare hashes of it: 10 s after an election or the
-    /// return of a member, every five minutes, and in [`compare_states`](crate::RaftNode::compare_states). A node whose
-    /// hash differs from a majority's stops for good.
+    /// return of a member, every five minutes, and in [`compare_states`](crate::RaftNode::compare_states). Only nodes
+    /// with the same [`COMMAND_VERSION`](Self::COMMAND_VERSION) are compared.
     ///
-    /// So equal states must give equal bytes on every node, and in every build that can be a member. If the snapshots
-    /// of your machine are like that, return `Some(self.freeze())`. With the default, `None`, nothing is compared.
+    /// A node whose hash differs from a majority's stops. If it runs another build than they do, the failure is
+    /// [`MachineFailure::BuildsDisagree`]. Otherwise it is [`NodeFailure::Diverged`](crate::NodeFailure::Diverged), and
+    /// only another build can start with its data.
+    ///
+    /// So equal states must give equal bytes on every node. If the snapshots of your machine are like that, return
+    /// `Some(self.freeze())`. With the default, `None`, nothing is compared.
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
         None
     }
@@ -147,7 +169,9 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 
     /// Builds the machine that `snapshot` describes. `self` is the machine that will be replaced: copy from it whatever
     /// is not part of the state, such as channels. Reads of `self` continue until the new machine replaces it. Fails if
-    /// the bytes are not a snapshot of this machine. The node then stops and reports the error.
+    /// the bytes are not a snapshot of this machine. The node then stops with [`MachineFailure::Restore`].
+    ///
+    /// It must read the snapshots of all earlier builds that may have written one, or a backup.
     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self>;
 }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{corrupt_data, with_context};
 use crate::failure::StartError;
-use crate::machine::{EntryContext, SnapshotWriter, StateMachine};
+use crate::machine::{EntryContext, SnapshotWriter, StateMachine, freeze_machine, restore_machine};
 use crate::storage::checksummed_file;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::snapshots::SnapshotStore;
@@ -74,7 +74,7 @@ pub(super) fn read_backup<M: StateMachine>(
     let read = || -> io::Result<_> {
         let file = Arc::new(File::open(path)?);
         let info = checksummed_file::verify(&file, BACKUP, "its header")?;
-        let state = machine.restore(&mut checksummed_file::body(&file, BACKUP)?)?;
+        let state = restore_machine(machine, &mut checksummed_file::body(&file, BACKUP)?)?;
         Ok((info, state))
     };
     let what = format!("backup {}", path.display());
@@ -88,8 +88,9 @@ pub(super) fn read_backup<M: StateMachine>(
 /// keep guarantees that the old cluster has given, or to reject the backup.
 ///
 /// # Errors
-/// [`StartError::Storage`] if the backup is damaged. [`StartError::Configuration`] if `prepare` fails or the directory
-/// is not empty. Files that an interrupted restore has left in the directory are no error.
+/// [`StartError::Storage`] if the backup is damaged, or if the machine's `restore` fails.
+/// [`StartError::Configuration`] if `prepare` fails or the directory is not empty.
+/// Files that an interrupted restore has left in the directory are no error.
 pub fn restore<M: StateMachine>(
     backup: &Path,
     directory: &Path,
@@ -119,7 +120,7 @@ pub fn restore<M: StateMachine>(
         &info,
         entry.index,
         M::COMMAND_VERSION,
-        state.freeze(),
+        freeze_machine(&state),
     )?;
     Ok(Restored {
         cluster,

@@ -13,7 +13,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
-use super::divergence::state_check::HASH_TIMEOUT;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::apply::install_snapshot;
 use crate::consensus::reads::confirm_read_index;
@@ -126,10 +125,10 @@ impl PeerRequests {
                 Ok(index) => Reply::Checkpoint { index },
                 Err(error) => Reply::Failed(error.to_string()),
             }),
-            Request::StateHash { index } => {
-                let hash = self.hashes.wait_for(index, HASH_TIMEOUT).await;
-                Ok(Reply::StateHash(hash))
-            }
+            Request::StateHash { index, build } => Ok(self
+                .divergence
+                .answer_hash(&self.hashes, index, build)
+                .await),
             Request::CommandVersion => {
                 let version = self.coordinator.machine.command_version();
                 Ok(Reply::CommandVersion(version))

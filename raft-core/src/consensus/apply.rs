@@ -174,6 +174,13 @@ impl<R: Runtime> Drop for Applier<R> {
     }
 }
 
+/// Notes the reason of an error in `failure`, if the machine is to blame.
+fn note_machine_failure(failure: &OnceLock<MachineFailure>, error: &io::Error) {
+    if let Some(of_machine) = MachineFailure::of(error) {
+        failure.get_or_init(|| of_machine.clone());
+    }
+}
+
 /// Passes a snapshot from the leader to openraft. Fails if the node has stopped.
 pub(crate) async fn install_snapshot<R: Runtime>(
     raft: &Raft<TypeConfig<R>, Applier<R>>,
@@ -203,6 +210,7 @@ pub(crate) struct Builder {
     command_version: u32,
     snapshots: SnapshotStore,
     log: Arc<dyn SyncLog>,
+    failure: Arc<OnceLock<MachineFailure>>,
 }
 
 impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for Builder {
@@ -216,7 +224,9 @@ impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for Builder {
             .ok_or_else(|| io::Error::other("this frozen state was built already"))?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let version = self.command_version;
-        let partial = R::blocking(move || snapshots.build(&meta, version, writer)).await?;
+        let partial = R::blocking(move || snapshots.build(&meta, version, writer))
+            .await
+            .inspect_err(|error| note_machine_failure(&self.failure, error))?;
         self.log.sync().await?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let file = R::blocking(move || snapshots.adopt(partial, &meta)).await?;
@@ -281,6 +291,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
             command_version: self.command_version,
             snapshots: self.snapshots.clone(),
             log: self.log.clone(),
+            failure: self.failure.clone(),
         }
     }
 
@@ -299,7 +310,9 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
         let command_version = R::blocking(move || source.command_version()).await?;
         self.check_version(command_version)?;
         let (machine, source) = (self.machine.clone(), received.file()?);
-        let replace = R::blocking(move || machine.restore(&mut source.body()?)).await?;
+        let replace = R::blocking(move || machine.restore(&mut source.body()?))
+            .await
+            .inspect_err(|error| note_machine_failure(&self.failure, error))?;
         self.log.sync().await?;
         let (snapshots, adopted) = (self.snapshots.clone(), meta.clone());
         R::blocking(move || snapshots.adopt(received, &adopted)).await?;

@@ -3,13 +3,16 @@
 
 use std::any::Any;
 use std::io::{self, Read};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use parking_lot::RwLock;
 
 use super::encoding::encode_readable;
 use super::failure::{MachineFailure, catch_panic};
-use super::{EntryContext, MachineError, SnapshotWriter, StateMachine};
+use super::{
+    Build, EntryContext, MachineError, SnapshotWriter, StateMachine, freeze_machine,
+    restore_machine,
+};
 use crate::types::{LogId, Proposal, ProposalId};
 
 /// Calls `each` for every command of an entry, in order.
@@ -41,12 +44,24 @@ pub(crate) fn decode_command<M: StateMachine>(
         tracing::warn!(entry.index, entry.ordinal, "skipping a command");
         return Ok(None);
     }
-    postcard::from_bytes(command)
-        .map(Some)
-        .map_err(|error| MachineFailure::Unreadable {
+    let (command, unread) =
+        postcard::take_from_bytes(command).map_err(|error| MachineFailure::Unreadable {
             entry,
             message: error.to_string(),
-        })
+        })?;
+    // This cannot stop the node: a program that has removed a last field still has such commands in its log.
+    if !unread.is_empty() {
+        static REPORTED: Once = Once::new();
+        REPORTED.call_once(|| {
+            tracing::error!(
+                entry.index,
+                entry.ordinal,
+                "this build ignores the end of a command, and may compute another state than the build that wrote \
+                 it. Add a variant instead of changing the fields of an old one. This is logged only once"
+            );
+        });
+    }
+    Ok(Some(command))
 }
 
 /// The response of an [`ErasedMachine`]. [`Node::propose`](crate::Node::propose) restores its type.
@@ -59,6 +74,8 @@ pub(crate) type Replacement = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 /// openraft is compiled only in this crate, and not again in every crate that has a state machine.
 pub(crate) trait ErasedMachine: Send + Sync {
     fn command_version(&self) -> u32;
+    /// Blocking.
+    fn build(&self) -> Build;
     /// Returns `None` if the machine skips the command.
     fn apply(
         &self,
@@ -79,13 +96,19 @@ impl<M: StateMachine> ErasedMachine for RwLock<M> {
         M::COMMAND_VERSION
     }
 
+    fn build(&self) -> Build {
+        Build::of::<M>()
+    }
+
     fn apply(
         &self,
         entry: EntryContext,
         command: &[u8],
     ) -> Result<Option<ErasedResponse>, MachineFailure> {
         let applied = catch_panic(|| {
-            let Some(command) = decode_command(&*self.read(), entry, command)? else {
+            let decoded = decode_command(&*self.read(), entry, command)?;
+            let Some(command) = decoded else {
+                self.write().note_skipped(command);
                 return Ok(None);
             };
             match self.write().apply(entry, command) {
@@ -107,18 +130,18 @@ impl<M: StateMachine> ErasedMachine for RwLock<M> {
     }
 
     fn freeze(&self) -> SnapshotWriter {
-        call("freeze", || self.read().freeze()).unwrap_or_else(failing_writer)
+        freeze_machine(&*self.read())
     }
 
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
         call("freeze_for_comparison", || {
             self.read().freeze_for_comparison()
         })
-        .unwrap_or_else(|error| Some(failing_writer(error)))
+        .unwrap_or_else(|error| Some(Box::new(|_| Err(error))))
     }
 
     fn restore(self: Arc<Self>, snapshot: &mut dyn Read) -> io::Result<Replacement> {
-        let restored = call("restore", || self.read().restore(snapshot))??;
+        let restored = restore_machine(&*self.read(), snapshot)?;
         Ok(Box::new(move || {
             Box::new(std::mem::replace(&mut *self.write(), restored))
         }))
@@ -134,10 +157,6 @@ fn call<T>(method: &str, work: impl FnOnce() -> T) -> io::Result<T> {
     })
 }
 
-fn failing_writer(error: io::Error) -> SnapshotWriter {
-    Box::new(|_| Err(error))
-}
-
 fn encode_if_understood<M: StateMachine>(
     command: Option<M::Command>,
     version: u32,
@@ -146,4 +165,28 @@ fn encode_if_understood<M: StateMachine>(
         .filter(|command| M::version_of(command) <= version)
         .map(|command| encode_readable(&command).map_err(io::Error::other))
         .transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::register::Register;
+
+    #[test]
+    fn decode_command_accepts_and_reports_bytes_that_are_left_over() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+        let entry = EntryContext {
+            index: 4,
+            ordinal: 0,
+            term: 1,
+            stamp: 0,
+        };
+        let decoded = tracing::subscriber::with_default(subscriber.finish(), || {
+            decode_command(&Register::default(), entry, &[7, 1])
+        });
+        assert_eq!(decoded, Ok(Some(7)));
+        let logged = std::fs::read_to_string(log.path()).unwrap();
+        assert!(logged.contains("ignores the end of a command"), "{logged}");
+    }
 }

@@ -5,10 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::EntryContext;
 
-/// Why this node's state machine cannot continue. The node has stopped, and its log is intact: each start applies the
-/// same entry again.
+/// Why this node's state machine cannot continue. The node has stopped. Its data is intact, and a corrected build can
+/// start with it.
 ///
-/// To return to service, start all nodes with a build in which the entry succeeds. Either correct
+/// If a command has failed, each start applies it again. Start all nodes with a build in which it succeeds: correct
 /// [`apply`](crate::StateMachine::apply), or leave the command out with
 /// [`is_skipped`](crate::StateMachine::is_skipped).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +61,25 @@ pub enum MachineFailure {
         /// The version of this build.
         understood: u32,
     },
+    /// [`restore`](crate::StateMachine::restore) failed or panicked, with a snapshot whose checksum is right.
+    #[error(
+        "the state machine's `restore` cannot read an intact snapshot: {0}. Keep the data, and start with a build \
+         whose `restore` reads what `freeze` has written"
+    )]
+    Restore(String),
+    /// [`freeze`](crate::StateMachine::freeze) or its writer failed or panicked, although the file could be written.
+    #[error(
+        "the state machine's `freeze` cannot write a snapshot: {0}. Keep the data, and start with a corrected build"
+    )]
+    Freeze(String),
+    /// This node's state differs from that of nodes which run another build with the same
+    /// [`COMMAND_VERSION`](crate::StateMachine::COMMAND_VERSION). The text says how.
+    #[error(
+        "two builds of the state machine disagree, although they have the same `COMMAND_VERSION`: {0}. Keep the data. \
+         If the new build changes the type or the encoding of the state, raise its `COMMAND_VERSION`. If it changes \
+         what an old command does, go back to the old build, and add a new command instead"
+    )]
+    BuildsDisagree(String),
 }
 
 impl MachineFailure {
@@ -70,8 +89,16 @@ impl MachineFailure {
             Self::Panicked { entry, .. }
             | Self::Failed { entry, .. }
             | Self::Unreadable { entry, .. } => Some(*entry),
-            Self::AfterElection(_) | Self::OldBuild { .. } => None,
+            Self::AfterElection(_)
+            | Self::OldBuild { .. }
+            | Self::Restore(_)
+            | Self::Freeze(_)
+            | Self::BuildsDisagree(_) => None,
         }
+    }
+
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
     }
 
     /// Fails if a build that understands this version of commands is too old for a cluster that needs that one.

@@ -6,7 +6,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Priority;
+use crate::machine::{Build, Priority};
 use crate::membership::{ForwardedRequest, MembershipReply};
 use crate::status::{NodeProgress, default_if_absent};
 use crate::storage::data_directory::{Bootstrap, InitialMember};
@@ -92,6 +92,9 @@ pub(crate) enum Request {
     /// Asks for the hash of the state at the checkpoint `index`.
     StateHash {
         index: u64,
+        /// The caller's. Older builds neither send nor read it.
+        #[serde(deserialize_with = "default_if_absent")]
+        build: Option<Build>,
     },
     /// Says that the caller stops, because its data contradicts the cluster's.
     Diverged,
@@ -146,7 +149,42 @@ pub(crate) enum Reply {
     Checkpoint {
         index: u64,
     },
-    StateHash(Option<StateHash>),
+    StateHash {
+        hash: Option<StateHash>,
+        /// The build that has computed the hash. Older builds neither send nor read it.
+        #[serde(deserialize_with = "default_if_absent")]
+        build: Option<Build>,
+    },
     Noted,
     CommandVersion(u32),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_about_hashes_only_append_the_build() {
+        let (old_request, old_reply) = ([16, 9], [&[17, 1][..], &[7; 16]].concat());
+        let hash = Some(StateHash([7; 16]));
+        assert!(matches!(
+            postcard::from_bytes(&old_request),
+            Ok(Request::StateHash {
+                index: 9,
+                build: None
+            })
+        ));
+        assert!(matches!(
+            postcard::from_bytes(&old_reply),
+            Ok(Reply::StateHash { hash: read, build: None }) if read == hash
+        ));
+        let build = Some(Build {
+            version: 1,
+            code: None,
+        });
+        let request = postcard::to_allocvec(&Request::StateHash { index: 9, build });
+        let reply = postcard::to_allocvec(&Reply::StateHash { hash, build });
+        assert!(request.unwrap().starts_with(&old_request));
+        assert!(reply.unwrap().starts_with(&old_reply));
+    }
 }

@@ -36,7 +36,7 @@ use crate::consensus::pending::Applied;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
 use crate::consensus::state_hashes::StateHashes;
-use crate::error::{BackupError, CompareError, ProposeError, ReadError};
+use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
 use crate::failure::{NodeFailure, StartError};
 use crate::machine::{
     ErasedResponse, MachineFailure, Priority, Stamper, StateMachine, encode_readable,
@@ -201,6 +201,35 @@ impl<M: StateMachine> Node<M> {
     pub fn read<T>(&self, read: impl FnOnce(&M) -> T) -> T {
         read(&self.machine.read())
     }
+
+    /// Waits until `find` returns `Some` for this node's machine, as a long poll does. Calls `find` at once, and again
+    /// whenever the node has applied entries or a snapshot. Cancellation safe.
+    ///
+    /// `find` may not see a state that lasts only for a moment, so wait for something that stays, such as a higher
+    /// revision. As with [`read`](Self::read), keep it short, and call [`read_barrier`](RaftNode::read_barrier) first
+    /// if the state must not be older than this call.
+    pub async fn wait_for_state<T>(
+        &self,
+        deadline: std::time::Instant,
+        mut find: impl FnMut(&M) -> Option<T>,
+    ) -> Result<T, WaitError> {
+        let mut applied = self.router.applied.clone();
+        let found = async {
+            loop {
+                // Before the read, so that no entry is missed between the read and the wait.
+                drop(applied.borrow_and_update());
+                if !self.is_intact() {
+                    return Err(WaitError::Stopped);
+                }
+                if let Some(found) = self.read(&mut find) {
+                    return Ok(found);
+                }
+                applied.changed().await.map_err(|_| WaitError::Stopped)?;
+            }
+        };
+        let found = timeout_at(deadline.into(), found).await;
+        found.unwrap_or(Err(WaitError::TimedOut))
+    }
 }
 
 impl RaftNode {
@@ -256,7 +285,7 @@ impl RaftNode {
         match self.divergence.finding() {
             Finding::None => {}
             // The process must not end before the data directory is marked.
-            Finding::Stopping { .. } => return None,
+            Finding::Stopping(..) => return None,
             Finding::Stopped(failure) => return Some(failure),
         }
         if let State::Removed(failure) = &*self.self_membership.borrow() {
@@ -417,11 +446,15 @@ impl RaftNode {
     ) -> Result<(), ReadError> {
         let mut applied = self.router.applied.clone();
         let reached = applied.wait_until(|applied| applied.index() >= Some(index));
-        let is_intact = || !self.divergence.is_found() && self.machine_failure.get().is_none();
         match timeout_at(Instant::from_std(deadline), reached).await {
-            Ok(Ok(_)) if is_intact() => Ok(()),
+            Ok(Ok(_)) if self.is_intact() => Ok(()),
             Ok(_) | Err(_) => Err(ReadError::Behind),
         }
+    }
+
+    /// Whether nothing has shown that the machine's state is wrong.
+    fn is_intact(&self) -> bool {
+        !self.divergence.is_found() && self.machine_failure.get().is_none()
     }
 
     /// The newest membership that this node knows, including a change in progress. Also part of [`RaftNode::status`].

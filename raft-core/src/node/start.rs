@@ -35,9 +35,9 @@ use crate::consensus::log_retention::limit_log;
 use crate::consensus::pending::Pending;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::answer_reads;
-use crate::error::{DataFault, corrupt_data};
-use crate::failure::{NodeFailure, StartError, run_blocking};
-use crate::machine::{ErasedMachine, Stamper};
+use crate::error::{DataFault, corrupt_data, with_context};
+use crate::failure::{NodeFailure, StartError, divergence_message, run_blocking};
+use crate::machine::{Build, ErasedMachine, MachineFailure, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
     Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
@@ -45,6 +45,7 @@ use crate::network::{
 };
 use crate::runtime::Tokio;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
+use crate::storage::diverged_builds;
 use crate::storage::log::{LogStore, with_remedy};
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
 use crate::timing::{SharedTiming, Timing};
@@ -66,13 +67,13 @@ impl RaftNode {
             let mut joined = node.join_cluster().await;
             // The leader's first message can stop openraft before the start is over. Report the real reason.
             if joined.is_err() && node.divergence.is_found() {
-                let error = match node.wait_for_failure().await {
+                joined = Err(match node.wait_for_failure().await {
                     failure @ NodeFailure::Diverged(_) => {
-                        DataFault::Diverged(failure.to_string()).into_error()
+                        DataFault::Diverged(failure.to_string()).into_error().into()
                     }
-                    failure => corrupt_data(failure.to_string()),
-                };
-                joined = Err(error.into());
+                    failure @ NodeFailure::Machine(_) => StartError::Failed(failure),
+                    failure => corrupt_data(failure.to_string()).into(),
+                });
             }
             if joined.is_err()
                 && let Err(error) = node.stop().await
@@ -95,6 +96,9 @@ impl RaftNode {
                 // A removed node also starts successfully. `failed` reports the removal immediately afterwards.
                 Ok(_) => {
                     self.wait_for_own_address().await;
+                    if self.divergence.recheck(&self.hashes).await? {
+                        return Err(StartError::Failed(self.wait_for_failure().await));
+                    }
                     Ok(())
                 }
                 // The `SelfMembership` task has ended too early. `failed` below returns the reason.
@@ -131,6 +135,7 @@ async fn start_parts(
 
     // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.
     let (directory, permission, channel) = open_directory(&config).await?;
+    let build = check_build(&config, machine.clone()).await?;
     if let Channel::Tls(tls) = &channel {
         tasks.spawn(tls.clone().watch_files());
     }
@@ -220,7 +225,11 @@ async fn start_parts(
         refused_version: Mutex::default(),
         leader_contact,
     });
-    let divergence = Arc::new(Divergence::new(coordinator.clone()));
+    let divergence = Arc::new(Divergence::new(
+        coordinator.clone(),
+        build,
+        config.data_directory.clone(),
+    ));
 
     // Start the tasks. They end with the node.
     let proposer = Proposer {
@@ -347,6 +356,23 @@ async fn open_directory(
     .await
 }
 
+/// Returns the machine's build, unless it has diverged with this data.
+async fn check_build(
+    config: &Config,
+    machine: Arc<dyn ErasedMachine>,
+) -> Result<Build, StartError> {
+    let directory = config.data_directory.clone();
+    run_blocking(move || {
+        let build = machine.build();
+        let Some(why) = diverged_builds::reason(&directory, build.code)? else {
+            return Ok(build);
+        };
+        let fault = DataFault::Diverged(divergence_message(&why)).into_error();
+        Err(with_context(format!("data directory {}", directory.display()), fault).into())
+    })
+    .await
+}
+
 async fn open_storage(
     config: &Config,
     directory_lock: File,
@@ -361,7 +387,12 @@ async fn open_storage(
         let log = LogStore::open(&directory.join(LOG), sync)?;
         log.hold_until_dropped(directory_lock);
         let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone())
-            .map_err(with_remedy)?;
+            .map_err(|error| match MachineFailure::of(&error) {
+                Some(failure @ MachineFailure::Restore(_)) => {
+                    StartError::Failed(NodeFailure::Machine(failure.clone()))
+                }
+                _ => with_remedy(error).into(),
+            })?;
         let applied = applier.applied.borrow_watched().index();
         log.check_covered_by(applied).map_err(with_remedy)?;
         Ok((log, snapshots, applier))

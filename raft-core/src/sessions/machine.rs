@@ -20,6 +20,8 @@ use crate::types::FIRST_COMMAND_VERSION;
 
 const SNAPSHOT_MARK: &[u8] = b"raft-core sessions 1";
 const COMMAND_MARK: [u8; 4] = *b"SES1";
+/// Stored instead of the response of a skipped command. This text is a disk format.
+const SKIPPED: &str = "skipped";
 const DEFAULT_LIMIT: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
 
 /// A state machine with client sessions. Start the node with `Sessions::new(machine)` instead of `machine`, and use
@@ -207,7 +209,12 @@ fn repeat_response<R: DeserializeOwned>(command: &AppliedCommand) -> SessionResp
         .clone()
         .and_then(|bytes| postcard::from_bytes(&bytes).map_err(|error| error.to_string()))
         .map_or_else(
-            |cause| SessionResponse::Refused(SessionError::ResponseLost(cause)),
+            |cause| {
+                SessionResponse::Refused(match cause.as_str() {
+                    SKIPPED => SessionError::Skipped,
+                    _ => SessionError::ResponseLost(cause),
+                })
+            },
             SessionResponse::Repeated,
         )
 }
@@ -220,6 +227,7 @@ where
     type Response = SessionResponse<M::Response>;
 
     const COMMAND_VERSION: u32 = M::COMMAND_VERSION;
+    const BUILDS_AGREE: bool = M::BUILDS_AGREE;
 
     fn apply(
         &mut self,
@@ -251,6 +259,24 @@ where
 
     fn is_skipped(&self, entry: EntryContext) -> bool {
         self.machine.is_skipped(entry)
+    }
+
+    /// Uses up the command's sequence. Otherwise its retry, which has another index, would stop all nodes again.
+    fn note_skipped(&mut self, command: &[u8]) {
+        // The user's command comes last, and may be unreadable.
+        let without_command = postcard::from_bytes::<SessionCommand<()>>(command);
+        if let Ok(Action::InSession(id, ())) = without_command.map(|it| it.action)
+            && let Some(session) = self.table.touch(id.session)
+            && session
+                .newest
+                .as_ref()
+                .is_none_or(|it| it.sequence < id.sequence)
+        {
+            session.newest = Some(AppliedCommand {
+                sequence: id.sequence,
+                response: Err(SKIPPED.to_owned()),
+            });
+        }
     }
 
     fn priority(command: &Self::Command) -> Priority {

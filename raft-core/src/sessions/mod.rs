@@ -99,6 +99,12 @@ pub enum SessionError {
     /// An earlier try was applied, but its response could not be stored or read back.
     #[error("the command was applied earlier, but its response is lost: {0}")]
     ResponseLost(String),
+    /// An earlier try was [skipped](StateMachine::is_skipped), because it stopped the nodes. No try with this
+    /// [`CommandId`] was applied, or ever will be. The session can go on with its next command.
+    #[error(
+        "the state machine has skipped this command; it was not applied, and must not be sent again"
+    )]
+    Skipped,
 }
 
 impl<M> Node<Sessions<M>>

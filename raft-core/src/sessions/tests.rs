@@ -77,6 +77,28 @@ fn apply_refuses_unknown_and_closed_sessions() {
 }
 
 #[test]
+fn note_skipped_keeps_the_response_of_an_applied_command() {
+    let mut machine = Counted::default();
+    open(&mut machine, 1, 9);
+    send(&mut machine, 1, 5);
+    let skip = |machine: &mut Counted, sequence| {
+        let session = SessionId(1);
+        // No build can read this command as a number.
+        let command = SessionCommand::in_session(CommandId { session, sequence }, ());
+        machine.note_skipped(&postcard::to_allocvec(&command).unwrap());
+    };
+    for sequence in [4, 5] {
+        skip(&mut machine, sequence);
+        assert_eq!(send(&mut machine, 1, 5), SessionResponse::Repeated(1));
+    }
+    skip(&mut machine, 6);
+    assert_eq!(
+        send(&mut machine, 1, 6),
+        SessionResponse::Refused(SessionError::Skipped)
+    );
+}
+
+#[test]
 fn open_expires_the_least_recently_used_session() {
     let mut machine = Counted::default();
     for session in [1, 2, 3] {

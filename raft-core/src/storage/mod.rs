@@ -6,6 +6,7 @@
 pub(crate) mod checksummed_file;
 pub(crate) mod codec;
 pub(crate) mod data_directory;
+pub(crate) mod diverged_builds;
 pub(crate) mod durable_fs;
 pub(crate) mod log;
 pub(crate) mod snapshots;

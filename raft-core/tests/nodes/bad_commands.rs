@@ -149,6 +149,10 @@ async fn failed_explains_a_panic_in_freeze() {
     node.trigger_snapshot().await.unwrap();
     let reason = in_time(node.failed()).await;
     assert!(reason.contains("in `freeze`: too cold"), "{reason}");
+    assert!(matches!(
+        node.failure(),
+        Some(NodeFailure::Machine(MachineFailure::Freeze(_)))
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

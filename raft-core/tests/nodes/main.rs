@@ -3,7 +3,11 @@
 #![cfg(test)]
 
 mod bad_commands;
+mod bad_snapshots;
+mod changed_states;
 mod command_versions;
 mod leadership;
 mod sessions;
+mod stamps;
 mod support;
+mod waiting;

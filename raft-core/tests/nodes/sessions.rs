@@ -2,9 +2,13 @@
 
 use std::fs::File;
 use std::num::NonZeroU32;
+use std::sync::OnceLock;
 
 use futures::future::join_all;
-use raft_core::{CommandId, Node, SessionError, Sessions, Start, restore};
+use raft_core::{
+    CommandId, EntryContext, MachineError, Node, NodeFailure, SessionError, Sessions, Start,
+    restore,
+};
 
 use crate::support::*;
 
@@ -83,4 +87,47 @@ async fn restore_adds_sessions_to_a_cluster_without() {
     let node = place.start::<Machine>().await;
     let applied = node.propose_without_session(2, deadline()).await;
     assert_eq!(applied.unwrap().response, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_skipped_command_is_refused() {
+    static SKIPPED: OnceLock<EntryContext> = OnceLock::new();
+    struct Superstitious;
+    impl Build for Superstitious {
+        type Command = u64;
+
+        fn number(number: u64) -> Result<u64, MachineError> {
+            assert_ne!(number, 13);
+            Ok(number)
+        }
+
+        fn is_skipped(entry: EntryContext) -> bool {
+            SKIPPED.get() == Some(&entry)
+        }
+    }
+    type Machine = Sessions<List<Superstitious>>;
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Machine>().await;
+    let session = node.open_session(deadline()).await.unwrap();
+    let id = |sequence| CommandId { session, sequence };
+    node.propose_in_session(id(1), 13, deadline())
+        .await
+        .unwrap_err();
+    let NodeFailure::Machine(failure) = in_time(node.wait_for_failure()).await else {
+        panic!("{:?}", node.failure());
+    };
+    SKIPPED.set(failure.entry().unwrap()).unwrap();
+    stop(node).await;
+
+    // The first start has the command in its log, and the second has only a snapshot.
+    for _ in 0..2 {
+        let node = place.start::<Machine>().await;
+        let retry = node.propose_in_session(id(1), 13, deadline()).await;
+        assert_eq!(retry, Err(SessionError::Skipped));
+        take_snapshot(&node).await;
+        stop(node).await;
+    }
+    let node = place.start::<Machine>().await;
+    let next = node.propose_in_session(id(2), 14, deadline()).await;
+    assert_eq!(next.unwrap().response, 1);
 }

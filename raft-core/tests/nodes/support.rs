@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::{join_all, select_all};
 use raft_core::{
     Config, EntryContext, Leadership, MachineError, Member, Node, RaftNode, SnapshotWriter, Start,
-    StartError, StateMachine,
+    StartError, StateMachine, verify,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -88,6 +88,19 @@ impl Place {
 
     pub async fn start<M: StateMachine + Default>(&self) -> Node<M> {
         self.try_start().await.unwrap()
+    }
+
+    /// What `verify` says about the folder of a node that was stopped.
+    pub async fn problems<M: StateMachine + Default>(&self) -> String {
+        in_time(async {
+            loop {
+                match verify(&self.config.data_directory, &M::default()) {
+                    Err(StartError::InUse(_)) => tokio::time::sleep(LONG / 1000).await,
+                    seen => return seen.unwrap().problems.join("; "),
+                }
+            }
+        })
+        .await
     }
 
     /// Starts a node that must fail, at its start or soon after, and returns the reason.

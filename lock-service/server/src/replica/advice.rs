@@ -78,6 +78,10 @@ pub fn explain_failure(failure: &NodeFailure) -> String {
             "the lock table panicked at entry {}: {message}. This is a bug of Palisade; keep the data directory",
             entry.index
         ),
+        NodeFailure::Machine(MachineFailure::Restore(why)) => format!(
+            "this build cannot read a snapshot whose checksum is right: {why}. Keep the data directory, and run the \
+             build that wrote the snapshot, or a newer one"
+        ),
         _ => failure.to_string(),
     }
 }
@@ -165,6 +169,10 @@ mod tests {
             (
                 StartError::Failed(NodeFailure::Diverged(String::new())),
                 "Disk snapshots",
+            ),
+            (
+                StartError::Failed(NodeFailure::Machine(MachineFailure::Restore(String::new()))),
+                "or a newer one",
             ),
             (storage(DataFault::Damaged(String::new())), "--join"),
             (

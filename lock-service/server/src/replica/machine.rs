@@ -48,6 +48,10 @@ impl LockMachine {
 }
 
 impl StateMachine for LockMachine {
+    /// The model version in the table decides the rules and the encoding. And a node whose table was wrong must not
+    /// grant locks again just because it was upgraded.
+    const BUILDS_AGREE: bool = true;
+
     type Command = Command;
     type Response = EntryOutcome;
 

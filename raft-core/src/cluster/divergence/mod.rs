@@ -8,11 +8,15 @@
 //! A node that has diverged leaves Raft at once, and writes the reason into its data directory, so that it does not
 //! start again. It also tells the other members, because they can still show the reason to operators. A node that
 //! cannot tell whether it or the leader is wrong stops too, but may start again.
+//!
+//! A log that differs proves that the data is wrong. A state that differs may also be the fault of the machine's code,
+//! so it keeps only the same build from starting.
 
 pub(crate) mod log_check;
 pub(crate) mod state_check;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +28,11 @@ use tokio::time::{Instant, timeout};
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
-use crate::failure::NodeFailure;
+use crate::failure::{NodeFailure, StartError, run_blocking};
+use crate::machine::Build;
 use crate::metrics::DIVERGED_MEMBERS;
 use crate::network::Request;
+use crate::storage::diverged_builds;
 use crate::types::NodeId;
 
 /// The time limit for each thing that a diverged node does before it reports its failure.
@@ -38,16 +44,21 @@ const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum Finding {
     None,
     /// The node has diverged, and has not finished stopping.
-    Stopping {
-        why: String,
-        /// `false` if the leader may be the one that is wrong.
-        is_certain: bool,
-    },
+    Stopping(NodeFailure, Option<Mark>),
     Stopped(NodeFailure),
+}
+
+/// What keeps a node from starting again, with the reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    AllBuilds(String),
+    OneBuild(u32, String),
 }
 
 pub(crate) struct Divergence {
     coordinator: Arc<MembershipCoordinator>,
+    build: Build,
+    data_directory: PathBuf,
     finding: watch::Sender<Finding>,
     /// The other nodes that have said that they have diverged.
     peers: Mutex<BTreeSet<NodeId>>,
@@ -56,9 +67,15 @@ pub(crate) struct Divergence {
 }
 
 impl Divergence {
-    pub fn new(coordinator: Arc<MembershipCoordinator>) -> Self {
+    pub fn new(
+        coordinator: Arc<MembershipCoordinator>,
+        build: Build,
+        data_directory: PathBuf,
+    ) -> Self {
         Self {
             coordinator,
+            build,
+            data_directory,
             finding: watch::Sender::new(Finding::None),
             peers: Mutex::default(),
             checkpoint_due: Mutex::new(Instant::now()),
@@ -75,20 +92,18 @@ impl Divergence {
 
     /// Stops this node for good.
     fn report(&self, why: String) {
-        self.begin_to_stop(why, true);
-    }
-
-    /// Stops this node, but lets it start again.
-    fn report_doubt(&self, why: String) {
-        self.begin_to_stop(why, false);
+        self.begin_to_stop(
+            NodeFailure::Diverged(why.clone()),
+            Some(Mark::AllBuilds(why)),
+        );
     }
 
     /// Only the first reason counts.
-    fn begin_to_stop(&self, why: String, is_certain: bool) {
+    fn begin_to_stop(&self, failure: NodeFailure, mark: Option<Mark>) {
         self.finding.send_if_modified(|finding| {
             let is_first = *finding == Finding::None;
             if is_first {
-                *finding = Finding::Stopping { why, is_certain };
+                *finding = Finding::Stopping(failure, mark);
             }
             is_first
         });
@@ -129,15 +144,19 @@ impl Divergence {
         let mut findings = self.finding.subscribe();
         // The sender belongs to `self`, so waiting cannot fail.
         let _ = findings.wait_for(|it| *it != Finding::None).await;
-        let Finding::Stopping { why, is_certain } = self.finding() else {
+        let Finding::Stopping(failure, mark) = self.finding() else {
             return;
         };
-        let mark = is_certain.then(|| why.clone());
-        let recording = directory.change_identity(|identity| identity.diverged = mark);
+        let telling = async {
+            // The members would report that acknowledged changes may be lost.
+            if !matches!(failure, NodeFailure::Machine(_)) {
+                self.tell_members().await;
+            }
+        };
         let (_, recorded, ()) = tokio::join!(
             timeout(STOP_TIMEOUT, self.coordinator.raft.shutdown()),
-            timeout(STOP_TIMEOUT, recording),
-            self.tell_members(),
+            timeout(STOP_TIMEOUT, self.write_mark(mark, &directory)),
+            telling,
         );
         let recorded = match recorded {
             Ok(recorded) => recorded.map_err(|error| error.to_string()),
@@ -149,12 +168,26 @@ impl Divergence {
                 "cannot mark the data directory; do not start this node again"
             );
         }
-        let failure = if is_certain {
-            NodeFailure::Diverged(why)
-        } else {
-            NodeFailure::DiffersFromLeader(why)
-        };
         self.finding.send_replace(Finding::Stopped(failure));
+    }
+
+    async fn write_mark(
+        &self,
+        mark: Option<Mark>,
+        directory: &Arc<BootstrapState>,
+    ) -> Result<(), StartError> {
+        match mark {
+            Some(Mark::AllBuilds(why)) => {
+                directory
+                    .change_identity(|identity| identity.diverged = Some(why))
+                    .await
+            }
+            Some(Mark::OneBuild(code, why)) => {
+                let path = self.data_directory.clone();
+                run_blocking(move || Ok(diverged_builds::add(&path, code, &why)?)).await
+            }
+            None => Ok(()),
+        }
     }
 
     async fn tell_members(&self) {

@@ -2,6 +2,9 @@
 //!
 //! The leader appends a checkpoint, regularly and on request. Each node hashes its state at that entry (see
 //! `consensus::state_hashes`), asks the other members for their hashes, and decides for itself whether it must stop.
+//!
+//! A new version of the machine may have another type of state. So a node neither gives its hash to a member of another
+//! version, nor counts that member's hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +17,15 @@ use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Divergence;
+use super::{Divergence, Mark};
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::CompareError;
+use crate::failure::{NodeFailure, StartError, run_blocking};
+use crate::machine::{Build, MachineFailure};
 use crate::membership::Membership;
 use crate::network::{Reply, Request};
 use crate::status::leader;
+use crate::storage::diverged_builds;
 use crate::types::{NodeId, Proposal, StateHash};
 
 /// A checkpoint comes this long after an election, and after a member has connected again.
@@ -27,9 +33,16 @@ const EARLY_CHECKPOINT: Duration = Duration::from_secs(10);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a member to apply a checkpoint and hash its state.
-pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(20);
+const HASH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit for committing a checkpoint.
 pub(crate) const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a start waits for a leader that lets it compare a state which has differed before.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const RECHECK_PAUSE: Duration = Duration::from_millis(100);
+
+const SUSPECT_THE_CODE: &str = "Both run the same build. Suspect the state machine first: `apply` or \
+    `freeze_for_comparison` may not be deterministic, or its state may depend on when a node was upgraded. A corrected \
+    build may start with this data directory. The rest applies only if the code is right";
 
 /// The result of [`RaftNode::compare_states`](crate::RaftNode::compare_states).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +50,16 @@ pub(crate) const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct StateComparison {
     /// The log index at which the members have hashed their states.
     pub index: u64,
-    /// The hash of each member. `None` if the member has not answered in time.
+    /// The hash of each member. `None` if the member has not answered in time, or has another
+    /// [`COMMAND_VERSION`](crate::StateMachine::COMMAND_VERSION) than the node that asks.
     pub hashes: BTreeMap<NodeId, Option<StateHash>>,
+}
+
+/// A member's answer to the request for its hash.
+struct Answer {
+    member: NodeId,
+    hash: Option<StateHash>,
+    has_same_build: bool,
 }
 
 /// What a comparison means for one node.
@@ -135,6 +156,7 @@ impl Divergence {
         let limit = deadline.saturating_duration_since(Instant::now());
         let others = self
             .ask_for_hashes(index, limit)
+            .map(|answer| (answer.member, answer.hash))
             .collect::<BTreeMap<_, _>>();
         let (own, mut hashes) = tokio::join!(hashes.wait_for(index, limit), others);
         hashes.insert(self.coordinator.identity.node, own);
@@ -160,25 +182,74 @@ impl Divergence {
         }
     }
 
-    /// Asks the other members for their hashes at the checkpoint `index`. Yields the answers as they arrive.
-    fn ask_for_hashes(
+    /// Answers a member with the build `caller`, which asks for the hash at the checkpoint `index`.
+    pub async fn answer_hash(
         &self,
+        hashes: &StateHashes,
         index: u64,
-        limit: Duration,
-    ) -> impl Stream<Item = (NodeId, Option<StateHash>)> {
-        let peers = &self.coordinator.router.peers;
+        caller: Option<Build>,
+    ) -> Reply {
+        let hash = if self.build.can_agree_with(caller) {
+            hashes.wait_for(index, HASH_TIMEOUT).await
+        } else {
+            None
+        };
+        let build = Some(self.build);
+        Reply::StateHash { hash, build }
+    }
+
+    /// Asks the other members for their hashes at the checkpoint `index`. Yields the answers as they arrive.
+    fn ask_for_hashes(&self, index: u64, limit: Duration) -> impl Stream<Item = Answer> {
+        let (peers, own) = (&self.coordinator.router.peers, self.build);
         let ask = move |member| async move {
-            match peers
-                .call_apart(member, &Request::StateHash { index }, limit)
-                .await
-            {
-                Ok(Reply::StateHash(hash)) => (member, hash),
-                Ok(_) | Err(_) => (member, None),
+            let request = Request::StateHash {
+                index,
+                build: Some(own),
+            };
+            let (hash, build) = match peers.call_apart(member, &request, limit).await {
+                Ok(Reply::StateHash { hash, build }) => (hash, build),
+                Ok(_) | Err(_) => (None, None),
+            };
+            Answer {
+                member,
+                hash: hash.filter(|_| own.can_agree_with(build)),
+                has_same_build: own.is_same_as(build),
             }
         };
         self.other_members()
             .map(ask)
             .collect::<FuturesUnordered<_>>()
+    }
+
+    /// If another build has diverged with this node's data, compares the state at once. The data may be to blame, and
+    /// the node must not serve it until the next regular checkpoint. Returns whether the state differs again.
+    pub async fn recheck(&self, hashes: &StateHashes) -> Result<bool, StartError> {
+        let path = self.data_directory.clone();
+        let has_differed = run_blocking(move || Ok(diverged_builds::has_any(&path)?)).await?;
+        if !has_differed || self.coordinator.machine.freeze_for_comparison().is_none() {
+            return Ok(false);
+        }
+        let checkpoint = async {
+            loop {
+                match self.request_checkpoint().await {
+                    Ok(index) => return index,
+                    Err(_) => sleep(RECHECK_PAUSE).await,
+                }
+            }
+        };
+        // The next leader appends a checkpoint of its own accord.
+        let Ok(index) = timeout_at(Instant::now() + RECHECK_TIMEOUT, checkpoint).await else {
+            return Ok(false);
+        };
+        let hashed = hashes.newest_after(index.saturating_sub(1));
+        if let Ok((index, own)) = tokio::time::timeout(HASH_TIMEOUT, hashed).await {
+            self.check_hash(index, own).await;
+            if !self.is_found() {
+                let path = self.data_directory.clone();
+                run_blocking(move || Ok(diverged_builds::clear(&path)?)).await?;
+            }
+        }
+        Ok(self.is_found())
     }
 
     /// Compares each new hash of this node with the others. Runs for the life of the node.
@@ -197,7 +268,14 @@ impl Divergence {
         let mut comparison = StateComparison { index, hashes };
         let membership = self.coordinator.status().membership;
         let mut answers = self.ask_for_hashes(index, HASH_TIMEOUT);
-        while let Some((member, hash)) = answers.next().await {
+        let mut of_same_build = Vec::new();
+        while let Some(Answer {
+            member,
+            hash,
+            has_same_build,
+        }) = answers.next().await
+        {
+            of_same_build.extend(hash.filter(|_| has_same_build));
             comparison.hashes.insert(member, hash);
             if hash == Some(own) {
                 self.peers.lock().remove(&member);
@@ -207,23 +285,41 @@ impl Divergence {
                 break;
             }
         }
-        let state = format!("its state at log index {index} has the hash {own}");
         let leader = self.coordinator.status().progress.leader;
-        match comparison.verdict(own, &membership, leader) {
-            Verdict::Outvoted(right) => {
-                self.report(format!(
-                    "{state}, but that of a majority has the hash {right}"
-                ));
-            }
-            Verdict::DiffersFromLeader(other) => {
-                self.report_doubt(format!(
-                    "{state}, but that of the leader has the hash {other}"
-                ));
-            }
-            Verdict::Continue if comparison.hashes.values().flatten().all_equal() => {}
+        let (whose, other, is_outvoted) = match comparison.verdict(own, &membership, leader) {
+            Verdict::Outvoted(right) => ("a majority", right, true),
+            Verdict::DiffersFromLeader(other) => ("the leader", other, false),
             Verdict::Continue => {
-                tracing::error!(index, %own, "another member has a different state at this log index");
+                if !comparison.hashes.values().flatten().all_equal() {
+                    tracing::error!(index, %own, "another member has a different state at this log index");
+                }
+                return;
             }
+        };
+        let why = format!(
+            "its state at log index {index} has the hash {own}, but that of {whose} has the hash {other}"
+        );
+        if of_same_build.contains(&other) {
+            self.report_state(why, is_outvoted);
+        } else {
+            let failure = MachineFailure::BuildsDisagree(format!("on this node, {why}"));
+            self.begin_to_stop(NodeFailure::Machine(failure), None);
+        }
+    }
+
+    /// Stops this node, whose state differs from that of the same build.
+    fn report_state(&self, why: String, is_outvoted: bool) {
+        let (why, mark) = match self.build.code {
+            Some(code) => {
+                let why = format!("{why}. {SUSPECT_THE_CODE}");
+                (why.clone(), Mark::OneBuild(code, why))
+            }
+            None => (why.clone(), Mark::AllBuilds(why)),
+        };
+        if is_outvoted {
+            self.begin_to_stop(NodeFailure::Diverged(why), Some(mark));
+        } else {
+            self.begin_to_stop(NodeFailure::DiffersFromLeader(why), None);
         }
     }
 }

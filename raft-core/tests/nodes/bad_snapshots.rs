@@ -1,0 +1,110 @@
+//! Intact snapshots that the state machine cannot read.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+
+use raft_core::{
+    DataFault, EntryContext, MachineError, MachineFailure, NodeFailure, SnapshotWriter, Start,
+    StartError, StateMachine, verify_backup,
+};
+
+use crate::support::*;
+
+/// JSON writes NaN as `null`, and only the corrected build reads that.
+#[derive(Default)]
+struct Gauge<const IS_CORRECTED: bool>(f64);
+
+impl<const IS_CORRECTED: bool> StateMachine for Gauge<IS_CORRECTED> {
+    type Command = f64;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, value: f64) -> Result<(), MachineError> {
+        self.0 = value;
+        Ok(())
+    }
+
+    fn freeze(&self) -> SnapshotWriter {
+        let value = self.0;
+        Box::new(move |out| Ok(serde_json::to_writer(out, &value)?))
+    }
+
+    fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
+        Ok(Self(if IS_CORRECTED {
+            serde_json::from_reader::<_, Option<f64>>(snapshot)?.unwrap_or(f64::NAN)
+        } else {
+            serde_json::from_reader(snapshot)?
+        }))
+    }
+}
+
+const NAMES_RESTORE: &str = "`restore` cannot read an intact snapshot: invalid type: null";
+
+#[track_caller]
+fn assert_blames_restore(failure: NodeFailure) {
+    assert!(
+        matches!(failure, NodeFailure::Machine(MachineFailure::Restore(_))),
+        "{failure}"
+    );
+    assert!(failure.to_string().contains(NAMES_RESTORE), "{failure}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn error_of_restore_is_named_and_ends_with_a_corrected_build() {
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Gauge<false>>().await;
+    // The log is purged only in large batches.
+    for _ in 0..1024 {
+        node.propose(&f64::NAN, deadline()).await.unwrap();
+    }
+    take_snapshot(&node).await;
+    wait_until(|| node.status().progress.purged_index.is_some()).await;
+
+    let backup = tempfile::NamedTempFile::new().unwrap();
+    let out = File::create(backup.path()).unwrap();
+    node.backup(out, 0, deadline()).await.unwrap();
+    let error = verify_backup(backup.path(), &Gauge::<false>(0.0)).unwrap_err();
+    assert!(error.to_string().contains(NAMES_RESTORE), "{error}");
+
+    let follower = Place::new("n1", Start::Join(vec![place.address()]));
+    match follower.try_start::<Gauge<false>>().await {
+        Ok(joined) => assert_blames_restore(in_time(joined.wait_for_failure()).await),
+        Err(StartError::Failed(failure)) => assert_blames_restore(failure),
+        Err(error) => panic!("{error}"),
+    }
+    stop(node).await;
+
+    match place.try_start::<Gauge<false>>().await.err().unwrap() {
+        StartError::Failed(failure) => assert_blames_restore(failure),
+        error => panic!("{error}"),
+    }
+    let problems = place.problems::<Gauge<false>>().await;
+    assert!(
+        problems.contains(NAMES_RESTORE) && !problems.contains("gone"),
+        "{problems}"
+    );
+
+    let node = place.start::<Gauge<true>>().await;
+    assert!(node.read(|gauge| gauge.0.is_nan()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_snapshot_is_not_blamed_on_restore() {
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Gauge<false>>().await;
+    node.propose(&1.5, deadline()).await.unwrap();
+    take_snapshot(&node).await;
+    stop(node).await;
+    for file in fs::read_dir(place.config.data_directory.join("snapshots")).unwrap() {
+        let path = file.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(3).rposition(|it| it == b"1.5") {
+            bytes[at] = b'x';
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let error = place.try_start::<Gauge<false>>().await.err().unwrap();
+    assert!(
+        matches!(error.data_fault(), Some(DataFault::Damaged(_))),
+        "{error}"
+    );
+}
