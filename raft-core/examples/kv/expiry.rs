@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::server::{KvNode, deadline};
 use crate::store::Command;
-use crate::{KvNode, deadline};
 
 /// Never returns. `while_leader` starts it when this node becomes the leader, and drops it when the leadership ends.
 pub async fn remove_expired_keys(node: &KvNode, term: u64) {

@@ -5,7 +5,7 @@ use std::io;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use raft_core::{BackupError, MembershipError, ProposeError, ReadError, SessionError};
+use raft_core::{BackupError, MembershipError, ProposeError, ReadError, SessionError, WaitError};
 
 pub struct Failure(StatusCode, String);
 
@@ -42,6 +42,7 @@ impl From<SessionError> for Failure {
             SessionError::Propose(error) => return error.into(),
             // Not applied now. Nobody can tell any more whether an earlier try was applied.
             SessionError::Expired | SessionError::Superseded { .. } => StatusCode::GONE,
+            SessionError::Skipped => StatusCode::UNPROCESSABLE_ENTITY,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error)
@@ -63,6 +64,16 @@ impl From<MembershipError> for Failure {
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
+    }
+}
+
+impl From<WaitError> for Failure {
+    fn from(error: WaitError) -> Self {
+        let status = match error {
+            WaitError::TimedOut => StatusCode::REQUEST_TIMEOUT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error)
     }
 }
 

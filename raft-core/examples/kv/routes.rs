@@ -16,35 +16,36 @@ use tokio_util::io::ReaderStream;
 
 use crate::expiry::unix_ms;
 use crate::failure::Failure;
+use crate::server::{KvNode, Routes, deadline};
 use crate::store::{Command, Item, MAX_VALUE_BYTES, Outcome};
-use crate::{KvNode, deadline};
 
 const MAX_KEY_BYTES: usize = 256;
 const MAX_BODY_BYTES: usize = 1 << 20;
 
-type App = State<Arc<KvNode>>;
-type Answer<T = ()> = Result<T, Failure>;
+pub type App = State<Arc<KvNode>>;
+pub type Answer<T = ()> = Result<T, Failure>;
 
-pub fn router(node: Arc<KvNode>) -> Router {
+pub fn routes() -> Routes {
     Router::new()
         .route("/keys/{*key}", get(get_key).put(put_key).delete(delete_key))
         .route("/compare-and-set/{*key}", post(compare_and_set))
         .route("/append/{*key}", post(append))
+        .route("/wait/{*key}", post(wait_for_change))
         .route("/sessions", post(open_session))
         .route("/sessions/{id}", delete(close_session))
         .route("/status", get(status))
         .route("/members/{id}", delete(remove_member))
         .route("/leader", post(transfer_leadership))
+        .route("/finish-upgrade", post(finish_upgrade))
         .route("/snapshot", post(take_snapshot))
         .route("/backup", get(back_up))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .with_state(node)
 }
 
 /// A key that has an allowed length.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-struct Key(String);
+pub struct Key(pub String);
 
 impl TryFrom<String> for Key {
     type Error = anyhow::Error;
@@ -62,12 +63,12 @@ impl TryFrom<String> for Key {
 /// The query of a write. A write with `?session=ID&sequence=N` is applied once, however often it is sent.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Once {
+pub struct Once {
     session: Option<SessionId>,
     sequence: Option<u64>,
 }
 
-async fn write(node: &KvNode, once: Once, command: Command) -> Answer {
+pub async fn write(node: &KvNode, once: Once, command: Command) -> Answer {
     let applied = match (once.session, once.sequence) {
         (Some(session), Some(sequence)) => {
             let id = CommandId { session, sequence };
@@ -92,6 +93,26 @@ async fn get_key(State(node): App, Path(Key(key)): Path<Key>) -> Answer<Json<Ite
         Some(item) => Ok(Json(item)),
         None => Err(Failure::new(StatusCode::NOT_FOUND, "there is no such key")),
     }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wait {
+    old: Option<String>,
+}
+
+/// A long poll: answers as soon as the value is not `old`.
+async fn wait_for_change(
+    State(node): App,
+    Path(Key(key)): Path<Key>,
+    Json(Wait { old }): Json<Wait>,
+) -> Answer<Json<Value>> {
+    node.read_barrier(deadline()).await?;
+    let changed = node.wait_for_state(deadline(), |store| {
+        let value = store.item(&key).map(|item| &item.value);
+        (value != old.as_ref()).then(|| json!({ "value": value }))
+    });
+    Ok(Json(changed.await?))
 }
 
 /// This node reads its clock once, and puts the time into the command.
@@ -188,6 +209,11 @@ struct Transfer {
 async fn transfer_leadership(State(node): App, Json(body): Json<Transfer>) -> Answer<Json<Value>> {
     let leader = node.transfer_leadership(body.to, deadline()).await?;
     Ok(Json(json!({ "leader": leader })))
+}
+
+/// Afterwards, new commands work even if a member is down, and no node can go back to an older build.
+async fn finish_upgrade(State(node): App) -> Answer {
+    Ok(node.finish_upgrade(deadline()).await?)
 }
 
 /// Nodes also take snapshots by themselves. The answer comes before the snapshot is complete.

@@ -14,7 +14,7 @@ pub const MAX_VALUE_BYTES: usize = 64 << 10;
 const MAX_EXPIRED_PER_COMMAND: usize = 1000;
 
 /// Commands are stored in the log. Add new variants at the end, and never change the old ones.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
     Put {
         key: String,
@@ -40,14 +40,14 @@ pub enum Command {
     },
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
     Done,
     ValueDiffers,
     ValueTooLong,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Item {
     pub value: String,
     pub expires_unix_ms: Option<u64>,

@@ -2,6 +2,7 @@
 
 mod nodes;
 mod real_time;
+mod upgrade;
 
 use hyper::Method;
 use nix::sys::signal::Signal;
@@ -40,6 +41,23 @@ async fn writes_on_one_node_are_read_on_another() {
     let deleted = b.write(Method::DELETE, "/keys/a/b", Value::Null).await;
     deleted.expect(200);
     assert_eq!(c.get("a/b").await, Value::Null);
+}
+
+#[tokio::test]
+async fn wait_answers_when_the_value_changes() {
+    let authority = Authority::create();
+    let node = start_alone(&authority).await;
+    node.put("color", "red").await;
+    let wait = async |old: Value| {
+        eventually("another value", async || {
+            let reply = node.post("/wait/color", json!({ "old": old })).await;
+            (reply.status != 408).then(|| reply.expect(200)["value"].take())
+        })
+        .await
+    };
+    assert_eq!(wait(Value::Null).await, "red");
+    let (changed, ()) = tokio::join!(wait(json!("red")), node.put("color", "blue"));
+    assert_eq!(changed, "blue");
 }
 
 #[tokio::test]

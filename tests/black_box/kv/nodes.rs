@@ -24,6 +24,8 @@ pub struct Node {
     pub name: &'static str,
     pub peer: String,
     pub http: Http,
+    /// The example that the next start runs.
+    pub program: &'static str,
     folder: TempDir,
     /// The flags that every start has.
     flags: String,
@@ -41,6 +43,7 @@ impl Node {
             flags: format!("--name {name} --data data --peer {peer} --http {http} --tls {tls}"),
             peer,
             http: Http::new(format!("http://{http}")),
+            program: "kv",
             folder: TempDir::with_prefix("palisade-kv-").unwrap(),
             process: None,
         }
@@ -52,7 +55,7 @@ impl Node {
 
     /// A command for `kv` in this node's folder.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(example("kv"));
+        let mut command = Command::new(example(self.program));
         command
             .args(line.split_whitespace())
             .current_dir(self.folder())

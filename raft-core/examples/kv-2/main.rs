@@ -1,0 +1,51 @@
+//! Version 2 of the example `kv`, which adds counters. `../kv/README.md` upgrades a running cluster to it.
+//!
+//! `store.rs` and the routes in this file are new. The other files are those of version 1.
+
+#[path = "../kv/expiry.rs"]
+mod expiry;
+#[path = "../kv/failure.rs"]
+mod failure;
+#[path = "../kv/routes.rs"]
+mod routes;
+#[path = "../kv/server.rs"]
+mod server;
+mod store;
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::routing::get;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::routes::{Answer, App, Key, Once, write};
+use crate::server::deadline;
+use crate::store::Command;
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let counters = get(get_counter).post(add);
+    server::run(routes::routes().route("/counters/{*counter}", counters)).await
+}
+
+async fn get_counter(State(node): App, Path(Key(counter)): Path<Key>) -> Answer<Json<Value>> {
+    node.read_barrier(deadline()).await?;
+    let sum = node.read(|store| store.sum(&counter));
+    Ok(Json(json!({ "sum": sum })))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Add {
+    amount: u64,
+}
+
+/// The library refuses this command until all members run version 2.
+async fn add(
+    State(node): App,
+    Path(Key(counter)): Path<Key>,
+    Query(once): Query<Once>,
+    Json(Add { amount }): Json<Add>,
+) -> Answer {
+    write(&node, once, Command::Add { counter, amount }).await
+}

@@ -1,0 +1,98 @@
+//! Upgrades `kv` to `kv-2` one node at a time, while a client writes.
+
+use std::cell::Cell;
+
+use hyper::Method;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use tests::{Authority, Http, eventually, until};
+
+use super::nodes::{Node, start_cluster};
+
+/// Appends to the key `log` at one node after the other, and repeats each write until it is acknowledged.
+async fn append_until(nodes: &[Http], session: &str, written: &Cell<usize>, is_done: &Cell<bool>) {
+    let (mut nodes, body) = (nodes.iter().cycle(), json!({"text": "x"}));
+    while !is_done.get() {
+        let path = format!("/append/log?session={session}&sequence={}", written.get());
+        let reply = eventually("an answer", async || {
+            let reply = nodes.next()?.try_post(&path, &body).await;
+            reply.ok().filter(|it| ![503, 504].contains(&it.status))
+        });
+        reply.await.expect(200);
+        written.set(written.get() + 1);
+    }
+}
+
+/// Lets the node write a snapshot, which `program` must then read.
+async fn restart_as(node: &mut Node, program: &'static str) {
+    let committed = node.status().await["progress"]["committed_index"].as_u64();
+    until("a snapshot", async || {
+        node.send(Method::POST, "/snapshot", None).await.expect(202);
+        node.status().await["progress"]["snapshot_index"].as_u64() >= committed
+    })
+    .await;
+    node.signal(Signal::SIGTERM);
+    assert_eq!(node.wait_for_exit().await, Some(0));
+    node.program = program;
+    node.start("");
+}
+
+#[tokio::test]
+async fn upgrade_under_load_loses_no_write() {
+    let authority = Authority::create();
+    let mut nodes = start_cluster(&authority).await;
+    let addresses = nodes.each_ref().map(|node| node.http.clone());
+    let session = nodes[0].open_session().await;
+    let (written, is_done) = (Cell::new(0), Cell::new(false));
+    let more_writes = async || {
+        let enough = written.get() + 10;
+        until("more writes", async || written.get() >= enough).await;
+    };
+    let add = json!({"amount": 5});
+    let upgrade = async {
+        more_writes().await;
+        for (at, program) in [(0, "kv-2"), (0, "kv"), (0, "kv-2"), (1, "kv-2")] {
+            restart_as(&mut nodes[at], program).await;
+            nodes[at].get("log").await;
+            more_writes().await;
+        }
+        until("the refusal of the new command", async || {
+            let why = nodes[0].http.post("/counters/n", &add).await.expect(503);
+            why.as_str()
+                .unwrap()
+                .contains("member c understands only version 1")
+        })
+        .await;
+        restart_as(&mut nodes[2], "kv-2").await;
+        until("the end of the upgrade", async || {
+            nodes[2]
+                .send(Method::POST, "/finish-upgrade", None)
+                .await
+                .status
+                == 200
+        })
+        .await;
+        nodes[0]
+            .write(Method::POST, "/counters/n", add.clone())
+            .await
+            .expect(200);
+        nodes[1].get("log").await;
+        more_writes().await;
+
+        restart_as(&mut nodes[1], "kv").await;
+        assert_eq!(nodes[1].wait_for_exit().await, Some(1));
+        assert!(nodes[1].log().contains("run a newer build"));
+        nodes[1].program = "kv-2";
+        nodes[1].start("");
+        is_done.set(true);
+    };
+    tokio::join!(
+        upgrade,
+        append_until(&addresses, &session, &written, &is_done)
+    );
+    for node in &nodes {
+        assert_eq!(node.get("log").await, "x".repeat(written.get()));
+        let counter = node.send(Method::GET, "/counters/n", None).await;
+        assert_eq!(counter.expect(200), json!({"sum": 5}));
+    }
+}
