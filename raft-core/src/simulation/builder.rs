@@ -10,13 +10,15 @@ use std::time::Duration;
 use itertools::iproduct;
 use parking_lot::Mutex;
 
+use super::cluster::Builds;
 use super::machines::{Machines, encode};
 use super::outcome::{Failure, Summary};
 use super::random::Random;
 use super::replay::{Invariant, Judge, Replay, compare_responses};
-use super::replica::{Driver, Encoded};
+use super::replica::{Driver, Encoded, NewReplica};
 use super::runner::{MAX_REAL_TIME, run_with_limit, simulate};
 use super::scenario::{Length, Scenario};
+use super::upgrade::{OldBuild, UpgradeLog};
 use super::violation::{Cause, Violation, show};
 use super::world::World;
 use crate::machine::{EntryContext, StateMachine};
@@ -24,6 +26,15 @@ use crate::machine::{EntryContext, StateMachine};
 const SHOWN_TRACE_LINES: usize = 20;
 
 type Generator<M> = Box<dyn FnMut(&mut Random, &M) -> <M as StateMachine>::Command + Send>;
+
+/// Takes the seed of the run, and the conversion of stamps.
+type OldReplicas = dyn Fn(u64, fn(Duration) -> u64) -> NewReplica;
+
+/// The build from which each run is upgraded.
+struct Old<M> {
+    machines: Arc<dyn OldBuild<M>>,
+    replicas: Box<OldReplicas>,
+}
 
 /// A test of a state machine on a simulated cluster. See the [module](super) for an example.
 #[must_use = "a simulation does nothing until `run` is called"]
@@ -33,6 +44,7 @@ pub struct Simulation<M: StateMachine> {
     new_generator: Box<dyn Fn() -> Generator<M>>,
     new_judges: Vec<Box<dyn Fn() -> Judge<M>>>,
     invariants: Vec<Invariant<M>>,
+    old: Option<Old<M>>,
     seeds: Vec<u64>,
     scenarios: Vec<Scenario>,
     time_limit: Duration,
@@ -52,6 +64,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
             new_generator: Box::new(move || Box::new(command.clone())),
             new_judges: Vec::new(),
             invariants: Vec::new(),
+            old: None,
             seeds: vec![1],
             scenarios: Scenario::ALL.to_vec(),
             time_limit: MAX_REAL_TIME,
@@ -87,12 +100,38 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
 
     /// Says which part of a machine is its state: machines that got the same commands must have equal views. Views are
     /// compared instead of snapshots. They also show a field that is in no snapshot and in no response. If your
-    /// machine is `Clone`, `Debug` and `PartialEq`, pass `Clone::clone`.
+    /// machine `Bank` is `Clone`, `Debug` and `PartialEq`, pass `|bank| Bank::clone(bank)`, which also works with
+    /// sessions.
     pub fn view<V: Debug + PartialEq + 'static>(
         mut self,
         view: impl Fn(&M) -> V + Send + Sync + 'static,
     ) -> Self {
         self.machines.view = Some(Arc::new(move |machine| Box::new(view(machine))));
+        self
+    }
+
+    /// Begins each run with the machine of `old` on all nodes, and upgrades them one at a time, under load and faults.
+    /// One node also goes back. Then the version of commands rises, and the scenario begins. Until then, commands above
+    /// the old [`COMMAND_VERSION`](StateMachine::COMMAND_VERSION) are refused.
+    ///
+    /// This finds an old command whose encoding or effect has changed, a new command without a higher version, a
+    /// snapshot that the other build cannot read, and a state that depends on when its node was upgraded: see
+    /// [`Cause::Upgrade`]. The responses of the two builds are not compared, unless a session repeats one.
+    ///
+    /// Only the machine, the generator and the view of `old` are used.
+    pub fn upgrade_from<OldMachine>(mut self, old: Simulation<OldMachine>) -> Self
+    where
+        OldMachine: StateMachine<Command: Debug, Response: Debug + PartialEq>,
+    {
+        self.old = Some(Old {
+            machines: Arc::new(old.machines.clone()),
+            replicas: Box::new(move |seed, stamp| {
+                // With the same numbers, both generators would open the same sessions.
+                let mut driver = old.driver(!seed);
+                driver.machines.stamp = stamp;
+                driver.into_replicas()
+            }),
+        });
         self
     }
 
@@ -163,16 +202,26 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         world: &Arc<World>,
         is_first: bool,
     ) -> Option<Violation> {
-        let (replicas, inside) = (self.driver(seed).into_replicas(), world.clone());
+        let builds = Builds {
+            new: self.driver(seed).into_replicas(),
+            old: self
+                .old
+                .as_ref()
+                .map(|old| (old.replicas)(seed, self.machines.stamp)),
+        };
+        let old = self.old.as_ref().map(|old| old.machines.clone());
+        world.state().old_version = old.as_ref().map(|old| old.command_version());
+        let inside = world.clone();
         run_with_limit(world, self.time_limit, move || {
-            simulate(seed, &inside, replicas, async |cluster| {
+            simulate(seed, &inside, builds, async |cluster| {
                 scenario.play(cluster, Length::Short).await;
             })
         });
         let in_cluster = world.take_first_violation();
         let can_replay_explain = |violation: &Violation| {
-            use Cause::{MachineFailed, NodesDiffer, Snapshot};
+            use Cause::{Command, MachineFailed, NodesDiffer, Snapshot};
             matches!(violation.cause, MachineFailed | NodesDiffer | Snapshot)
+                || (violation.cause == Command && old.is_some())
         };
         if !in_cluster.as_ref().is_none_or(can_replay_explain) {
             return in_cluster;
@@ -180,8 +229,18 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         let replay = Replay::new(self.machines.clone(), self.invariants.clone(), world.log());
         let judges = self.new_judges.iter().map(|new| new()).collect();
         let looks_for_clock = is_first || in_cluster.is_some();
+        let (machines, commands) = (self.machines.clone(), world.log());
+        let before_raise = world.state().applied_before_raise.unwrap_or(commands.len());
+        let log = UpgradeLog {
+            commands,
+            before_raise,
+        };
         run_with_limit(world, self.time_limit, move || {
-            replay.check(judges, looks_for_clock)
+            // In this order, so that a mistake of the new build alone is not blamed on the upgrade.
+            old.iter().try_for_each(|old| old.check_commands(&log))?;
+            replay.check(judges, looks_for_clock)?;
+            old.iter()
+                .try_for_each(|old| old.check_states(&machines, &log))
         });
         world.take_first_violation().or(in_cluster)
     }
@@ -220,7 +279,7 @@ fn failure(seed: u64, scenario: Scenario, violation: Violation, trace: Vec<Strin
     let last_steps = match violation.cause {
         _ if !violation.steps.is_empty() => violation.steps,
         // What the cluster did has no part in these.
-        Cause::Command | Cause::TestFunction | Cause::Invariant => Vec::new(),
+        Cause::Command | Cause::TestFunction | Cause::Invariant | Cause::Upgrade => Vec::new(),
         _ => trace[trace.len().saturating_sub(SHOWN_TRACE_LINES)..].to_vec(),
     };
     Failure {

@@ -1,6 +1,6 @@
 //! The three nodes of a run, and what a scenario can do to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,10 +24,19 @@ use crate::types::{Member, NodeId};
 /// The longest allowed outage. In 28,000 crashes of all nodes, the longest outage was 2 s.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(5);
 
+/// The builds of the machine in a run.
+pub(super) struct Builds {
+    pub new: NewReplica,
+    /// The build with which all nodes begin, if the run has an upgrade.
+    pub old: Option<NewReplica>,
+}
+
 pub(super) struct Cluster {
     pub world: Arc<World>,
     pub clients: Arc<Clients>,
-    new_replica: NewReplica,
+    builds: Builds,
+    /// The nodes that start with the new build.
+    upgraded: BTreeSet<NodeId>,
     hosts: Hosts,
     folder: PathBuf,
     lives: BTreeMap<NodeId, u64>,
@@ -44,11 +53,12 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    pub fn new(world: Arc<World>, new_replica: NewReplica, folder: &Path) -> Self {
+    pub fn new(world: Arc<World>, builds: Builds, folder: &Path) -> Self {
         Self {
             clients: Clients::new(world.clone()),
             world,
-            new_replica,
+            builds,
+            upgraded: BTreeSet::new(),
             hosts: Hosts::default(),
             folder: folder.to_owned(),
             lives: BTreeMap::new(),
@@ -90,7 +100,11 @@ impl Cluster {
         *life += 1;
         let endpoint = Endpoint { node, life: *life };
         let folder = self.folder.join(node.to_string());
-        let replica = match (self.new_replica)(node) {
+        let new_replica = match &self.builds.old {
+            Some(old) if !self.upgraded.contains(&node) => old,
+            _ => &self.builds.new,
+        };
+        let replica = match new_replica(node) {
             Ok(replica) => replica,
             Err(wrong) => self.world.fail(wrong).await,
         };
@@ -111,6 +125,39 @@ impl Cluster {
         self.disks.insert(node, disk);
         self.entries_lost += lost;
         self.world.state().crashes += 1;
+    }
+
+    pub fn has_old_build(&self) -> bool {
+        self.builds.old.is_some()
+    }
+
+    /// Restarts a node with the build that it does not have.
+    pub async fn change_build(&mut self, node: NodeId) {
+        self.crash(node).await;
+        let change = if self.upgraded.remove(&node) {
+            "goes back to the old build"
+        } else {
+            self.upgraded.insert(node);
+            "is upgraded"
+        };
+        self.world.note(format_args!("n{} {change}", node.0));
+        self.restart(node).await;
+    }
+
+    /// Allows the commands of the new build.
+    pub fn raise_version(&self) {
+        self.world.note("the version of commands rises");
+        let mut state = self.world.state();
+        state.old_version = None;
+        state.applied_before_raise = Some(state.applied.len());
+    }
+
+    pub async fn take_snapshot(&self, node: NodeId) {
+        if let Some(process) = self.clients.process_of(node)
+            && let Err(fatal) = process.raft.trigger().snapshot().await
+        {
+            self.world.violation(format!("n{}: {fatal}", node.0));
+        }
     }
 
     pub async fn heal(&mut self) {
@@ -204,13 +251,7 @@ impl Cluster {
             // Usually at most two nodes are down, rarely all three.
             3 | 4 if down < 2 || self.world.chance(0.2) => self.crash(node).await,
             5 => self.toggle_disk(node),
-            6 => {
-                if let Some(process) = self.clients.process_of(node)
-                    && let Err(fatal) = process.raft.trigger().snapshot().await
-                {
-                    self.world.violation(format!("n{}: {fatal}", node.0));
-                }
-            }
+            6 => self.take_snapshot(node).await,
             7 => {
                 for node in nodes() {
                     self.restart(node).await;

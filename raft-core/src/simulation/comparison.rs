@@ -40,18 +40,30 @@ pub(super) fn difference<M: StateMachine>(
             return Ok(Some(describe_views(&*one, &*other)));
         }
     }
-    let frozen = catch(Cause::Snapshot, "`freeze_for_comparison`", || {
-        pair.map(M::freeze_for_comparison)
-    })?;
-    match frozen {
-        [Some(one), Some(other)] => {
-            let (one, other) = (write(one)?, write(other)?);
-            let what = "the results of `freeze_for_comparison`";
-            Ok((one != other).then(|| describe_bytes(what, &one, &other)))
-        }
-        _ if machines.view.is_some() => Ok(None),
-        _ => difference_of_snapshots(machines, pair, histories),
+    match difference_for_comparison(pair[0], pair[1])? {
+        Some(found) => Ok(found),
+        None if machines.view.is_some() => Ok(None),
+        None => difference_of_snapshots(machines, pair, histories),
     }
+}
+
+/// Describes how the results of `freeze_for_comparison` differ, if they do. `None` unless both machines have one.
+pub(super) fn difference_for_comparison(
+    one: &impl StateMachine,
+    other: &impl StateMachine,
+) -> Result<Option<Option<String>>, Violation> {
+    let frozen = catch(Cause::Snapshot, "`freeze_for_comparison`", || {
+        one.freeze_for_comparison()
+            .zip(other.freeze_for_comparison())
+    })?;
+    let Some((one, other)) = frozen else {
+        return Ok(None);
+    };
+    let (one, other) = (write(one)?, write(other)?);
+    let what = "the results of `freeze_for_comparison`";
+    Ok(Some(
+        (one != other).then(|| describe_bytes(what, &one, &other)),
+    ))
 }
 
 fn difference_of_snapshots<M: StateMachine>(

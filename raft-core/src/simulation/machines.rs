@@ -104,9 +104,14 @@ pub(super) fn encode<M: StateMachine>(command: &M::Command) -> Result<Vec<u8>, V
 }
 
 pub(super) fn decode<M: StateMachine>(bytes: &[u8]) -> Result<M::Command, Violation> {
-    check(Cause::Command, "reading it back", || {
-        postcard::from_bytes(bytes)
-    })
+    check(
+        Cause::Command,
+        "decoding it",
+        || match postcard::take_from_bytes(bytes).map_err(|error| error.to_string())? {
+            (command, []) => Ok(command),
+            (_, unread) => Err(format!("its last {} bytes are ignored", unread.len())),
+        },
+    )
 }
 
 pub(super) fn apply<M: StateMachine>(

@@ -31,7 +31,8 @@
 //!
 //! This alone finds a machine that is not deterministic, a snapshot that loses a part of the state, a panic or an
 //! error in `apply`, and a command that cannot be read back: see [`Cause`]. To check the rules of your service, add an
-//! [`invariant`](Simulation::invariant) or a [`judge`](Simulation::judge).
+//! [`invariant`](Simulation::invariant) or a [`judge`](Simulation::judge). To test a new version of the machine beside
+//! the old one, add [`upgrade_from`](Simulation::upgrade_from).
 //!
 //! # How it works
 //!
@@ -69,6 +70,7 @@ mod comparison;
 mod machines;
 mod replay;
 mod replica;
+mod upgrade;
 
 mod random;
 #[cfg(test)]

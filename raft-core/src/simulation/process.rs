@@ -160,9 +160,16 @@ impl Process {
     pub async fn propose_command(
         &self,
         number: u64,
-        Command { bytes, priority }: Command,
+        Command {
+            bytes,
+            priority,
+            version,
+        }: Command,
         limit: Duration,
     ) -> Result<Applied<u64>, ProposeError> {
+        if !self.wire.world.allows(version) {
+            return Err(ProposeError::NotProposed);
+        }
         let command = postcard::to_allocvec(&(number, Bytes::from(bytes))).unwrap();
         let deadline = C::now() + limit;
         let proposed = self

@@ -124,7 +124,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
             let mut step = || {
                 self.apply_again(&mut one, at)?;
                 self.apply_again(&mut other, at)?;
-                if self.is_compared(at) {
+                if is_compared(at, self.log.len()) {
                     self.compare([&one, &other], Histories::Same)?;
                 }
                 Ok(())
@@ -172,7 +172,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
             let mut step = || {
                 self.apply_again(&mut original, at)?;
                 self.apply_again(&mut restored, at)?;
-                if !self.is_compared(at) {
+                if !is_compared(at, self.log.len()) {
                     return Ok(());
                 }
                 self.compare([&original, &restored], Histories::Different)?;
@@ -195,10 +195,6 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
             self.locate(at, step().map_err(explain))?;
         }
         Ok(())
-    }
-
-    fn is_compared(&self, at: usize) -> bool {
-        at < COMPARE_EVERY || at.is_multiple_of(COMPARE_EVERY) || at + 1 == self.log.len()
     }
 
     /// Applies a command of the log, and compares the response with the first.
@@ -226,9 +222,8 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
 
     /// Adds to a violation the command at which it showed, and the commands before.
     fn locate<T>(&self, at: usize, result: Result<T, Violation>) -> Result<T, Violation> {
-        let first = (at + 1).saturating_sub(SHOWN_COMMANDS);
         result.map_err(|found| Violation {
-            steps: (first..=at).map(|at| self.describe(at)).collect(),
+            steps: last_steps(at, |at| self.describe(at)),
             ..found.at(self.log[at].0)
         })
     }
@@ -240,6 +235,17 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
         let (index, stamp, response) = (entry.index, entry.stamp, response.unwrap_or_default());
         format!("entry {index}, stamp {stamp}: {command}{response}")
     }
+}
+
+/// Whether states are compared after the command `at`, in a log of this length.
+pub(super) fn is_compared(at: usize, length: usize) -> bool {
+    at < COMPARE_EVERY || at.is_multiple_of(COMPARE_EVERY) || at + 1 == length
+}
+
+/// Describes the last commands up to `at`.
+pub(super) fn last_steps(at: usize, describe: impl Fn(usize) -> String) -> Vec<String> {
+    let first = (at + 1).saturating_sub(SHOWN_COMMANDS);
+    (first..=at).map(describe).collect()
 }
 
 pub(super) fn compare_responses<R: Debug + PartialEq>(one: &R, other: &R) -> Result<(), Violation> {

@@ -16,6 +16,7 @@ use crate::types::NodeId;
 pub(super) struct Command {
     pub bytes: Vec<u8>,
     pub priority: Priority,
+    pub version: u32,
 }
 
 pub(super) trait Replica: Any + Send + Sync {
@@ -72,6 +73,9 @@ impl<M: StateMachine> Typed<M> {
         Ok(Command {
             bytes: (self.driver.encode)(command)?,
             priority: catch(Cause::MachineFailed, "`priority`", || M::priority(command))?,
+            version: catch(Cause::MachineFailed, "`version_of`", || {
+                M::version_of(command)
+            })?,
         })
     }
 

@@ -12,8 +12,7 @@ use openraft::AsyncRuntime;
 use openraft::type_config::TypeConfigExt;
 use openraft_rt_sim::SimRuntime;
 
-use super::cluster::Cluster;
-use super::replica::NewReplica;
+use super::cluster::{Builds, Cluster};
 use super::violation::{Cause, Violation, catch, check};
 use super::virtual_time::{C, Simulated};
 use super::world::World;
@@ -54,12 +53,12 @@ pub(super) fn run_with_limit<T: Send + 'static>(
 pub(super) fn simulate(
     seed: u64,
     world: &Arc<World>,
-    new_replica: NewReplica,
+    builds: Builds,
     scenario: impl AsyncFnOnce(&mut Cluster),
 ) -> Result<String, Violation> {
     let what = "creating a folder for snapshots";
     let folder = check(Cause::Cluster, what, tempfile::tempdir)?;
-    let mut cluster = Cluster::new(world.clone(), new_replica, folder.path());
+    let mut cluster = Cluster::new(world.clone(), builds, folder.path());
     let mut runtime = SimRuntime::with_seed(seed);
     let done = runtime.block_on(async {
         let until = C::now() + MAX_VIRTUAL_TIME;

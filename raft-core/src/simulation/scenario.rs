@@ -50,6 +50,9 @@ impl Scenario {
             Length::Long => long,
         };
         let clients = cluster.clients.start().await;
+        if cluster.has_old_build() {
+            upgrade(cluster).await;
+        }
         match self {
             Self::RandomFaults => inject_random_faults(cluster, rounds(12, 20)).await,
             Self::AllNodesCrash => crash_all(cluster, rounds(6, 20)).await,
@@ -59,6 +62,25 @@ impl Scenario {
         }
         cluster.finish(clients).await;
     }
+}
+
+/// Upgrades one node at a time, with faults in between. The first node also goes back once.
+async fn upgrade(cluster: &mut Cluster) {
+    let mut order = nodes();
+    order.rotate_left(cluster.world.number(0..3) as usize);
+    let [first, second, last] = order;
+    for (step, node) in [first, first, first, second, last].into_iter().enumerate() {
+        inject_random_faults(cluster, 2).await;
+        cluster.heal().await;
+        cluster.wait_for_acknowledged(10).await;
+        // Each build reads a snapshot of the other at least once.
+        if step < 2 || cluster.world.chance(0.5) {
+            cluster.take_snapshot(node).await;
+        }
+        cluster.wait_for_acknowledged(10).await;
+        cluster.change_build(node).await;
+    }
+    cluster.raise_version();
 }
 
 async fn inject_random_faults(cluster: &mut Cluster, rounds: usize) {

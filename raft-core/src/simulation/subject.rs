@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::cluster::Cluster;
+use super::cluster::{Builds, Cluster};
 use super::library_scenarios;
 use super::machines::{Machines, decode, encode};
 use super::replica::Driver;
@@ -72,7 +72,8 @@ fn run<S: Subject>(
     let world = World::new(seed);
     let inside = world.clone();
     let summary = run_with_limit(&world, MAX_REAL_TIME, move || {
-        simulate(seed, &inside, driver.into_replicas(), scenario)
+        let new = driver.into_replicas();
+        simulate(seed, &inside, Builds { new, old: None }, scenario)
     });
     let mut state = world.state();
     Run {

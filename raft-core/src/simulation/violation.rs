@@ -41,6 +41,9 @@ pub enum Cause {
     /// The library broke a guarantee of its own, or could not use its temporary folder.
     #[display("the cluster failed")]
     Cluster,
+    /// The new build and the build of [`upgrade_from`](super::Simulation::upgrade_from) cannot be in one cluster.
+    #[display("the upgrade is not safe")]
+    Upgrade,
 }
 
 /// A broken guarantee.

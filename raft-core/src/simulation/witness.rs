@@ -68,7 +68,8 @@ impl StateMachine for Witness {
             .replica
             .after_election()
             .map_err(|wrong| stop(&self.world, self.at, wrong));
-        Some((AFTER_ELECTION, command.ok()??.bytes.into()))
+        let command = command.ok()?.filter(|it| self.world.allows(it.version))?;
+        Some((AFTER_ELECTION, command.bytes.into()))
     }
 
     fn freeze(&self) -> SnapshotWriter {

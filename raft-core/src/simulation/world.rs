@@ -57,6 +57,10 @@ pub(super) struct State {
     pub applied: BTreeMap<Place, (EntryContext, u64, Bytes)>,
     pub crashes: u64,
     pub snapshots_installed: u64,
+    /// The cluster's version of commands, until an upgrade raises it.
+    pub old_version: Option<u32>,
+    /// How many commands were applied when the version rose.
+    pub applied_before_raise: Option<usize>,
 }
 
 pub(super) struct World {
@@ -77,6 +81,8 @@ impl World {
             applied: BTreeMap::new(),
             crashes: 0,
             snapshots_installed: 0,
+            old_version: None,
+            applied_before_raise: None,
         };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -135,6 +141,11 @@ impl World {
             .values()
             .map(|(entry, _, command)| (*entry, command.to_vec()))
             .collect()
+    }
+
+    /// Whether a command of this version may be proposed.
+    pub fn allows(&self, version: u32) -> bool {
+        self.state().old_version.is_none_or(|old| version <= old)
     }
 
     pub fn number(&self, range: Range<u64>) -> u64 {

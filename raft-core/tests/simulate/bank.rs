@@ -7,12 +7,12 @@ use raft_core::simulation::{Random, Simulation};
 use raft_core::{EntryContext, MachineError, SnapshotWriter, StateMachine};
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Bank {
     balances: HashMap<u64, u64>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Transfer {
     from: u64,
     to: u64,
@@ -70,4 +70,13 @@ fn bank_keeps_its_money_under_faults() {
         .run()
         .unwrap();
     println!("{summary}");
+}
+
+#[test]
+fn view_of_the_whole_bank_works_with_sessions() {
+    Simulation::with_sessions(Bank::new, random_transfer)
+        .view(|bank| Bank::clone(bank))
+        .scenarios([raft_core::simulation::Scenario::Handovers])
+        .run()
+        .unwrap();
 }

@@ -6,7 +6,9 @@
 
 mod bank;
 mod correct_machines;
+mod kv;
 mod options;
 mod planted_bugs;
 mod sessions;
 mod store;
+mod upgrades;
