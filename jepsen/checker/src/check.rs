@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::search::{Found, search};
 use crate::{
     Alternative, Budget, EventIndex, History, LeadsTo, LinearizedCall, Malformed, Model, Moment,
-    OperationId, PartialLinearization, PartitionReport, Problem, Report, Specification, Value,
-    Verdict, Violation,
+    OperationId, Origin, PartialLinearization, PartitionReport, Problem, Report, Specification,
+    TimedCall, Value, Verdict, Violation,
 };
 
 /// Decides whether a history is linearizable with respect to a model.
@@ -183,7 +183,12 @@ fn check_operations<M: Model>(
     budget: &Budget<'_>,
 ) -> Result<Verdict, Malformed> {
     let mut problem = model.problem(history, operations)?;
-    Ok(match search(&mut problem, budget) {
+    // The order of the events is one of those that equal times allow, and it is much faster to search.
+    let mut found = search(&mut problem, budget);
+    if !matches!(found, Found::Linearization(_)) && overlap_equal_times(history, &mut problem) {
+        found = search(&mut problem, budget);
+    }
+    Ok(match found {
         Found::Linearization(order) => Verdict::Valid {
             linearization: replay(&mut problem, &order).0,
         },
@@ -202,6 +207,29 @@ fn check_operations<M: Model>(
         }
         Found::Unknown(reason) => Verdict::Unknown(reason),
     })
+}
+
+/// Lets each call begin as early as its time allows, but after the previous call of its client. Returns whether any does.
+fn overlap_equal_times<S: Specification>(history: &History, problem: &mut Problem<S>) -> bool {
+    let is_early = |timed: &TimedCall<S::Call>| {
+        let operation = history.operation(timed.origin.operation());
+        history.earliest_invocation(operation) < operation.invocation
+    };
+    if !problem.calls.iter().any(is_early) {
+        return false;
+    }
+    let mut last_returns: BTreeMap<u64, Moment> = BTreeMap::new();
+    for timed in &mut problem.calls {
+        let Origin::Operation(id) = timed.origin else {
+            continue;
+        };
+        let operation = history.operation(id);
+        timed.invoked = Moment::just_before(history.earliest_invocation(operation));
+        let previous = last_returns.get(&operation.client).copied();
+        timed.follows = previous.filter(|returned| *returned > timed.invoked);
+        last_returns.extend(timed.returned.map(|returned| (operation.client, returned)));
+    }
+    true
 }
 
 /// Applies the calls of a legal order. Returns a description of each call and its result, and the final state.
@@ -239,10 +267,14 @@ fn explain_dead_end<S: Specification>(
         calls,
     } = problem;
     let taken: BTreeSet<u32> = order.iter().copied().collect();
-    let deadline = calls[stuck as usize].returned;
+    let returned = |index: &u32| calls[*index as usize].returned;
+    let taken_returns: BTreeSet<Moment> = order.iter().filter_map(returned).collect();
+    let deadline = returned(&stuck);
     let could_come = |index: &u32| {
-        let invoked = calls[*index as usize].invoked;
-        !taken.contains(index) && deadline.is_none_or(|deadline| invoked < deadline)
+        let timed = &calls[*index as usize];
+        !taken.contains(index)
+            && deadline.is_none_or(|deadline| timed.invoked < deadline)
+            && timed.follows.is_none_or(|it| taken_returns.contains(&it))
     };
     let mut next: Vec<u32> = (0..calls.len() as u32).filter(could_come).collect();
     next.sort_by_key(|&index| (index != stuck, calls[index as usize].invoked));

@@ -204,6 +204,8 @@ pub struct History {
     events: Vec<Event>,
     operations: Vec<Operation>,
     fail_meaning: FailMeaning,
+    /// [`History::earliest_invocation`] of each operation. `None` if the order of the events is the real one.
+    earliest_invocations: Option<Vec<EventIndex>>,
 }
 
 impl History {
@@ -220,7 +222,9 @@ impl History {
             if let (Some(before), Some(now)) = (last_index, event.recorded_index)
                 && now <= before
             {
-                let problem = format!("index {now} follows index {before}: indexes must rise");
+                let problem = format!(
+                    "index {now} follows index {before}: indexes must rise. If `index` is not the order of the events, add --order time or --order file"
+                );
                 return Err(malformed(problem));
             }
             last_index = event.recorded_index.or(last_index);
@@ -245,7 +249,49 @@ impl History {
             events,
             operations,
             fail_meaning,
+            earliest_invocations: None,
         })
+    }
+
+    /// Says that the events are only sorted by their times. So at one time, only the order within each client is known.
+    pub fn with_equal_times_concurrent(mut self) -> Self {
+        let mut first_at: HashMap<u64, EventIndex> = HashMap::new();
+        for (at, event) in (0..).map(EventIndex).zip(&self.events) {
+            if let Some(time_ns) = event.time_ns {
+                first_at.entry(time_ns).or_insert(at);
+            }
+        }
+        let earliest = self.operations.iter().map(|operation| {
+            let time_ns = self.time_ns(operation.invocation);
+            time_ns.map_or(operation.invocation, |time_ns| first_at[&time_ns])
+        });
+        self.earliest_invocations = Some(earliest.collect());
+        self
+    }
+
+    /// Returns a history of other events, whose failures and equal times mean the same as in this one.
+    pub fn with_events(&self, events: impl IntoIterator<Item = Event>) -> Result<Self, Malformed> {
+        let history = History::new(events, self.fail_meaning)?;
+        Ok(match self.earliest_invocations {
+            Some(_) => history.with_equal_times_concurrent(),
+            None => history,
+        })
+    }
+
+    /// The first event that may have happened after the operation began, or else its invocation.
+    pub fn earliest_invocation(&self, operation: &Operation) -> EventIndex {
+        let all = self.earliest_invocations.as_ref();
+        all.map_or(operation.invocation, |all| all[operation.id.0 as usize])
+    }
+
+    /// Whether `one` had certainly ended when `other` began.
+    pub fn precedes(&self, one: &Operation, other: &Operation) -> bool {
+        let began = if one.client == other.client {
+            other.invocation
+        } else {
+            self.earliest_invocation(other)
+        };
+        one.outcome != OperationOutcome::Info && one.completion.is_some_and(|end| end < began)
     }
 
     pub fn events(&self) -> &[Event] {

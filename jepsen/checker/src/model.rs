@@ -129,13 +129,15 @@ pub struct TimedCall<C> {
     /// The call takes effect before this moment. `None` if the call is pending: it then takes effect at any later time,
     /// or never.
     pub returned: Option<Moment>,
+    /// The call takes effect after the call that returned at this moment, although the two overlap.
+    pub follows: Option<Moment>,
 }
 
 /// The question for the search: is there a legal order of these calls that respects real time?
 #[derive(Clone, Debug)]
 pub struct Problem<S: Specification> {
     pub specification: S,
-    /// The calls, in any order.
+    /// The calls, in any order in which each comes after the call that it [follows](TimedCall::follows).
     pub calls: Vec<TimedCall<S::Call>>,
 }
 

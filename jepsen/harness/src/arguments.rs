@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jepsen_checker::FailMeaning;
-use jepsen_checker::format::{Format, TimeUnit};
+use jepsen_checker::format::{Format, Order, TimeUnit};
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::transactions::{ASK_ELLE, Isolation};
 
@@ -295,6 +295,11 @@ pub(crate) struct CheckArguments {
     /// The unit of `time`: s, ms, us or ns [default: recognised if it is certain, else ns]
     #[arg(long, value_name = "UNIT")]
     pub(crate) time_unit: Option<TimeUnit>,
+
+    /// What tells the real order of the events: file, index or time. With time, equal times are concurrent [default:
+    /// index, or else time, or else file]
+    #[arg(long, value_name = "ORDER")]
+    pub(crate) order: Option<Order>,
 
     /// Fields that say nothing about the operations, such as the name of a service
     #[arg(long, value_name = "FIELD,…", value_delimiter = ',')]

@@ -1,5 +1,4 @@
-//! Works out what recorded histories do not state clearly: the order of the events, and where the keys are. Rejects
-//! ambiguous histories.
+//! Works out what recorded histories do not state clearly, such as where the keys are. Rejects ambiguous histories.
 
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
@@ -12,70 +11,7 @@ use super::recorded::Recorded;
 use crate::lock_operation::{LOCK_NAMES, LockFunction, find_field};
 use crate::transactions::FUNCTION;
 use crate::transactions::steps::{Action, Step};
-use crate::{Event, EventKind, History, Malformed, Process, Value};
-
-/// Sorts the events by `index` if all events have an index, or else by `time` if all have a time. Returns them with a
-/// note for the user. `None` if the events are already sorted, or cannot be sorted.
-pub(super) fn sorted(events: &[Event]) -> Option<(Vec<Event>, &'static str)> {
-    let indexes: Option<Vec<u64>> = events.iter().map(|event| event.recorded_index).collect();
-    if let Some(indexes) = indexes {
-        let order = find_rising_order(&indexes)?;
-        return Some((reorder(events, &order), "events sorted by index"));
-    }
-    let times: Option<Vec<u64>> = events.iter().map(|event| event.time_ns).collect();
-    let times = times?;
-    let mut order = find_rising_order(&times)?;
-    for same_time in order.chunk_by_mut(|one, other| times[*one] == times[*other]) {
-        if same_time.len() > 1 {
-            put_invocations_first(events, same_time);
-        }
-    }
-    Some((reorder(events, &order), "events sorted by time"))
-}
-
-/// Whether completions have their own times. Some programs copy the time of the invocation into the completion, and
-/// such a time says nothing about the order relative to other operations.
-pub(super) fn has_completion_times(history: &History) -> bool {
-    history.operations().iter().any(|operation| {
-        let began = history.time_ns(operation.invocation);
-        let ended = history.completion(operation);
-        ended.is_some_and(|ended| ended.time_ns.is_none() || ended.time_ns > began)
-    })
-}
-
-/// The indexes of `numbers`, sorted by number; `None` if `numbers` is already sorted.
-fn find_rising_order(numbers: &[u64]) -> Option<Vec<usize>> {
-    if numbers.is_sorted() {
-        return None;
-    }
-    let order = (0..numbers.len()).sorted_by_key(|at| numbers[*at]);
-    Some(order.collect())
-}
-
-fn reorder(events: &[Event], order: &[usize]) -> Vec<Event> {
-    order.iter().map(|at| events[*at].clone()).collect()
-}
-
-/// Orders events that have the same time. Their true order is unknown, so this picks the order that assumes least:
-/// operations overlap wherever they can, and the events of each process keep their order.
-fn put_invocations_first(events: &[Event], same_time: &mut [usize]) {
-    let mut rounds: HashMap<&Process, u32> = HashMap::new();
-    let mut keyed: Vec<(u32, usize)> = Vec::with_capacity(same_time.len());
-    for at in &*same_time {
-        let event = &events[*at];
-        let round = rounds.entry(&event.process).or_default();
-        // Invocations are in even rounds, completions in odd ones.
-        if round.is_multiple_of(2) != (event.kind == EventKind::Invoke) {
-            *round += 1;
-        }
-        keyed.push((*round, *at));
-        *round += 1;
-    }
-    keyed.sort_by_key(|(round, _)| *round);
-    for (slot, (_, at)) in same_time.iter_mut().zip(keyed) {
-        *slot = at;
-    }
-}
+use crate::{Event, EventKind, Malformed, Process, Value};
 
 fn invocations(events: &[Event]) -> impl Iterator<Item = &Event> + Clone {
     events
@@ -160,7 +96,6 @@ pub(super) fn name_transactions(recorded: &mut [Recorded]) -> Result<(), Malform
 pub(super) fn check(events: &[Event]) -> Result<(), Malformed> {
     check_keys(events)?;
     check_spelling_of_keys(events)?;
-    check_times(events)?;
     check_types(events)
 }
 
@@ -227,20 +162,6 @@ fn check_spelling_of_keys(events: &[Event]) -> Result<(), Malformed> {
         }
     }
     Ok(())
-}
-
-/// Rejects a history in which only some client events have times, if these times are not in order.
-fn check_times(events: &[Event]) -> Result<(), Malformed> {
-    let clients = || events.iter().filter(|event| event.client().is_some());
-    let has_order = clients().all(|event| event.recorded_index.is_some());
-    let times = clients().filter_map(|event| event.time_ns);
-    match clients().find(|event| event.time_ns.is_none()) {
-        Some(event) if !has_order && !times.is_sorted() => {
-            let problem = "the event has no `time`, and the others are not in the order of theirs";
-            Err(Malformed::new(event.line, problem))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Rejects a history in which a value is written as one type and read as another type, such as `1` and `"1"`. This is a

@@ -16,7 +16,7 @@
 //! Other fields are ignored, unless they look like a misspelling of a field above. Lock operations may have `lock` or
 //! `name` in place of `key`.
 //!
-//! Events that are out of order are sorted by `index`, or else by `time`, if all events have that field. If all values
+//! Events are sorted by `index`, or else by `time`, if all events have that field: see [`Order`]. If all values
 //! are `[key value]` tuples, as Jepsen's `independent` makes them, the keys are moved to `key`.
 
 mod cell_words;
@@ -30,6 +30,7 @@ mod json;
 mod json_value;
 mod lock_events;
 mod names;
+mod order;
 mod recorded;
 mod times;
 mod unread;
@@ -44,6 +45,7 @@ pub(crate) use edn::value as edn_value;
 pub use edn::write as write_edn;
 pub use json::{write as write_json_lines, write_event as write_json_event};
 pub use json_value::{InvalidJson, read_value as read_json_value, write_value as write_json_value};
+pub use order::{Order, OrderDoubt, UnknownOrder};
 pub use times::{TimeUnit, UnknownTimeUnit};
 pub use unread::{Doubt, UnclearField};
 
@@ -69,6 +71,16 @@ pub struct Reading {
     pub time_units: Vec<TimeUnit>,
     /// Fields that were ignored although they may change the verdict, sorted by line.
     pub unclear_fields: Vec<UnclearField>,
+    /// Set if the order of the events was guessed, and their times allow another one.
+    pub order_doubt: Option<OrderDoubt>,
+}
+
+/// A [`Reading`] whose events are still in the order of the file.
+struct Events {
+    events: Vec<Event>,
+    notes: Vec<String>,
+    time_units: Vec<TimeUnit>,
+    unclear_fields: Vec<UnclearField>,
 }
 
 impl Format {
@@ -109,31 +121,35 @@ impl Format {
         (2 * input.len() + for_event * events + FOR_VALUE * inner_values + FOR_LIST * lists) as u64
     }
 
-    /// Reads a history that this crate wrote: with times in nanoseconds, and the answers as the system gave them.
+    /// Reads a history that this crate wrote: in its real order, with times in nanoseconds, and the answers as the
+    /// system gave them.
     pub fn read(self, input: &[u8], fail_meaning: FailMeaning) -> Result<History, Malformed> {
-        let unit = Some(TimeUnit::Nanoseconds);
-        let read = self.read_and_check(input, fail_meaning, unit, |_| Ok(()));
-        read.map(|read| read.history)
+        let read = self.read_events(input, Some(TimeUnit::Nanoseconds))?;
+        History::new(read.events, fail_meaning)
     }
 
-    /// Reads a history that another program wrote, and rejects it if it is ambiguous. If `time_unit` is `None`, the
-    /// unit is guessed from the times.
+    /// Reads a history that another program wrote, and rejects it if it is ambiguous. If `time_unit` or `order` is
+    /// `None`, it is guessed.
     pub fn read_with(
         self,
         input: &[u8],
         fail_meaning: FailMeaning,
         time_unit: Option<TimeUnit>,
+        order: Option<Order>,
     ) -> Result<Reading, Malformed> {
-        self.read_and_check(input, fail_meaning, time_unit, conventions::check)
+        let read = self.read_events(input, time_unit)?;
+        conventions::check(&read.events)?;
+        let ordered = order::put_in_order(read.events, self, order, fail_meaning)?;
+        Ok(Reading {
+            history: ordered.history,
+            notes: [read.notes, ordered.notes].concat(),
+            time_units: read.time_units,
+            unclear_fields: read.unclear_fields,
+            order_doubt: ordered.doubt,
+        })
     }
 
-    fn read_and_check(
-        self,
-        input: &[u8],
-        fail_meaning: FailMeaning,
-        time_unit: Option<TimeUnit>,
-        check: fn(&[Event]) -> Result<(), Malformed>,
-    ) -> Result<Reading, Malformed> {
+    fn read_events(self, input: &[u8], time_unit: Option<TimeUnit>) -> Result<Events, Malformed> {
         let text = std::str::from_utf8(input).map_err(|error| {
             let valid = &input[..error.valid_up_to()];
             let line = 1 + valid.iter().filter(|&&byte| byte == b'\n').count() as u64;
@@ -165,21 +181,8 @@ impl Format {
         if conventions::split_tuples(&mut events) {
             notes.push("keys from [key value] tuples".to_owned());
         }
-        check(&events)?;
-        // Keep the original order if sorting makes the history malformed, such as a completion before its invocation.
-        let sorted = conventions::sorted(&events).and_then(|(sorted, note)| {
-            let history = History::new(sorted, fail_meaning).ok()?;
-            conventions::has_completion_times(&history).then_some((history, note))
-        });
-        let history = match sorted {
-            Some((history, note)) => {
-                notes.push(note.to_owned());
-                history
-            }
-            None => History::new(events, fail_meaning)?,
-        };
-        Ok(Reading {
-            history,
+        Ok(Events {
+            events,
             notes,
             time_units,
             unclear_fields,

@@ -244,7 +244,7 @@ mod tests {
                 })
                 .join("\n");
             let fail = FailMeaning::DidNotHappen;
-            let read = Format::JsonLines.read_with(text.as_bytes(), fail, None);
+            let read = Format::JsonLines.read_with(text.as_bytes(), fail, None, None);
             let units = read.unwrap().time_units;
             assert_eq!(units.iter().join(" "), expected.trim(), "{row}");
         }

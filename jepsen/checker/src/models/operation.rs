@@ -25,6 +25,7 @@ pub(super) fn timed<C>(operation: &Operation, call: C) -> TimedCall<C> {
         origin: Origin::Operation(operation.id),
         invoked: Moment::at(operation.invocation),
         returned,
+        follows: None,
     }
 }
 

@@ -187,7 +187,9 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
                 && call.invoked < deadline
             {
                 let after = self.required.after(rank);
-                if call.is_read_only {
+                if !self.has_taken(call.follows) {
+                    // Its client is still busy with the call before.
+                } else if call.is_read_only {
                     if self.step(state, call.call).is_some() {
                         let rank = Rank::Required(rank);
                         self.take(Choice { rank, state });
@@ -215,7 +217,9 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         while let Some(call) = layout.open.get(rank as usize)
             && call.invoked < deadline
         {
-            if call.previous_equal == NONE || self.open_used.contains(call.previous_equal) {
+            let is_next =
+                call.previous_equal == NONE || self.open_used.contains(call.previous_equal);
+            if is_next && self.has_taken(call.follows) {
                 self.add_choice(state, call.call, Rank::Open(rank));
             }
             rank = self.open.after(rank);
@@ -238,6 +242,11 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
             last_choice: self.choices.len(),
         });
         Ok(Entered::Frame)
+    }
+
+    /// Whether the required call of this rank has taken effect. True for [`NONE`].
+    fn has_taken(&self, rank: u32) -> bool {
+        rank == NONE || self.lifted[rank as usize]
     }
 
     /// Whether some pending call can never become legal from this state.

@@ -32,13 +32,17 @@ pub(super) struct Required {
     /// The bit that stands for this call while it is pending. Calls that never overlap may share a bit.
     pub(super) slot: u32,
     pub(super) is_read_only: bool,
+    /// The rank of the required call that must take effect first, or [`NONE`].
+    pub(super) follows: u32,
 }
 
 pub(super) struct Open {
     pub(super) call: u32,
     pub(super) invoked: Moment,
-    /// The rank of the previous open call that is equal to this call, or [`NONE`].
+    /// The rank of the previous open call that is equal to this call and follows no other, or [`NONE`].
     pub(super) previous_equal: u32,
+    /// As in [`Required`].
+    pub(super) follows: u32,
 }
 
 impl Layout {
@@ -54,6 +58,7 @@ impl Layout {
                     returned,
                     slot: 0,
                     is_read_only,
+                    follows: NONE,
                 }),
                 // A read-only call without an answer proves nothing.
                 None if is_read_only => {}
@@ -61,6 +66,7 @@ impl Layout {
                     call: index,
                     invoked: timed.invoked,
                     previous_equal: NONE,
+                    follows: NONE,
                 }),
             }
         }
@@ -69,6 +75,15 @@ impl Layout {
 
         let mut returns: Vec<u32> = (0..required.len() as u32).collect();
         returns.sort_by_key(|&rank| required[rank as usize].returned);
+
+        let followed = |call: u32, required: &[Required]| {
+            let returned = problem.calls[call as usize].follows?;
+            let at = returns.binary_search_by_key(&returned, |it| required[*it as usize].returned);
+            Some(returns[at.ok()?])
+        };
+        for rank in 0..required.len() {
+            required[rank].follows = followed(required[rank].call, &required).unwrap_or(NONE);
+        }
 
         let mut slots = 0;
         let mut free = Vec::new();
@@ -88,7 +103,11 @@ impl Layout {
         let mut last_equal: HashMap<&S::Call, u32, FxBuildHasher> = HashMap::default();
         for (rank, entry) in (0u32..).zip(&mut open) {
             let call = &problem.calls[entry.call as usize].call;
-            entry.previous_equal = last_equal.insert(call, rank).unwrap_or(NONE);
+            entry.previous_equal = last_equal.get(call).copied().unwrap_or(NONE);
+            entry.follows = followed(entry.call, &required).unwrap_or(NONE);
+            if entry.follows == NONE {
+                last_equal.insert(call, rank);
+            }
         }
         let is_reset = |call: u32| {
             let call = &problem.calls[call as usize].call;

@@ -8,7 +8,6 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::lists::{List, Lists, Read, anomaly};
 use super::snapshots::{Answer, Conflict, OutOfSteps, Schedules};
 use super::{Anomaly, AnomalyKind, MOST_ANOMALIES};
-use crate::History;
 
 /// How many `Missed` edges may lead straight to the unread appends of one list, or be part of one search for schedules.
 /// Their number grows with the square of the history.
@@ -52,10 +51,10 @@ pub(super) fn dirty_writes(lists: &Lists<'_>) -> Vec<Anomaly> {
 
 /// Finds cycles, from those that weak isolation levels forbid to those that only the strongest level forbids. No
 /// transaction is reported in two cycles, so the number of cycles is meaningful. Also says if a limit was reached.
-pub(super) fn cycles(history: &History, lists: &Lists<'_>) -> (Vec<Anomaly>, Option<String>) {
+pub(super) fn cycles(lists: &Lists<'_>) -> (Vec<Anomaly>, Option<String>) {
     let mut graph = Graph::of_appends(lists);
     graph.add_reads();
-    graph.add_real_time(history);
+    graph.add_real_time();
     let anomalies = [
         graph.take_cycles((Why::Overwritten, true)),
         graph.take_cycles((Why::Seen, true)),
@@ -311,22 +310,33 @@ impl<'l, 'h> Graph<'l, 'h> {
     }
 
     /// Adds an edge from each transaction to each transaction that began after it had ended, unless other edges imply it.
-    fn add_real_time(&mut self, history: &History) {
-        let mut at_event = vec![None; history.events().len()];
-        for (number, transaction) in self.lists.transactions.iter().enumerate() {
-            if transaction.took_effect {
-                at_event[transaction.invoked.0 as usize] = Some((number, false));
-                if let Some(event) = transaction.acknowledged {
-                    at_event[event.0 as usize] = Some((number, true));
-                }
+    fn add_real_time(&mut self) {
+        let transactions = &self.lists.transactions;
+        let mut moments = Vec::new();
+        let mut last_of_clients = FxHashMap::default();
+        for (number, transaction) in transactions.iter().enumerate() {
+            if !transaction.took_effect {
+                continue;
+            }
+            moments.push((transaction.invoked, false, number));
+            // At equal times, only the order within a client is known.
+            if let Some((before, ended)) = last_of_clients.get(&transaction.client)
+                && *ended >= transaction.invoked
+            {
+                self.add(*before, number, Why::EndedBefore, 0, 0);
+            }
+            if let Some(ended) = transaction.acknowledged {
+                moments.push((ended, true, number));
+                last_of_clients.insert(transaction.client, (number, ended));
             }
         }
+        moments.sort_unstable();
         let mut ended: Vec<usize> = Vec::new();
-        for (number, ends) in at_event.into_iter().flatten() {
+        for (_, ends, number) in moments {
             if ends {
-                let began = self.lists.transactions[number].invoked;
+                let began = transactions[number].invoked;
                 // Drop transactions that ended before this one began: paths through this one replace their edges.
-                ended.retain(|other| self.lists.transactions[*other].acknowledged > Some(began));
+                ended.retain(|other| transactions[*other].acknowledged >= Some(began));
                 ended.push(number);
             } else {
                 for other in &ended {

@@ -19,6 +19,8 @@ pub(super) struct Transaction {
     pub(super) id: OperationId,
     /// Whether the transaction succeeded, or has an unknown outcome but somebody read what it appended.
     pub(super) took_effect: bool,
+    pub(super) client: u64,
+    /// See [`History::earliest_invocation`].
     pub(super) invoked: EventIndex,
     /// The event that reported the success of the transaction.
     pub(super) acknowledged: Option<EventIndex>,
@@ -71,7 +73,8 @@ impl<'h> Lists<'h> {
             all.transactions.push(Transaction {
                 id: operation.id,
                 took_effect: succeeded,
-                invoked: operation.invocation,
+                client: operation.client,
+                invoked: history.earliest_invocation(operation),
                 acknowledged: operation.completion.filter(|_| succeeded),
                 failed: matches!(operation.outcome, OperationOutcome::Fail(_)),
             });
@@ -341,7 +344,8 @@ impl<'h> List<'h> {
             let (Some((later, last)), Some(acknowledged)) = (last, acknowledged) else {
                 return true;
             };
-            if transactions[last].invoked < acknowledged {
+            let is_own = transactions[last].client == transactions[*writer].client;
+            if transactions[last].invoked <= acknowledged && !(is_own && *writer < last) {
                 return true;
             }
             let operations = [*writer, last].map(|transaction| transactions[transaction].id);

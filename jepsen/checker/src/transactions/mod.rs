@@ -207,7 +207,7 @@ pub fn check_transactions(history: &History) -> Result<TransactionReport, Malfor
     // The whole lists show these anomalies again, under a milder name.
     let involved = |anomaly: &Anomaly| BTreeSet::from_iter(anomaly.operations.clone());
     let known: HashSet<BTreeSet<OperationId>> = anomalies.iter().map(involved).collect();
-    let (cycles, reached_limit) = graph::cycles(history, &lists);
+    let (cycles, reached_limit) = graph::cycles(&lists);
     let others = lists.anomalies().into_iter().chain(cycles);
     anomalies.extend(others.filter(|anomaly| !known.contains(&involved(anomaly))));
     // The sort is stable: anomalies of one kind stay in the order in which they were found.

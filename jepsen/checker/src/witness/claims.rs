@@ -162,23 +162,27 @@ fn check_order(history: &History, places: &[Place]) -> Result<(), WitnessVerdict
             return Err(WitnessVerdict::Refuted(words));
         }
     }
-    // `latest` is the operation that began last among the operations seen so far.
+    // Of the operations seen so far, those that began last: of all, and of each client.
     let Some(mut latest) = places.first() else {
         return Ok(());
     };
+    let mut latest_of_clients: FxHashMap<u64, &Place> = FxHashMap::default();
     for place in places {
-        let returned = place.returned;
-        if returned.is_some_and(|returned| returned < latest.invoked) {
-            return Err(WitnessVerdict::Refuted(format!(
-                "{} had ended before {} began, but claims position {}, after its {}",
-                describe(history, place.operation),
-                describe(history, latest.operation),
-                place.position,
-                latest.position
-            )));
-        }
-        if place.invoked > latest.invoked {
-            latest = place;
+        let operation = history.operation(place.operation);
+        let of_client = latest_of_clients.entry(operation.client).or_insert(place);
+        for latest in [&mut latest, of_client] {
+            if history.precedes(operation, history.operation(latest.operation)) {
+                return Err(WitnessVerdict::Refuted(format!(
+                    "{} had ended before {} began, but claims position {}, after its {}",
+                    describe(history, place.operation),
+                    describe(history, latest.operation),
+                    place.position,
+                    latest.position
+                )));
+            }
+            if place.invoked > latest.invoked {
+                *latest = place;
+            }
         }
     }
     Ok(())

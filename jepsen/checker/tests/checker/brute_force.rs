@@ -52,7 +52,11 @@ fn passes(brute: &Brute<'_>, done: u64, world: &World, seen: &mut BTreeSet<(u64,
     if !seen.insert((done, world.clone())) {
         return false;
     }
-    for operation in left().filter(|operation| operation.invocation < first_end) {
+    let may_be_next = |operation: &&Operation| {
+        let mut required = left().filter(is_required);
+        !required.any(|other| history.precedes(other, operation))
+    };
+    for operation in left().filter(may_be_next) {
         for next in explanations(brute, operation, world) {
             if passes(brute, done | 1 << operation.id.0, &next, seen) {
                 return true;

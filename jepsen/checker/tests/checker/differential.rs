@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jepsen_checker::History;
+use jepsen_checker::{Event, History};
 use rand::RngExt;
 
 use crate::brute_force::brute_force;
@@ -23,6 +23,30 @@ fn random_history(seed: u64) -> (Kind, History) {
 #[test]
 fn check_agrees_with_brute_force() {
     compare_with_brute_force(2_000);
+}
+
+#[test]
+fn check_agrees_with_brute_force_at_equal_times() {
+    let mut excused = 0;
+    for seed in seeds(2_000) {
+        let (kind, exact) = random_history(seed);
+        // A coarse clock: up to six events have the same time.
+        let tick = 2 + seed % 5;
+        let events = (0..).zip(exact.events()).map(|(at, event)| Event {
+            time_ns: Some(at / tick),
+            ..event.clone()
+        });
+        let in_order = exact.with_events(events).unwrap();
+        let history = in_order.clone().with_equal_times_concurrent();
+        let is_valid = check(kind, &history).verdict.is_valid();
+        assert_eq!(
+            is_valid,
+            brute_force(kind, &history).is_none(),
+            "PALISADE_SEED={seed} PALISADE_CASES=1: {kind:?}, {history:#?}"
+        );
+        excused += u32::from(is_valid && brute_force(kind, &in_order).is_some());
+    }
+    assert!(excused > 0 || seeds(2_000).count() < 1_000);
 }
 
 mod real_time {

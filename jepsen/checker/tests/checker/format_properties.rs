@@ -137,7 +137,7 @@ fn any_example() -> impl Strategy<Value = (Format, Vec<u8>)> {
         let files = std::fs::read_dir(format!("../../tests/fuzz/seeds/{folder}")).unwrap();
         for path in files.map(|file| file.unwrap().path()).sorted() {
             let text = std::fs::read(&path).unwrap();
-            let read = format.read_with(&text, FailMeaning::DidNotHappen, None);
+            let read = format.read_with(&text, FailMeaning::DidNotHappen, None, None);
             assert!(read.is_ok(), "{}: {read:?}", path.display());
             examples.push((format, text));
         }

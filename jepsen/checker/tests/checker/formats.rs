@@ -198,7 +198,7 @@ fn read_refuses_ambiguous_histories() {
             .zip(&row[..2])
             .flat_map(|(process, words)| ["invoke", "ok"].map(|kind| event(process, kind, words)));
         let text: String = events.collect();
-        let read = Format::Edn.read_with(text.as_bytes(), FailMeaning::DidNotHappen, None);
+        let read = Format::Edn.read_with(text.as_bytes(), FailMeaning::DidNotHappen, None, None);
         let problem = read.unwrap_err().problem;
         assert!(problem.contains(row[2]), "{text}{problem}");
     }

@@ -20,7 +20,7 @@ pub fn check_history(format: Format, input: &[u8]) {
 
 fn read_operations(format: Format, input: &[u8]) -> Result<(), Malformed> {
     let history = format
-        .read_with(input, FailMeaning::DidNotHappen, None)?
+        .read_with(input, FailMeaning::DidNotHappen, None, None)?
         .history;
     let mut reader = LockReader::new(&history);
     history

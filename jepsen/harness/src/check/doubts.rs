@@ -315,7 +315,7 @@ fn read_again(
         .map(|event| change(event).unwrap_or_else(|| event.clone()));
     Some(OtherReading {
         model: model.clone(),
-        history: History::new(events, history.fail_meaning()).ok()?,
+        history: history.with_events(events).ok()?,
         problem: format!("line {line}: {problem}"),
     })
 }
@@ -445,7 +445,7 @@ fn without_nested_acquires(model: &AnyModel, history: &History) -> Option<OtherR
         .map(|(_, event)| event.clone());
     Some(OtherReading {
         model: model.clone(),
-        history: History::new(events, history.fail_meaning()).ok()?,
+        history: history.with_events(events).ok()?,
         problem: format!(
             "line {line}: the process acquires a lock that it holds. If the lock is reentrant, leave out all but its first \
              `acquire` and its last `release`. Otherwise, this is a violation"

@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use itertools::Itertools;
 use jepsen_checker::bank::constant_total;
-use jepsen_checker::format::{Format, Reading, TimeUnit};
+use jepsen_checker::format::{Format, Order, OrderDoubt, Reading, TimeUnit};
 use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::transactions::{Isolation, TransactionReport, check_transactions};
 use jepsen_checker::witness::{LogDump, WitnessReport, WitnessVerdict};
@@ -81,6 +81,7 @@ struct Judged {
     read_as: String,
     /// The name of the model, if it was guessed.
     guessed_model: Option<String>,
+    order_doubt: Option<OrderDoubt>,
     seconds: f64,
 }
 
@@ -120,13 +121,41 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged> {
         None => detect::format(&input)?,
     };
     limit.refuse_more(format.memory_bytes_for(&input))?;
+    let mut judged = judge_in_order(arguments, &input, format, arguments.order, started)?;
+    if let Some(OrderDoubt { order, evidence }) = &judged.order_doubt {
+        // Even Jepsen's times contradict its index now and then. That is harmless if the verdict is the same.
+        let by_time = judge_in_order(arguments, &input, format, Some(Order::Time), Instant::now());
+        let verdict = judged.decision.verdict();
+        let by_time = by_time.map(|judged| judged.decision.verdict()).ok();
+        if by_time != Some(verdict) {
+            let by_time = by_time.map_or("unusable", |verdict| verdict.into_str());
+            bail!(
+                "by {order}, {evidence}. The history is {} by {order}, and {by_time} by time. If it was joined from \
+                 several logs, add --order time. If the {order} has the order in which one observer saw the events, add \
+                 --order {order}",
+                verdict.into_str()
+            );
+        }
+        judged.read_as += &format!(", the same verdict by {order} and by time");
+    }
+    Ok(judged)
+}
+
+fn judge_in_order(
+    arguments: &CheckArguments,
+    input: &[u8],
+    format: Format,
+    order: Option<Order>,
+    started: Instant,
+) -> Result<Judged> {
     let fail = arguments.fail.unwrap_or(format.fail_meaning());
-    let read = |unit| format.read_with(&input[..], fail, unit);
+    let read = |unit| format.read_with(input, fail, unit, order);
     let Reading {
         history,
         notes,
         time_units,
         unclear_fields,
+        order_doubt,
     } = read(arguments.time_unit)?;
     doubts::refuse_empty(&history)?;
     let model = match &arguments.model {
@@ -208,6 +237,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged> {
         decision,
         read_as,
         guessed_model: arguments.model.is_none().then_some(model_name),
+        order_doubt,
         seconds: started.elapsed().as_secs_f64(),
     })
 }

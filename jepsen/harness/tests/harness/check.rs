@@ -274,6 +274,79 @@ fn check_reads_what_other_tools_write() {
     assert_said(&check(&folder, "zero --model register:nil"), 1, &[]);
 }
 
+/// Columns: the rows of a table, the options, the exit status, and a part of the output. A row is an operation:
+/// `PROCESS F VALUE BEGINS ENDS`, in milliseconds. With `numbered`, the table has row numbers in the column `index`.
+const ORDERS: &str = "
+    1 write 7 100 110 / 0 read - 110 115                     |                        | 0 | equal times taken as concurrent
+    1 write 7 100 110 / 0 read - 110 115                     | --order file           | 1 | invalid
+    1 write 7 100 110 / 0 read - 111 115                     |                        | 1 | invalid
+    1 write 7 110 110 / 0 read - 110 110                     |                        | 0 | valid
+    1 write 1 109 110 / 1 read 1 110 111 / 2 write 2 109 110 / 2 read 2 110 111 |     | 0 | valid
+    1 write 1 109 110 / 1 read - 110 111 / 2 write 2 109 110 / 2 read 2 110 111 |     | 1 | invalid
+    0 read - 500 510 / 1 write 7 100 110                     | numbered               | 3 | line 4 follows line 3, but has an earlier time. The history is valid by index, and invalid by time
+    0 read - 500 510 / 1 write 7 100 110                     | numbered --order time  | 1 | events sorted by time
+    0 read - 500 510 / 1 write 7 100 110                     | numbered --order index | 0 | valid
+    0 read 7 500 510 / 1 write 7 100 110                     | numbered               | 3 | add --order time
+    1 write 7 100 110 / 0 read - 110 115                     | numbered               | 3 | but has an equal time
+    1 write 7 100 110 / 0 read 7 105 115                     | numbered               | 0 | the same verdict by index and by time
+    0 read 7 500 500 / 1 write 7 100 100                     |                        | 3 | invalid by file, and valid by time
+    0 read 7 500 510 / 1 write 7 100 120 / 1 read 7 110 130  |                        | 3 | in the order of `time`, process 1 invokes `read` while
+    1 write 7 100 110                                        | --order index          | 3 | line 2: the event has no `index`
+    1 write 7 100 110                                        | --order rows           | 3 | use file, index or time
+";
+
+#[test]
+fn check_assumes_no_order_that_the_times_do_not_show() {
+    for cells in rows(ORDERS) {
+        let mut lines = vec!["process,type,f,value,time".to_owned()];
+        for operation in cells[0].replace('-', "").split(" / ") {
+            let (process, f, value, begins, ends) = operation.split(' ').next_tuple().unwrap();
+            let asked = if f == "read" { "" } else { value };
+            lines.push(format!("{process},invoke,{f},{asked},1798351200{begins}"));
+            lines.push(format!("{process},ok,{f},{value},1798351200{ends}"));
+        }
+        let options = cells[1].trim_start_matches("numbered");
+        if options != cells[1] {
+            let numbers = std::iter::once("index".to_owned()).chain((0..).map(|it| it.to_string()));
+            for (line, number) in lines.iter_mut().zip(numbers) {
+                *line = format!("{number},{line}");
+            }
+        }
+        let output = check_text(&lines.join("\n"), &format!("--model register {options}"));
+        assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
+    }
+}
+
+#[test]
+fn check_takes_equal_times_as_concurrent_in_transactions_and_logs() {
+    let log = r#"{"format":"palisade-log","version":1,"first_index":1,"last_index":4}
+        {"index":3,"request_id":"a","command":{"write":1}}"#;
+    let of_lists = ["txn :value [[:append 1 7]]", "txn :value [[:r 1 []]]"];
+    let of_log = [
+        r#"write :value 1 :request "a" :position "3.0""#,
+        r#"read :value nil :position "2.0""#,
+    ];
+    for ([write, read], options) in [(of_lists, ""), (of_log, "--log log")] {
+        // A read misses a write that ended when the read began. Jepsen's index tells which was first.
+        for (reader, has_index, status) in [(1, false, 0), (0, false, 1), (1, true, 1)] {
+            let events = [
+                (0, "invoke", write, 1),
+                (0, "ok", write, 2),
+                (reader, "invoke", read, 2),
+                (reader, "ok", read, 3),
+            ];
+            let line = |(at, (process, kind, f, time))| {
+                let index = format!(":index {at}");
+                let index = if has_index { &*index } else { "" };
+                format!("{{:process {process} :type :{kind} :f :{f} :time {time} {index}}}")
+            };
+            let text = events.into_iter().enumerate().map(line).join("\n");
+            let folder = folder(&[("h", &text), ("log", log)]);
+            assert_said(&check(&folder, &format!("h {options}")), status, &[]);
+        }
+    }
+}
+
 /// Columns: the model, a history of locks as other tools write it, the exit status, and a part of the output. An event
 /// is `PROCESS TYPE F`, followed by its other fields.
 const OF_LOCKS: &str = r#"

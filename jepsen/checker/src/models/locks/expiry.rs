@@ -80,6 +80,7 @@ pub(super) fn expirations(
                     origin: Origin::Derived(timed.origin.operation()),
                     invoked: may_expire,
                     returned: None,
+                    follows: None,
                 });
             }
         }
