@@ -147,11 +147,6 @@ impl Process {
         threads.all(|stat| state(stat) == Some('T'))
     }
 
-    /// Returns how long the threads have run or waited for a processor. This does not grow while the process is idle.
-    pub fn was_busy(&self) -> Duration {
-        self.processor_times().iter().sum()
-    }
-
     /// The TCP ports at which the process or a child listens.
     pub fn listening_ports(&self) -> BTreeSet<u16> {
         listening_ports(&self.list_descendants())

@@ -48,7 +48,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Exit status:
-  0  valid: no promise was broken, and everything that was planned happened
+  0  valid: no promise was broken, in a run that could have shown it
   1  invalid: a promise was broken
   2  unknown: no broken promise was found, but too little happened to conclude that there is none
   3  the run failed")]

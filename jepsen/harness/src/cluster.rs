@@ -14,15 +14,15 @@ use itertools::Itertools;
 use parking_lot::Mutex;
 
 use crate::children::bind_to_this_thread;
-use crate::command::error_text;
+use crate::command::{error_text, message};
 use crate::run_directory::{ClusterSample, NodeSample, RunDirectory};
 use crate::system::{AdminRequest, Membership, NodeSpec, System};
 
-/// How long a node may take to serve after the first start.
-const START_LIMIT: Duration = Duration::from_secs(60);
-/// If a node has been idle for this long and listens only at wrong ports, the harness stops waiting for it. Such a node
-/// has finished its start, and will never open the right port.
-const WRONG_PORT_LIMIT: Duration = Duration::from_secs(6);
+/// How long a node may take to serve after the first start. A run has 2 minutes for its whole start, and this leaves
+/// the time to say which node is late.
+const START_LIMIT: Duration = Duration::from_secs(115);
+/// After this time, the user is told about a node that listens only at other ports. It may still open the right one.
+const OTHER_PORTS_HINT: Duration = Duration::from_secs(6);
 const NO_URING: &str = " (it asked for io_uring or io_submit, which no program has while its disk is watched: run it \
                         without the faults `power` and `disk`)";
 /// How many of a node's last lines are shown after it has exited.
@@ -250,16 +250,21 @@ impl Cluster {
         }
     }
 
-    /// If a node listens at other ports instead of its port for clients, describes those ports.
-    fn describe_other_ports(&self, number: usize) -> Option<String> {
-        let node = &self.nodes[number];
-        let ports = node.process.listening_ports();
-        let wanted = node.spec.addresses.client;
-        let peer_port = node.spec.addresses.peer.port();
-        let mut elsewhere = ports.iter().filter(|port| **port != peer_port);
-        let (name, elsewhere) = (&node.spec.name, elsewhere.join(" and "));
-        (!ports.contains(&wanted.port()) && !elsewhere.is_empty()).then(|| {
-            format!("{name} listens at port {elsewhere}, but not at {wanted}, which `listen` named")
+    /// Describes a member that listens at ports which are not its own, instead of its port for clients.
+    pub(crate) fn describe_other_ports(&self) -> Option<String> {
+        self.members.iter().find_map(|number| {
+            let node = &self.nodes[*number];
+            let ports = node.process.listening_ports();
+            let wanted = node.spec.addresses.client;
+            let first = node.spec.addresses.peer.port();
+            let is_for_peers = |port: u16| port.wrapping_sub(first) < self.system.peer_ports;
+            let mut elsewhere = ports.iter().filter(|port| !is_for_peers(**port));
+            let (name, elsewhere) = (&node.spec.name, elsewhere.join(" and "));
+            (!ports.contains(&wanted.port()) && !elsewhere.is_empty()).then(|| {
+                format!(
+                    "{name} listens at port {elsewhere}, but not at {wanted}, which `listen` named"
+                )
+            })
         })
     }
 
@@ -309,18 +314,14 @@ impl Cluster {
 
     pub(crate) async fn wait_until_ready(&mut self, number: usize, limit: Duration) -> Result<()> {
         let began = Instant::now();
-        let mut busy = (Duration::ZERO, began);
+        let mut may_hint = limit == START_LIMIT;
         while !self.is_serving(number).await {
-            let was_busy = self.nodes[number].process.was_busy();
-            // The node counts as busy if it has used, or waited for, more than a tenth of a processor.
-            if was_busy > busy.0 + busy.1.elapsed() / 10 + Duration::from_millis(20) {
-                busy = (was_busy, Instant::now());
-            }
-            if limit == START_LIMIT
-                && busy.1.elapsed() > WRONG_PORT_LIMIT
-                && let Some(problem) = self.describe_other_ports(number)
+            if may_hint
+                && began.elapsed() > OTHER_PORTS_HINT
+                && let Some(hint) = self.describe_other_ports()
             {
-                bail!(problem);
+                message(&format!("still waiting: {hint}"));
+                may_hint = false;
             }
             let (number, problem) = match self.record_exits() {
                 Some(exited) => exited,

@@ -161,7 +161,7 @@ pub(crate) struct NodeSample {
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase", const_into_str)]
 pub(crate) enum RunVerdict {
-    /// No promise was broken, and everything that was planned happened.
+    /// No promise was broken, in a run that could have shown it.
     Valid = command::VALID as isize,
     Invalid = command::INVALID as isize,
     /// No broken promise was found, but too little happened to conclude that there is none.

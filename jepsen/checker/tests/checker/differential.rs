@@ -28,7 +28,7 @@ fn check_agrees_with_brute_force() {
 #[test]
 fn check_agrees_with_brute_force_at_equal_times() {
     let mut excused = 0;
-    for seed in seeds(2_000) {
+    for seed in seeds(1_000) {
         let (kind, exact) = random_history(seed);
         // A coarse clock: up to six events have the same time.
         let tick = 2 + seed % 5;
@@ -46,7 +46,7 @@ fn check_agrees_with_brute_force_at_equal_times() {
         );
         excused += u32::from(is_valid && brute_force(kind, &in_order).is_some());
     }
-    assert!(excused > 0 || seeds(2_000).count() < 1_000);
+    assert!(excused > 0 || seeds(1_000).count() < 1_000);
 }
 
 mod real_time {

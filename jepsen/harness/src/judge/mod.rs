@@ -1,15 +1,18 @@
 //! Judges a run: decides which checks apply, and combines their conclusions. The checks themselves are in the crate
-//! `jepsen-checker` and, for Palisade's log, in [`log`]. A run is valid only if it also did what was planned.
+//! `jepsen-checker` and, for Palisade's log, in [`log`]. A run is valid only if it also has its [`coverage`].
 
 mod chosen_ids;
+mod coverage;
 mod data;
 mod fence;
+mod holders;
 mod locks;
 mod log;
 mod once;
 mod one_of;
 mod queue_order;
 mod rare_states;
+mod reach;
 mod remote;
 mod repeats;
 mod search;
@@ -40,18 +43,18 @@ use crate::run_directory::{
 };
 use crate::system::{Feature, LockEvent};
 use crate::workload::Workload;
+pub(crate) use reach::Reach;
 use search::search;
 
 /// How long operations may fail after everything is healed.
 pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
-/// How many grants each workload on locks needs.
-const MIN_GRANTS: u64 = 5;
-/// How many operations of each workload on data must succeed before everything is healed. With fewer, the system was
-/// simply down during the faults, and the run proves nothing.
-const MIN_SUCCESSES_UNDER_FAULTS: usize = 5;
+/// The reason why a run is unknown in which every check of the answers is excused.
+pub(crate) const NO_CHECK: &str =
+    "no check of the answers applies at this isolation level or under these faults";
 
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
+    pub(crate) reach: Reach,
     pub(crate) faults: Vec<FaultRecord>,
     pub(crate) streams: Vec<Vec<LockEvent>>,
     /// Promises that nodes broke: they exited, panicked, or did not recover.
@@ -118,6 +121,12 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         locks = judged;
         violation = violation.or(page);
     }
+    if faults.iter().any(|fault| {
+        fault.fault == Fault::ClockDrift.into_str() && fault.outcome != FaultOutcome::Skipped
+    }) {
+        ignore_checks_by_time(&mut checks);
+    }
+    let judges_answers = checks.iter().any(|check| check.counts);
     // The checks of what clients saw stay before this check, because they interest readers most.
     checks.push(check_nodes(run));
     // A run that was cut short does not show whether the system recovers.
@@ -145,7 +154,10 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
             _ => checks.push(recovery),
         }
     }
-    checks.push(check_coverage(run, cut_short));
+    if !judges_answers {
+        cut_short.push(NO_CHECK.to_owned());
+    }
+    checks.push(coverage::check(run, cut_short)?);
     if run.is_remote {
         remote::keep_to_what_clients_know(&mut checks);
     }
@@ -153,12 +165,6 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     if let Some(applied) = run.applied {
         states = rare_states::count(history, applied, run.samples, faults)?;
         checks.push(rare_states::describe(&states));
-    }
-    // Ignore checks that prove nothing: those based on time after a clock drift, and all after an adapter's mistake.
-    if faults.iter().any(|fault| {
-        fault.fault == Fault::ClockDrift.into_str() && fault.outcome != FaultOutcome::Skipped
-    }) {
-        ignore_checks_by_time(&mut checks);
     }
     let doubt = recorded
         .doubt
@@ -171,7 +177,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         let why = format!("this is the adapter's mistake: {mistake}");
         checks.push(new_result("adapter", promise, RunVerdict::Unknown, why));
     }
-    let (verdict, why) = combine_verdicts(&checks, &describe_power_cut_losses(faults));
+    let (verdict, why) = combine_verdicts(&checks, &describe_faults(faults));
     let results = Results {
         verdict,
         why,
@@ -231,9 +237,7 @@ fn judge_locks(
         if has(Feature::Tokens) {
             reports.push(fencing(&record, TokenScope::Lock));
         }
-        if run.is_remote {
-            reports.extend(Some(remote::check_reads(&record)).filter(|it| it.examined > 0));
-        }
+        reports.extend(Some(holders::check(&record)).filter(|it| it.examined > 0));
     }
     // After a restore, a lease can be made anew. `early_expiry` would take that for a renewal of its old locks.
     reports.extend((!is_restored).then(|| early_expiry(&record)));
@@ -271,7 +275,7 @@ fn ignore_checks_by_time(checks: &mut [CheckResult]) {
     for check in checks {
         check.counts &= !matches!(
             &*check.check,
-            "linearizability" | "early expiry" | "holder overlap"
+            "linearizability" | "early expiry" | "holder overlap" | "reads of holders"
         );
     }
 }
@@ -296,9 +300,27 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
         return (RunVerdict::Unknown, reasons);
     }
     let passed = with_verdict(RunVerdict::Valid).len();
-    let why =
-        format!("all {passed} checks passed, and everything that was planned happened{survived}");
-    (RunVerdict::Valid, why)
+    (
+        RunVerdict::Valid,
+        format!("all {passed} checks passed{survived}"),
+    )
+}
+
+/// Says how many faults a valid run has had, and which have not taken place as planned.
+fn describe_faults(faults: &[FaultRecord]) -> String {
+    let (installed, others): (Vec<_>, Vec<_>) = faults
+        .iter()
+        .partition(|fault| fault.outcome == FaultOutcome::Installed);
+    let mut words = match installed.len() {
+        0 => " without faults".to_owned(),
+        1 => " under 1 fault".to_owned(),
+        count => format!(" under {count} faults"),
+    };
+    if !others.is_empty() {
+        let names = others.iter().map(|fault| &fault.fault).unique().join(", ");
+        words += &format!(", but {} more skipped or in doubt ({names})", others.len());
+    }
+    words + &describe_power_cut_losses(faults)
 }
 
 /// Describes how much data the power cuts discarded, for the summary of a valid run.
@@ -307,8 +329,8 @@ fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
     let (cuts, bytes) = (lost.len(), lost.iter().sum::<u64>());
     match (cuts, bytes) {
         (0, _) => String::new(),
-        (_, 0) => format!(": in {cuts} power cuts all data had been synced"),
-        _ => format!(": {cuts} power cuts took {bytes} unsynced bytes"),
+        (_, 0) => format!("; in {cuts} power cuts all data had been synced"),
+        _ => format!("; {cuts} power cuts took {bytes} unsynced bytes"),
     }
 }
 
@@ -430,117 +452,6 @@ fn keep_workloads(
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 
-/// Checks that all planned faults occurred, and that enough operations succeeded. Each kind of gap is named once.
-fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
-    // These reasons come first, because they explain the other gaps.
-    let mut missing = cut_short;
-    let (mut absent, mut details) = (Vec::new(), Vec::new());
-    for name in run.expected_faults {
-        // Any fault of a group is enough.
-        let mut expected = run
-            .recorded
-            .faults
-            .iter()
-            .filter(|fault| fault.group == *name || fault.fault == *name);
-        let is_installed = |fault: &&FaultRecord| fault.outcome == FaultOutcome::Installed;
-        if !expected.clone().any(|fault| is_installed(&fault)) {
-            absent.push(format!("`{name}`"));
-            let why = expected.find_map(|fault| fault.reason.as_deref());
-            details.extend(why.map(|why| (name, why)));
-        }
-    }
-    match (&absent[..], &details[..]) {
-        ([], _) => {}
-        ([only], []) => missing.push(format!("the planned fault {only} did not happen")),
-        ([only], [(_, why)]) => {
-            missing.push(format!("the planned fault {only} did not happen: {why}"))
-        }
-        _ => missing.push(format!(
-            "the planned faults {} did not happen",
-            absent.join(", ")
-        )),
-    }
-    let least = (run.time.as_secs() / 2).clamp(5, 50);
-    let counts = count_operations(run.history);
-    let functions: BTreeSet<&str> = run
-        .workloads
-        .iter()
-        .flat_map(|workload| workload.required_functions())
-        .copied()
-        .collect();
-    let (mut rare_functions, mut few_grants, mut few_successes) =
-        (Vec::new(), Vec::new(), Vec::new());
-    for function in &functions {
-        let succeeded: u64 = counts
-            .iter()
-            .filter(|count| count.function == **function)
-            .map(|count| count.ok)
-            .sum();
-        if succeeded < least {
-            rare_functions.push(format!("{succeeded} of `{function}`"));
-        }
-    }
-    let healed = run.history.last_remark(HEALED);
-    for workload in run.workloads {
-        let name = workload.into_str();
-        if workload.data_check().is_none() {
-            let acquires = counts
-                .iter()
-                .filter(|count| count.workload == name)
-                .find(|count| count.function == "acquire");
-            let grants = acquires.map_or(0, |count| count.ok);
-            if grants < MIN_GRANTS {
-                few_grants.push(format!("{grants} in `{name}`"));
-            }
-            continue;
-        }
-        let before = |end: EventIndex| healed.is_none_or(|healed| end < healed);
-        let count = run
-            .history
-            .operations()
-            .iter()
-            .filter(|operation| {
-                operation.answer().is_some()
-                    && workload_of(operation) == Some(name)
-                    && operation.completion.is_some_and(before)
-            })
-            .count();
-        if count < MIN_SUCCESSES_UNDER_FAULTS {
-            few_successes.push(format!("{count} in `{name}`"));
-        }
-    }
-    for (what, gaps) in [
-        (format!("{least} requests succeeded"), rare_functions),
-        (format!("{MIN_GRANTS} locks were granted"), few_grants),
-        (
-            format!(
-                "{MIN_SUCCESSES_UNDER_FAULTS} operations succeeded before everything was healed"
-            ),
-            few_successes,
-        ),
-    ] {
-        if !gaps.is_empty() {
-            missing.push(format!("fewer than {what}: {}", gaps.join(", ")));
-        }
-    }
-    let examined = run.expected_faults.len() + functions.len();
-    if examined == 0 {
-        missing.push("nothing was planned".to_owned());
-    }
-    let promise = "the planned faults happened, and enough operations succeeded to show anything";
-    let (verdict, mut explanation) = if missing.is_empty() {
-        (RunVerdict::Valid, format!("{examined} examined"))
-    } else {
-        (RunVerdict::Unknown, missing.join("; "))
-    };
-    if absent.len() > 1 {
-        explanation.extend(details.iter().map(|(name, why)| format!("\n{name}: {why}")));
-    }
-    let mut result = new_result("coverage", promise, verdict, explanation);
-    result.examined = examined as u64;
-    result
-}
-
 fn count_faults(faults: &[FaultRecord]) -> Vec<FaultCount> {
     let mut counts: BTreeMap<(&str, &str), FaultCount> = BTreeMap::new();
     for fault in faults {
@@ -557,4 +468,23 @@ fn count_faults(faults: &[FaultRecord]) -> Vec<FaultCount> {
         }
     }
     counts.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::test_histories::fault;
+    use super::*;
+
+    #[test]
+    fn describe_faults_names_those_that_were_skipped() {
+        let skipped = FaultRecord {
+            outcome: FaultOutcome::Skipped,
+            ..fault("pause", "n1", 3, 3)
+        };
+        assert_eq!(describe_faults(&[]), " without faults");
+        assert_eq!(
+            describe_faults(&[fault("kill", "n1", 1, 2), skipped]),
+            " under 1 fault, but 1 more skipped or in doubt (pause-one)"
+        );
+    }
 }

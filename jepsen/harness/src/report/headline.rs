@@ -1,6 +1,7 @@
 //! The first lines of a report: the reason for the verdict in one sentence, and what to do next.
 
 use super::shorten;
+use crate::judge::NO_CHECK;
 use crate::run_directory::{
     CheckResult, INTERRUPTED, OUT_OF_TIME, Results, RunDescription, RunVerdict,
 };
@@ -12,8 +13,13 @@ pub(super) struct Headline {
     pub(super) next: &'static str,
 }
 
+const NEXT_IF_UNMET: &str = "Repeat the run with more --clients or a higher --rate. If that does not help, look at the \
+                             answers in history.jsonl.";
+const NEXT_IF_UNSERVED: &str = "See under “Details” why operations failed. If healthy nodes of this system refuse all \
+                                requests, add \"some_nodes_refuse\": true to the adapter's `info`.";
+
 /// Words in the reason for the verdict *unknown*, and what helps then. The first row that matches counts.
-const NEXT_IF_UNKNOWN: [(&str, &str); 10] = [
+const NEXT_IF_UNKNOWN: [(&str, &str); 16] = [
     (
         "may still be broken",
         "Heal the cluster yourself now. Then repeat the run.",
@@ -32,6 +38,7 @@ const NEXT_IF_UNKNOWN: [(&str, &str); 10] = [
         "Repeat the run on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long.",
     ),
     ("too busy", "Repeat the run on a less busy machine."),
+    ("another client", NEXT_IF_UNMET),
     (
         "client ",
         "Find out why the client ended or hung: the terminal shows what it printed. Then repeat the run.",
@@ -44,6 +51,17 @@ const NEXT_IF_UNKNOWN: [(&str, &str); 10] = [
         "the planned fault",
         "Repeat the run with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why.",
     ),
+    (
+        "met the fault",
+        "Repeat the run with a longer --time, a higher --rate, or faults that last longer.",
+    ),
+    (
+        NO_CHECK,
+        "Repeat the run with a stronger --isolation, another workload, or other faults.",
+    ),
+    ("succeeded at", NEXT_IF_UNSERVED),
+    ("granted at", NEXT_IF_UNSERVED),
+    ("one node and", NEXT_IF_UNMET),
     (
         "fewer than",
         "See under “Details” why operations failed. If few failed, repeat the run with a longer --time or a higher --rate.",

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::limits::{Limits, Phase};
+use super::limits::{Limits, Phase, RECOVERY};
 use super::{Plan, limit_start};
 use crate::history::{Invocation, Recorder};
 use crate::judge::Recorded;
@@ -25,6 +25,9 @@ pub(super) const SERVE_LIMIT: Duration = Duration::from_secs(20);
 /// The time limits for all attempts at `setup` together, and for a single attempt.
 const SETUP_LIMIT: Duration = Duration::from_secs(60);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How much longer than [`RECOVERY`] clients go on while the run has gaps, and how often it looks for them.
+const EXTENSION_LIMIT: Duration = Duration::from_secs(30);
+const EXTENSION_STEP: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Clients {
@@ -68,7 +71,9 @@ impl Clients {
             let workload = plan.workloads[number % plan.workloads.len()];
             let rng = StdRng::seed_from_u64(seed ^ (0xc11e_0000 + number as u64));
             let handle = process.handle();
-            let client = Client::new(number, process, rng, shared.clone());
+            // The clients of each workload begin at different nodes.
+            let first_turn = number / plan.workloads.len() + number % plan.workloads.len();
+            let client = Client::new(number, first_turn, process, rng, shared.clone());
             // With `--within`, there may be no time to finish a step.
             let hurry = plan.limits.within.map(|_| (stop.subscribe(), handle));
             tasks.spawn(run_client(workload, client, pause, hurry));
@@ -95,9 +100,24 @@ impl Clients {
         succeeded() >= wanted
     }
 
+    /// Lets the clients go on after everything is healed, to show the recovery. While they have not reached all that a
+    /// valid run needs, they go on longer, with the time that is left until the deadline `healed_by`.
+    pub(super) async fn show_recovery(&self, plan: &Plan, healed_by: Instant) {
+        let until = healed_by.min(Instant::now() + EXTENSION_LIMIT) + RECOVERY;
+        tokio::time::sleep(RECOVERY).await;
+        // If the history is unusable, the judge says so.
+        let has_gaps = || {
+            let (reach, history) = (plan.reach(&self.shared), self.shared.recorder.history());
+            history.is_ok_and(|history| reach.find_gaps(&history).is_ok_and(|it| !it.is_empty()))
+        };
+        while Instant::now() + EXTENSION_STEP < until && self.are_all_running() && has_gaps() {
+            tokio::time::sleep(EXTENSION_STEP).await;
+        }
+    }
+
     /// Stops the clients. If a client does not answer its last request, the run cannot be valid. `cut_short` has the
     /// reasons that are already known.
-    pub(super) async fn stop(mut self, mut cut_short: Vec<String>) -> Recorded {
+    pub(super) async fn stop(mut self, plan: &Plan, mut cut_short: Vec<String>) -> Recorded {
         self.stop.send_replace(true);
         let deadline = self.limits.deadline(Phase::StopClients, Instant::now());
         let finished = timeout_at(deadline, async {
@@ -118,6 +138,7 @@ impl Clients {
         cut_short.extend(shared.failed_clients());
         Recorded {
             recorder: shared.recorder.clone(),
+            reach: plan.reach(shared),
             streams: shared.event_streams(),
             faults: Vec::new(),
             failures: Vec::new(),
@@ -208,6 +229,7 @@ async fn run_client(
         while !client.should_stop() {
             let pause = pause.mul_f64(client.rng.random_range(0.0..2.0));
             tokio::time::sleep(pause).await;
+            client.take_turn();
             workload.step(&mut client).await;
         }
     };

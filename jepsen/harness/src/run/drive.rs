@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::clients::{Clients, SERVE_LIMIT, clear_progress};
 use super::interrupt::Interrupt;
-use super::limits::{Phase, RECOVERY};
+use super::limits::Phase;
 use super::{Plan, limit_start};
 use crate::cluster::{Cluster, Sampler};
 use crate::command::{error_text, message};
@@ -28,8 +28,10 @@ pub(super) async fn drive(
 ) -> Result<Recorded> {
     let started = limit_start(&plan.limits, "the start of the nodes", cluster.start_all());
     if let Err(why) = started.await {
+        let late = cluster.describe_other_ports();
+        let late = late.map(|late| format!("; {late}")).unwrap_or_default();
         cluster.kill_all();
-        bail!("the cluster does not start: {why:#}");
+        bail!("the cluster does not start: {why:#}{late}");
     }
     let recorded = use_cluster(plan, directory, cluster).await;
     let deadline = plan.limits.deadline(Phase::CleanUp, Instant::now());
@@ -92,9 +94,9 @@ async fn use_cluster(
     }
     // Heal everything, and let the clients continue for a while: the system must work again.
     let mut is_abandoned = nemesis.is_in_the_middle_of_a_fault();
+    let healed_by = limits.deadline(Phase::Healing, end.min(Instant::now()));
     if !is_abandoned {
-        let deadline = limits.deadline(Phase::Healing, end.min(Instant::now()));
-        match timeout_at(deadline, nemesis.heal_all(HEAL_LIMIT)).await {
+        match timeout_at(healed_by, nemesis.heal_all(HEAL_LIMIT)).await {
             Ok(healed) => failures.extend(healed.err()),
             Err(_) => {
                 cut_short.push(format!("{OUT_OF_TIME} before all nodes served again"));
@@ -109,7 +111,7 @@ async fn use_cluster(
     drop(nemesis);
     if failures.is_empty() && cut_short.is_empty() && clients.are_all_running() {
         tokio::select! {
-            () = tokio::time::sleep(RECOVERY) => {}
+            () = clients.show_recovery(plan, healed_by) => {}
             why = interrupt.wait() => cut_short.push(why),
         }
     }
@@ -119,7 +121,7 @@ async fn use_cluster(
         let nodes = cluster.names(&starving);
         format!("this machine was too busy to show a recovery: {nodes} waited for a processor longer than they ran")
     });
-    let recorded = clients.stop(cut_short).await;
+    let recorded = clients.stop(plan, cut_short).await;
     sampling.abort();
     Ok(Recorded {
         faults,

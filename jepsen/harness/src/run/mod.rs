@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
 use crate::command::{error_text, message, printable, random_seed};
-use crate::judge::{RunRecord, judge};
+use crate::judge::{Reach, RunRecord, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
 use crate::run_directory::{
@@ -37,7 +37,7 @@ use crate::run_directory::{
 use crate::system::palisade::applied_log;
 use crate::system::remote::Remote;
 use crate::system::{self, Feature, LockEvent, System};
-use crate::workload::{self, Workload};
+use crate::workload::{self, Shared, Workload};
 use limits::{Limits, Phase, RECOVERY};
 
 /// How much of a finding is printed. The report shows the whole finding.
@@ -171,6 +171,11 @@ impl Plan {
         }
         if arguments.nodes.is_some_and(|wanted| wanted != nodes) {
             left_out.push(format!("--nodes: {name} always has {nodes}"));
+        }
+        if system.some_nodes_refuse {
+            left_out.push(format!(
+                "whether every node serves: {name} says that some refuse"
+            ));
         }
         if remote.is_some() && arguments.workload.as_deref() == Some(Workload::Events.into_str()) {
             bail!("--workload events needs the nodes' logs, so it does not work with --endpoints");
@@ -307,6 +312,24 @@ impl Plan {
 
     fn start_deadline(&self) -> Instant {
         self.limits.deadline(Phase::Start, self.limits.began)
+    }
+
+    /// What the clients must reach, with the members of this moment.
+    fn reach(&self, shared: &Shared) -> Reach {
+        let names = |node: usize| {
+            let name = format!("n{}", node + 1);
+            let shown = match &self.remote {
+                Some(remote) => format!("{name} ({})", remote.hide_token(&remote.endpoints[node])),
+                None => name.clone(),
+            };
+            (name, shown)
+        };
+        Reach {
+            workloads: self.workloads.clone(),
+            nodes: shared.members().into_iter().map(names).collect(),
+            clients: self.clients as u64,
+            some_nodes_refuse: self.system.some_nodes_refuse,
+        }
     }
 
     fn needs(&self, library: Library) -> bool {
@@ -485,11 +508,6 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
     description.ended_unix_ms = Some(ended_unix_ms);
     description.clock_began_unix_ms = Some(ended_unix_ms.saturating_sub(duration_ms));
     let history = recorded.recorder.history()?;
-    if let Some(remote) = &plan.remote {
-        description
-            .left_out
-            .extend(remote::describe_unused_endpoints(remote, &history));
-    }
     directory.write(RUN, &description).with_context(in_folder)?;
     write_file(&directory, HISTORY_EDN, |out| write_edn(&history, out))?;
     let applied = nodes.iter().map(|node| (&*node.name, &*node.applied));

@@ -1,18 +1,16 @@
 //! Runs the clients against a cluster that already runs, while the user's commands or hands cause faults.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures::StreamExt;
-use itertools::Itertools;
 use jepsen_checker::History;
 use tokio::time::{Instant, timeout_at};
 
 use super::Plan;
 use super::clients::{Clients, SERVE_LIMIT, clear_progress};
 use super::interrupt::Interrupt;
-use super::limits::{Phase, RECOVERY};
+use super::limits::Phase;
 use crate::arguments::RemoteArguments;
 use crate::command::{error_text, message};
 use crate::judge::Recorded;
@@ -55,7 +53,7 @@ pub(super) async fn drive(
         Err(ref why) => vec![why.clone()],
     };
     clear_progress();
-    let mut recorded = clients.stop(cut_short).await;
+    let mut recorded = clients.stop(plan, cut_short).await;
     recorded.faults = faults.into_records();
     if let Kind::Palisade(palisade) = &plan.system.kind {
         let deadline = plan.limits.deadline(Phase::CleanUp, Instant::now());
@@ -109,7 +107,7 @@ async fn disturb(
         wait_until_healed(&plan.system, remote, clients, deadline).await?;
         clients.shared.end_faults();
         clients.shared.recorder.nemesis(HEALED, "everything", None);
-        tokio::time::sleep(RECOVERY).await;
+        clients.show_recovery(plan, deadline).await;
         anyhow::Ok(())
     };
     tokio::select! {
@@ -192,22 +190,6 @@ pub(super) fn describe_unchecked(system: &System) -> String {
         Kind::Adapter(_) => "the check nodes: it needs the nodes' processes",
     }
     .to_owned()
-}
-
-/// Names the endpoints at which no operation succeeded. The run says nothing about them.
-pub(super) fn describe_unused_endpoints(remote: &Remote, history: &History) -> Option<String> {
-    let used: BTreeSet<&str> = history
-        .operations()
-        .iter()
-        .filter(|operation| operation.answer().is_some())
-        .filter_map(|operation| history.event(operation.invocation).node.as_deref())
-        .collect();
-    let unused = (1..)
-        .zip(&remote.endpoints)
-        .filter(|(number, _)| !used.contains(&*format!("n{number}")))
-        .map(|(_, endpoint)| endpoint)
-        .join(", ");
-    (!unused.is_empty()).then(|| format!("{unused}: no request succeeded there"))
 }
 
 /// The options that repeat a run against this cluster.

@@ -45,6 +45,9 @@ struct Info {
     one_port: bool,
     /// How many consecutive ports a node has for its peers, starting at `listen_peer`.
     peer_ports: Option<NonZeroU8>,
+    /// Whether healthy nodes may refuse all requests.
+    #[serde(default)]
+    some_nodes_refuse: bool,
     /// The isolation levels that the system offers for transactions.
     #[serde(default)]
     isolation: Vec<String>,
@@ -114,6 +117,7 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
         } else {
             info.peer_ports.map_or(1, |count| count.get().into())
         },
+        some_nodes_refuse: info.some_nodes_refuse,
         program,
         kind: Kind::Adapter(Adapter::default()),
     })

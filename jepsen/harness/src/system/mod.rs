@@ -139,6 +139,8 @@ pub(crate) struct System {
     pub(crate) nodes: Option<usize>,
     /// How many consecutive ports a node has for its peers. With 0, peers use the same port as clients.
     pub(crate) peer_ports: u16,
+    /// Whether healthy nodes may refuse all requests, as the followers of some systems do.
+    pub(crate) some_nodes_refuse: bool,
     pub(crate) kind: Kind,
 }
 

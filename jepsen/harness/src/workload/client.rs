@@ -1,7 +1,7 @@
 //! One client: makes requests, records them in the history, and makes the random choices of its workload.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::{EventKind, Value};
@@ -18,6 +18,8 @@ use crate::system::{Feature, HeldLock, Lease, LockRequest, WatchEnd, Watched, he
 pub(super) const TTL_MS: u64 = 2_000;
 /// How long a client waits for a response, in addition to the `wait_ms` of the request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client uses a node before it goes on to the next.
+const STAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Grant {
@@ -37,9 +39,13 @@ pub(super) enum Acquired {
 
 pub(crate) struct Client {
     number: usize,
-    /// The client's current process number in the history.
+    /// The client's current process number in the history. As in Jepsen, it grows by the number of clients.
     process: u64,
     node: usize,
+    /// Counts the client's way round the members. Errors do not change it, so the client comes back to every node.
+    turn: usize,
+    /// When the client goes on to the next member.
+    turn_ends: Instant,
     connection: ClientProcess,
     pub(super) timeout: Duration,
     pub(crate) rng: StdRng,
@@ -50,25 +56,37 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// The client begins at the member with the index `first_turn`, counted round and round.
     pub(crate) fn new(
         number: usize,
+        first_turn: usize,
         connection: ClientProcess,
         rng: StdRng,
         shared: Arc<Shared>,
     ) -> Self {
-        let mut client = Client {
+        Client {
             number,
-            process: shared.recorder.new_process(),
+            process: number as u64,
             node: 0,
+            turn: first_turn,
+            turn_ends: Instant::now(),
             connection,
             timeout: TIMEOUT,
             rng,
             outages_seen: 0,
             subscription: None,
             shared,
-        };
-        client.switch_node();
-        client
+        }
+    }
+
+    /// Goes to the next member, if it is time. Call this before each step of the workload.
+    pub(crate) fn take_turn(&mut self) {
+        let members = self.shared.members();
+        if Instant::now() >= self.turn_ends && !members.is_empty() {
+            self.node = members[self.turn % members.len()];
+            self.turn += 1;
+            self.turn_ends = Instant::now() + STAY;
+        }
     }
 
     pub(crate) fn should_stop(&self) -> bool {
@@ -144,7 +162,7 @@ impl Client {
         match (answer.kind, code) {
             (EventKind::Info, _) => {
                 // The operation stays open in the history, and a process can do only one thing at a time.
-                self.process = recorder.new_process();
+                self.process += self.shared.processes.len() as u64;
                 self.switch_node();
             }
             (_, Some("no_leader" | "connection_refused" | "overloaded")) => self.switch_node(),

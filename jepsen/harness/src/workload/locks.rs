@@ -178,6 +178,8 @@ pub(super) async fn blind_retries(client: &mut Client) {
         client.switch_node();
     }
     if let Some(grant) = &held {
+        // Without a hold, no other client could be seen to get the lock too.
+        client.pause(0, 60).await;
         for attempt in 0..4 {
             shorten_timeout(client, attempt);
             let released = client.send(&grant.lease.release(&grant.locks)).await;

@@ -131,7 +131,7 @@ impl Shared {
         members.clone_into(&mut self.members.lock());
     }
 
-    pub(super) fn members(&self) -> Vec<usize> {
+    pub(crate) fn members(&self) -> Vec<usize> {
         self.members.lock().clone()
     }
 

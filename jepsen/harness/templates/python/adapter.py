@@ -12,7 +12,8 @@ def info():
     """What your system can do. The handbook's page "Test your own system" lists features and faults.
 
     Optional: "nodes": 1, if it always has this many; "one_port": True, if it serves clients and other nodes on one
-    port; "peer_ports": 2, if it needs several for other nodes: that in `listen_peer` and in `peers`, and the next ones.
+    port; "peer_ports": 2, if it needs several for other nodes: that in `listen_peer` and in `peers`, and the next ones;
+    "some_nodes_refuse": True, if healthy nodes refuse all requests, for example because only the leader serves.
     """
     return {
         "version": "kv_server 1",

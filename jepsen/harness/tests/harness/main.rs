@@ -10,6 +10,7 @@
 mod check;
 mod real_time;
 mod remote;
+mod wrong_systems;
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -347,7 +348,10 @@ impl Watched {
     fn of(arguments: &str) -> Self {
         let folder = temporary_folder();
         let arguments = of_palisade(&format!("{arguments} --nodes 3 --clients 4"));
-        let mut command = run_command(&arguments, folder.path());
+        Self::start(run_command(&arguments, folder.path()), folder)
+    }
+
+    fn start(mut command: Command, folder: tempfile::TempDir) -> Self {
         // Give the harness its own process group, as a shell does for a command that Ctrl-C can interrupt.
         let command = command.process_group(0).stdout(Stdio::piped());
         let harness = Running::start(command.stderr(Stdio::piped()));

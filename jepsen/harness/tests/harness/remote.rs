@@ -9,7 +9,7 @@ use itertools::Itertools;
 use super::*;
 
 /// Servers on ports of their own. Dropping this kills them.
-struct Servers {
+pub(super) struct Servers {
     children: Vec<Running>,
     folder: tempfile::TempDir,
     ports: Vec<Ports>,
@@ -49,7 +49,7 @@ impl Servers {
         eventually(|| TcpStream::connect(address).map_err(|error| error.to_string()));
     }
 
-    fn of_palisade() -> Self {
+    pub(super) fn of_palisade() -> Self {
         let mut servers = Servers::new(temporary_folder());
         let (listens, peers) = (servers.free_addresses::<3>(), servers.free_addresses::<3>());
         let all = peers.iter().join(",");
@@ -62,6 +62,17 @@ impl Servers {
         }
         eventually(|| servers.get("/v1/leases"));
         servers
+    }
+
+    /// Puts `wrong_proxy.py` in front of each node.
+    pub(super) fn behind_wrong_proxies(mut self, wrong: &str) -> Self {
+        std::fs::write(self.path("proxy.py"), include_str!("wrong_proxy.py")).unwrap();
+        for (number, node) in (1..).zip(std::mem::take(&mut self.addresses)) {
+            let [listen] = self.free_addresses();
+            let arguments = format!("proxy.py {} {node} n{number} {wrong}", listen.port());
+            self.start("python3", &arguments, listen);
+        }
+        self
     }
 
     /// Starts a broken node for each cluster id.
@@ -109,7 +120,7 @@ impl Servers {
     }
 
     /// Starts a run. `commands` are further arguments, which may contain spaces.
-    fn begin(&self, arguments: &str, commands: &[&str]) -> Watched {
+    pub(super) fn begin(&self, arguments: &str, commands: &[&str]) -> Watched {
         let folder = temporary_folder();
         let endpoints = self.addresses.iter().join(",");
         let arguments = format!("--endpoints {endpoints} --seed 1 {arguments}");
@@ -323,17 +334,14 @@ mod real_time {
     #[ignore = "real time: `make campaigns` runs it"]
     fn run_records_faults_by_hand() {
         let servers = Servers::of_example(fixed_adapter());
-        let mut marked = servers.begin("--system ./my-adapter --time 2s --by-hand", &[]);
-        marked
-            .harness
-            .0
-            .as_mut()
-            .unwrap()
-            .stdin
-            .as_mut()
-            .unwrap()
-            .write_all(b"pulled <a> cable\n\n")
-            .unwrap();
+        let type_in = |run: &mut Watched, text: &str| {
+            let input = run.harness.0.as_mut().unwrap().stdin.as_mut().unwrap();
+            input.write_all(text.as_bytes()).unwrap();
+        };
+        let mut marked = servers.begin("--system ./my-adapter --time 4s --by-hand", &[]);
+        type_in(&mut marked, "pulled <a> cable\n");
+        marked.until_recorded("history.jsonl", 30, |event| event["type"] == "ok");
+        type_in(&mut marked, "\n");
         let unmarked = servers.run("--system ./my-adapter --time 2s --by-hand", &[]);
         unmarked.must_end(2, "`by-hand` did not happen");
         let marked = marked.finish();

@@ -79,6 +79,7 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
         isolation: None,
         nodes: None,
         peer_ports: 1,
+        some_nodes_refuse: false,
         kind: Kind::Palisade(Palisade::new(None)),
     })
 }

@@ -111,6 +111,7 @@ impl Remote {
             isolation: None,
             nodes: None,
             peer_ports: 0,
+            some_nodes_refuse: false,
             kind: Kind::Palisade(palisade),
         })
     }

@@ -1,0 +1,79 @@
+//! Judges the reads of a lock's holders, for systems without a log.
+
+use std::collections::BTreeMap;
+
+use jepsen_checker::lock_checks::GrantHistory;
+use jepsen_checker::lock_operation::{Holder, shortest_life_ns};
+use jepsen_checker::{CheckReport, Operation, Value};
+
+/// Checks that a read names each lease that held the lock during the whole read. The lock models check only the holders
+/// that a read names, so they accept a stale read that names nobody.
+pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
+    let promise = "a read of a lock names every lease that holds the lock during the whole read";
+    let mut report = CheckReport::new("reads of holders", promise);
+    let history = record.history;
+    let is_read = |operation: &&Operation| &*operation.function == "read";
+    let mut grants = BTreeMap::<&Value, Vec<_>>::new();
+    for grant in &record.grants {
+        grants.entry(&grant.lock).or_default().push(grant);
+    }
+    for read in history.operations().iter().filter(is_read) {
+        let (Some(lock), Some(answer), Some(end)) = (&read.key, read.answer(), read.completion)
+        else {
+            continue;
+        };
+        report.examined += 1;
+        let holders = answer.as_list().unwrap_or_default();
+        for grant in grants.get(lock).into_iter().flatten() {
+            let Holder::Lease(lease) = &grant.holder else {
+                continue;
+            };
+            let lives = history
+                .time_ns(grant.invoked)
+                .zip(history.time_ns(end))
+                .is_some_and(|(asked_ns, end_ns)| {
+                    end_ns - asked_ns.min(end_ns) < shortest_life_ns(grant.ttl_ms)
+                });
+            let holds = grant.completed < read.invocation
+                && lives
+                && record
+                    .releases_of(grant)
+                    .all(|release| release.invoked > end);
+            if holds && !holders.iter().any(|it| it.field("lease") == Some(lease)) {
+                let words = format!(
+                    "read {lock} -> {answer} misses {}, which had been granted the lock and still held it",
+                    grant.holder
+                );
+                report.find([grant.operation, read.id], words);
+            }
+        }
+    }
+    report.conclude("no read of a lock succeeded")
+}
+
+#[cfg(test)]
+mod tests {
+    use jepsen_checker::format::Format;
+    use jepsen_checker::{Conclusion, FailMeaning};
+
+    use super::*;
+
+    #[test]
+    fn check_finds_a_missing_holder() {
+        for (holders, end_ns, conclusion) in [
+            (r#"[{"lease":"x"}]"#, "4", Conclusion::Pass),
+            ("[]", "4", Conclusion::Fail),
+            // The lease may have expired.
+            ("[]", "2000000000", Conclusion::Pass),
+        ] {
+            let text = r#"{"process":0,"type":"invoke","f":"acquire","key":"a","value":{"lease":"x","ttl_ms":2000},"time":1}
+{"process":0,"type":"ok","f":"acquire","key":"a","value":{"token":7},"time":2}
+{"process":1,"type":"invoke","f":"read","key":"a","value":null,"time":3}
+{"process":1,"type":"ok","f":"read","key":"a","value":HOLDERS,"time":END}
+"#.replace("HOLDERS", holders).replace("END", end_ns);
+            let history = Format::JsonLines.read(text.as_bytes(), FailMeaning::Observation);
+            let report = check(&GrantHistory::read(&history.unwrap()).unwrap());
+            assert_eq!(report.conclusion, conclusion, "{holders} at {end_ns}");
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! Asks whether the clients have used the system so that a wrong one would have shown: whether they reached every node,
+//! and met each other there. A run with a gap is not valid.
+
+use std::collections::{BTreeSet, HashMap};
+
+use itertools::Itertools;
+use jepsen_checker::bank::INITIAL_BALANCE;
+use jepsen_checker::lock_checks::{Grant, GrantHistory};
+use jepsen_checker::lock_operation::Mode;
+use jepsen_checker::{History, Malformed, Operation, OperationOutcome, Value};
+
+use super::chosen_ids;
+use crate::history::{locks_of, workload_of};
+use crate::nemesis::HEALED;
+use crate::workload::Workload;
+
+/// Errors that say that a request has not reached the lock.
+const NOT_SERVED: [&str; 4] = [
+    "no_leader",
+    "connection_refused",
+    "overloaded",
+    "unauthenticated",
+];
+
+/// What a run must reach.
+pub(crate) struct Reach {
+    pub(crate) workloads: Vec<Workload>,
+    /// The members at the end of the run: the name in the history, and the name for people.
+    pub(crate) nodes: Vec<(String, String)>,
+    /// The process `p` of the history belongs to the client `p % clients`.
+    pub(crate) clients: u64,
+    /// Whether the system says that some nodes serve no clients. These must only have been asked.
+    pub(crate) some_nodes_refuse: bool,
+}
+
+type Nodes<'h> = BTreeSet<&'h str>;
+
+/// What has happened at which nodes, in one workload on data or in all workloads on locks.
+#[derive(Default)]
+struct Use<'h> {
+    /// The requests that show that a node serves, if they succeed.
+    requests: Vec<&'h Operation>,
+    /// Nodes that used a key after another node had changed it, and these other nodes.
+    sharing: Nodes<'h>,
+    /// Nodes that answered reads, and so must be among `meeting`.
+    reading: Nodes<'h>,
+    /// Nodes at which a client saw another client's write, or asked for another client's lock.
+    meeting: Nodes<'h>,
+}
+
+impl Reach {
+    /// Says what is missing. A longer run may close these gaps.
+    pub(crate) fn find_gaps(&self, history: &History) -> Result<Vec<String>, Malformed> {
+        let (on_data, on_locks): (Vec<Workload>, Vec<Workload>) = self
+            .workloads
+            .iter()
+            .partition(|workload| workload.data_check().is_some());
+        let mut gaps = Vec::new();
+        for workload in on_data {
+            let name = workload.into_str();
+            let words = [
+                format!("no request of `{name}` succeeded"),
+                format!("no read of `{name}` saw a write of another client"),
+                format!("no key of `{name}` was written at one node and then read at another"),
+            ];
+            gaps.extend(self.describe_gap(history, &self.use_of_data(history, workload), words));
+        }
+        if !on_locks.is_empty() {
+            let history = &chosen_ids::fill_in(history)?;
+            let words = [
+                "no lock was granted",
+                "no client asked for a lock that another client held",
+                "no lock was held through one node and asked for at another",
+            ];
+            let used = self.use_of_locks(history)?;
+            gaps.extend(self.describe_gap(history, &used, words.map(String::from)));
+        }
+        Ok(gaps)
+    }
+
+    /// Describes the first gap, because it explains the later ones.
+    fn describe_gap(
+        &self,
+        history: &History,
+        used: &Use<'_>,
+        [unserved, unmet, unshared]: [String; 3],
+    ) -> Option<String> {
+        let healed = history.last_remark(HEALED);
+        let nodes_with = |is_wanted: &dyn Fn(&Operation) -> bool| -> Nodes<'_> {
+            let wanted = used.requests.iter().filter(|it| is_wanted(it));
+            wanted.map(|it| node_of(history, it)).collect()
+        };
+        let name = |is_missing: &dyn Fn(&str) -> bool| {
+            let missing = self.nodes.iter().filter(|(node, _)| is_missing(node));
+            Some(missing.map(|(_, shown)| shown).join(", ")).filter(|names| !names.is_empty())
+        };
+        let asked = nodes_with(&|it| it.outcome != OperationOutcome::Info);
+        let served = nodes_with(&|it| it.answer().is_some());
+        let recovered = nodes_with(&|it| it.answer().is_some() && Some(it.invocation) > healed);
+        if self.some_nodes_refuse {
+            let silent = name(&|node| !asked.contains(node));
+            let silent = silent.map(|nodes| format!("{unserved} or was refused at {nodes}"));
+            return silent.or(used.meeting.is_empty().then_some(unmet));
+        }
+        if let Some(nodes) = name(&|node| !served.contains(node)) {
+            return Some(format!("{unserved} at {nodes}"));
+        }
+        if let Some(nodes) = name(&|node| !recovered.contains(node)) {
+            return Some(format!("{unserved} at {nodes} after everything was healed"));
+        }
+        if used.meeting.is_empty() {
+            return Some(unmet);
+        }
+        let blind = name(&|node| used.reading.contains(node) && !used.meeting.contains(node));
+        if let Some(nodes) = blind {
+            return Some(format!("at {nodes}, {unmet}"));
+        }
+        let alone = name(&|node| self.nodes.len() > 1 && !used.sharing.contains(node));
+        alone.map(|nodes| format!("for {nodes}, {unshared}"))
+    }
+
+    fn are_of_different_clients(&self, one: &Operation, other: &Operation) -> bool {
+        one.client % self.clients != other.client % self.clients
+    }
+
+    fn use_of_data<'h>(&self, history: &'h History, workload: Workload) -> Use<'h> {
+        let is_own = |it: &&Operation| workload_of(it) == Some(workload.into_str());
+        let mut used = Use {
+            requests: history.operations().iter().filter(is_own).collect(),
+            ..Use::default()
+        };
+        let mut writers: HashMap<(&Value, &Value), &Operation> = HashMap::new();
+        let mut acknowledged: HashMap<&Value, Vec<&Operation>> = HashMap::new();
+        for write in used.requests.iter().sorted_by_key(|it| it.completion) {
+            for (object, value) in writes_of(write) {
+                writers.insert((object, value), write);
+                if write.answer().is_some() {
+                    acknowledged.entry(object).or_default().push(write);
+                }
+            }
+        }
+        for read in &used.requests {
+            let node = node_of(history, read);
+            let is_of_other = |write: &&Operation| self.are_of_different_clients(write, read);
+            for (object, answer) in reads_of(read) {
+                used.reading.insert(node);
+                let writes = acknowledged.get(object).map_or(&[][..], Vec::as_slice);
+                let before = writes.partition_point(|it| it.completion < Some(read.invocation));
+                let last = writes[..before].last();
+                let other = last.map(|write| node_of(history, write));
+                if let Some(other) = other.filter(|other| *other != node) {
+                    used.sharing.extend([node, other]);
+                }
+                let has_seen = match workload {
+                    // Sums do not show whose changes they contain. Their checks demand those that were acknowledged.
+                    Workload::Counter | Workload::Bank => {
+                        last.is_some_and(is_of_other) && has_changed(answer)
+                    }
+                    _ => {
+                        let values = answer.as_list().unwrap_or(std::slice::from_ref(answer));
+                        let writer = |value| writers.get(&(object, value));
+                        values.iter().filter_map(writer).any(is_of_other)
+                    }
+                };
+                used.meeting.extend(has_seen.then_some(node));
+            }
+        }
+        used
+    }
+
+    fn use_of_locks<'h>(&self, history: &'h History) -> Result<Use<'h>, Malformed> {
+        let is_acquire = |it: &&Operation| &*it.function == "acquire";
+        let mut used = Use {
+            requests: history.operations().iter().filter(is_acquire).collect(),
+            ..Use::default()
+        };
+        let record = GrantHistory::read(history)?;
+        let grants = record.grants.iter().into_group_map_by(|grant| &grant.lock);
+        for acquire in used.requests.iter().filter(|it| is_decided(history, it)) {
+            let locks = locks_of(acquire.key.as_ref(), &acquire.input);
+            for grant in locks.iter().filter_map(|it| grants.get(it)).flatten() {
+                let holder = history.operation(grant.operation);
+                if self.are_of_different_clients(holder, acquire)
+                    && is_in_the_way(&record, grant, acquire)
+                {
+                    let nodes = [acquire, holder].map(|it| node_of(history, it));
+                    used.meeting.insert(nodes[0]);
+                    if nodes[0] != nodes[1] {
+                        used.sharing.extend(nodes);
+                    }
+                }
+            }
+        }
+        Ok(used)
+    }
+}
+
+fn node_of<'h>(history: &'h History, operation: &Operation) -> &'h str {
+    let invocation = history.event(operation.invocation);
+    invocation.node.as_deref().unwrap_or_default()
+}
+
+/// The steps of a transaction that have this function: the list, and the value.
+fn steps_of<'h>(steps: &'h Value, function: &str) -> Vec<(&'h Value, &'h Value)> {
+    let step = |step: &'h Value| match step.as_list()? {
+        [name, list, value] if name.as_str() == Some(function) => Some((list, value)),
+        _ => None,
+    };
+    let steps = steps.as_list().unwrap_or_default();
+    steps.iter().filter_map(step).collect()
+}
+
+/// The objects that an operation asks to change, each with the value.
+fn writes_of(operation: &Operation) -> Vec<(&Value, &Value)> {
+    let value = match &*operation.function {
+        "txn" => return steps_of(&operation.input, "append"),
+        "read" | "dequeue" => None,
+        "cas" => operation.input.as_list().and_then(<[Value]>::last),
+        _ => Some(&operation.input),
+    };
+    Vec::from_iter(operation.key.as_ref().zip(value))
+}
+
+/// The objects that an operation has read, each with the answer.
+fn reads_of(operation: &Operation) -> Vec<(&Value, &Value)> {
+    match (&*operation.function, &operation.key, operation.answer()) {
+        ("txn", _, Some(steps)) => steps_of(steps, "r"),
+        ("read" | "dequeue", Some(key), Some(answer)) => vec![(key, answer)],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether a counter or a bank is not as it was in the beginning.
+fn has_changed(answer: &Value) -> bool {
+    match answer {
+        Value::Map(accounts) => accounts
+            .iter()
+            .any(|(_, balance)| balance.as_integer() != Some(INITIAL_BALANCE)),
+        sum => sum.as_integer().is_some_and(|sum| sum != 0),
+    }
+}
+
+fn is_decided(history: &History, acquire: &Operation) -> bool {
+    let error = history.error(acquire);
+    let code = error.and_then(|error| error.field("code")?.as_str());
+    acquire.outcome != OperationOutcome::Info && code.is_none_or(|it| !NOT_SERVED.contains(&it))
+}
+
+/// Whether the grant was held when the acquire began, in a mode that can make the acquire wait.
+fn is_in_the_way(record: &GrantHistory<'_>, grant: &Grant, acquire: &Operation) -> bool {
+    let is_shared = acquire.input.field("mode").and_then(Value::as_str) == Some("shared");
+    let time_ms = |event| record.history.time_ns(event).unwrap_or(0) / 1_000_000;
+    let ends_ms = grant.ttl_ms.map(|ttl_ms| time_ms(grant.completed) + ttl_ms);
+    grant.completed < acquire.invocation
+        && !(is_shared && grant.mode == Mode::Shared)
+        && ends_ms.is_none_or(|ends_ms| time_ms(acquire.invocation) < ends_ms)
+        && record
+            .releases_of(grant)
+            .all(|release| release.invoked > acquire.invocation)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::test_histories::story;
+    use super::*;
+
+    /// Each case has a workload, a part of its gap, and a story on two nodes and three clients.
+    const CASES: &str = r#"
+        # register =>
+            0 n1 write 1 -> null
+            1 n2 read null -> 1
+        # register => succeeded at n1
+            0 n2 write 1 -> null
+            1 n2 read null -> 1
+        # register => succeeded at n2
+            0 n1 write 1 -> null
+            1 n1 read null -> 1
+            2 n2 read null -> fail
+        # register => at n1 after everything was healed
+            0 n1 write 1 -> null
+            heal-all
+            1 n2 read null -> 1
+        # register => for n1, n2, no key
+            0 n1 write 1 -> null
+            1 n1 read null -> 1
+            2 n2 write 2 -> null
+        # register => no read of `register` saw a write of another client
+            0 n1 write 1 -> null
+            3 n2 read null -> 1
+        # cas-register =>
+            0 n1 cas [null,1] -> null
+            1 n2 read null -> 1
+        # set => at n2, no read
+            0 n1 add 1 -> null
+            1 n1 read null -> [1]
+            2 n2 read null -> []
+        # queue =>
+            0 n1 enqueue 1 -> null
+            1 n2 dequeue null -> 1
+        # counter =>
+            0 n1 add 1 -> null
+            1 n2 read null -> 1
+        # counter => no read
+            0 n1 add 1 -> null
+            1 n2 read null -> 0
+        # bank =>
+            0 n1 transfer {} -> null
+            1 n2 read null -> {"0":9,"1":11}
+        # bank => no read
+            0 n1 transfer {} -> null
+            1 n2 read null -> {"0":10,"1":10}
+        # transactions =>
+            0 n1 txn [["append",7,1]] -> [["append",7,1]]
+            1 n2 txn [["r",7,null]] -> [["r",7,[1]]]
+        # transactions => no read
+            0 n1 txn [["append",7,1]] -> [["append",7,1]]
+            1 n2 txn [["append",7,2],["r",7,null]] -> [["append",7,2],["r",7,[2]]]
+        # lock =>
+            0 n1 acquire {} -> null
+            1 n2 acquire {} -> null
+        # lock => no lock was granted at n2
+            0 n1 acquire {} -> null
+            1 n2 acquire {} -> fail
+        # lock => no client asked
+            0 n1 acquire {} -> null
+            0 n1 release {} -> null
+            1 n2 acquire {} -> null
+        # lock => no client asked
+            0 n1 acquire {"ttl_ms":500} -> null
+            1 n2 acquire {} -> null
+        # lock => no client asked
+            0 n1 acquire {"mode":"shared"} -> null
+            1 n2 acquire {"mode":"shared"} -> null
+        # lock => for n1, n2, no lock was held
+            0 n1 acquire {} -> null
+            1 n1 acquire {} -> fail
+            0 n1 release {} -> null
+            2 n2 acquire {} -> null
+    "#;
+
+    fn gaps(workload: &str, lines: &str, some_nodes_refuse: bool) -> String {
+        let reach = Reach {
+            workloads: crate::workload::by_name(workload).unwrap(),
+            nodes: ["n1", "n2"].map(|it| (it.into(), it.into())).into(),
+            clients: 3,
+            some_nodes_refuse,
+        };
+        let history = story(&format!("{workload}/0"), lines);
+        reach.find_gaps(&history).unwrap().join("; ")
+    }
+
+    #[test]
+    fn find_gaps_says_what_clients_have_not_done() {
+        for case in CASES.split("# ").skip(1) {
+            let (head, lines) = case.split_once('\n').unwrap();
+            let (workload, expected) = head.split_once(" =>").unwrap();
+            let found = gaps(workload, lines, false);
+            assert!(found.contains(expected.trim()), "{case}{found}");
+            assert_eq!(found.is_empty(), expected.is_empty(), "{case}{found}");
+        }
+    }
+
+    #[test]
+    fn find_gaps_needs_a_refusal_of_a_node_that_may_refuse() {
+        let at_leader = "0 n1 write 1 -> null\n1 n1 read null -> 1";
+        assert!(gaps("register", at_leader, true).ends_with("was refused at n2"));
+        let refused = format!("{at_leader}\n2 n2 read null -> fail");
+        assert_eq!(gaps("register", &refused, true), "");
+    }
+}
