@@ -222,9 +222,7 @@ impl History {
             if let (Some(before), Some(now)) = (last_index, event.recorded_index)
                 && now <= before
             {
-                let problem = format!(
-                    "index {now} follows index {before}: indexes must rise. If `index` is not the order of the events, add --order time or --order file"
-                );
+                let problem = format!("index {now} follows index {before}: indexes must rise");
                 return Err(malformed(problem));
             }
             last_index = event.recorded_index.or(last_index);

@@ -8,6 +8,8 @@
 //! next. The search lifts this call out of the list, and puts it back when it backtracks. When the list is empty, the
 //! lifted calls are a linearization.
 //!
+//! At equal times, calls of one client overlap in the list. Then a call also waits for the call that it *follows*.
+//!
 //! Four optimisations keep the search fast. All four are exact: none trusts a hash without a comparison.
 //!
 //! * **Compact configurations.** Take the earliest return of a call that is still in the list. All calls that returned

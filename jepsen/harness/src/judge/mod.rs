@@ -166,6 +166,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         states = rare_states::count(history, applied, run.samples, faults)?;
         checks.push(rare_states::describe(&states));
     }
+    // After an adapter's mistake, the other checks prove nothing.
     let doubt = recorded
         .doubt
         .as_ref()

@@ -26,6 +26,7 @@ from typing import Any
 WRONG = os.environ["WRONG"]
 DATA = ["register", "cas-register", "set", "list", "counter", "queue", "bank", "transactions"]
 LOCKS = ["lock", "tokens", "renew", "wait", "holders"]
+LIFE_S = 3  # Longer than the TTL, so that renewals succeed on a busy machine.
 Json = dict[str, Any]
 
 
@@ -73,11 +74,11 @@ def use_lock(data: Json, f: str, key: str, value: Any) -> Any:
         if holders and WRONG != "always-grants":
             raise RefusedError("lock_held")
         token = time.monotonic_ns()
-        holds.append({"key": key, "lease": value["lease"], "token": token, "until": now + 2})
+        holds.append({"key": key, "lease": value["lease"], "token": token, "until": now + LIFE_S})
         return {"token": token}
     own = [hold for hold in holds if hold["lease"] == value["lease"]]
     for hold in own:
-        hold["until"] = now + 2 if f == "renew" else now
+        hold["until"] = now + LIFE_S if f == "renew" else now
     if f == "renew" and not own:
         raise RefusedError("lease_ended")
     return {"ttl_ms": 2000} if f == "renew" else {"was_held": bool(own)}
