@@ -158,7 +158,15 @@ impl Injector<'_> {
         self.cluster.wait_until_ready(spare, JOIN_LIMIT).await?;
         self.cluster.members.push(spare);
         let request = AdminRequest::RemoveMember(self.cluster.name(leaving).to_owned());
-        self.cluster.send_admin_request(spare, &request).await?;
+        // The new node serves before it has its vote, and only one change may be under way.
+        while let Err(why) = self.cluster.send_admin_request(spare, &request).await {
+            if !why.to_string().starts_with("change_in_progress")
+                || self.cluster.is_out_of_patience()
+            {
+                return Err(why);
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
         self.cluster.members.retain(|node| *node != leaving);
         // A removed node may have exited.
         self.cluster.nodes[leaving].may_exit = true;
