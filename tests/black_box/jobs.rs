@@ -76,6 +76,8 @@ async fn attempts_are_bounded() {
         run_to_end(&mut job(&cluster, options, "exit 3"), status).await;
     }
     assert_eq!(results(&cluster).await, ["failed", "failed"]);
+    let (_, said) = run_to_end(&mut job(&cluster, "--once v1", "true"), 76).await;
+    assert!(said.contains("needs --retry-failed"), "{said}");
 }
 
 #[tokio::test]
@@ -158,6 +160,8 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
         assert!(said.contains(words), "{options}: {said}");
     }
     assert!(http.list("histories").await.is_empty());
+    let (_, said) = run_to_end(&mut job(&cluster, "--once 1d --quiet", "true"), 0).await;
+    assert!(said.contains("use --once-per 1d"), "{said}");
 }
 
 #[tokio::test]

@@ -78,6 +78,9 @@ fn result_of(hold: &RecordedHold) -> String {
             "unfinished: released by force"
         }
         (None, Some(EndReason::Restored)) => "unfinished: the cluster was restored",
+        (None, Some(_)) if hold.run.is_some() => {
+            "unfinished: stopped, or released without a result"
+        }
         (None, Some(_)) => "released without a result",
     };
     match &hold.message {

@@ -1,5 +1,6 @@
 # An app of which one pod is active, with the election in a sidecar. Each pod asks its sidecar who leads, and works only if it
-# leads itself. It runs as it is. Then replace the app's image, port and health check by yours.
+# leads itself. It runs once the sidecar's image names your registry. Then replace the app's image, port
+# and health check by yours.
 apiVersion: v1
 kind: ConfigMap
 metadata:

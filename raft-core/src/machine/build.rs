@@ -22,7 +22,7 @@ static PROGRAM_CHECKSUM: LazyLock<u32> = LazyLock::new(|| {
 pub(crate) struct Build {
     /// [`StateMachine::COMMAND_VERSION`].
     pub version: u32,
-    /// A checksum of the program and the machine's type. `None` if [`StateMachine::BUILDS_AGREE`].
+    /// A checksum of the program, and the machine's type and version. `None` if [`StateMachine::BUILDS_AGREE`].
     pub code: Option<u32>,
 }
 
@@ -38,6 +38,7 @@ impl Build {
         let code = || {
             let mut checksum = crc32fast::Hasher::new_with_initial(*PROGRAM_CHECKSUM);
             checksum.update(type_name::<M>().as_bytes());
+            checksum.update(&M::COMMAND_VERSION.to_le_bytes());
             checksum.finalize()
         };
         Self {

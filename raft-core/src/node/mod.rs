@@ -228,7 +228,12 @@ impl<M: StateMachine> Node<M> {
             }
         };
         let found = timeout_at(deadline.into(), found).await;
-        found.unwrap_or(Err(WaitError::TimedOut))
+        // A node that was removed, for example, has only stopped getting entries.
+        let no_change = || {
+            self.failure()
+                .map_or(WaitError::TimedOut, |_| WaitError::Stopped)
+        };
+        found.unwrap_or_else(|_| Err(no_change()))
     }
 }
 

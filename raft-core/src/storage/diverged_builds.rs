@@ -16,9 +16,10 @@ fn path(directory: &Path, code: u32) -> PathBuf {
     directory.join(format!("build-{code:08x}.{SUFFIX}"))
 }
 
-/// Blocking.
-pub(crate) fn add(directory: &Path, code: u32, why: &str) -> io::Result<()> {
-    let mut file = File::create(path(directory, code))?;
+/// Without a code, the file refuses no build, but counts for [`has_any`]. Blocking.
+pub(crate) fn add(directory: &Path, code: Option<u32>, why: &str) -> io::Result<()> {
+    let of_none = || directory.join(format!("state.{SUFFIX}"));
+    let mut file = File::create(code.map_or_else(of_none, |code| path(directory, code)))?;
     file.write_all(why.as_bytes())?;
     file.sync_all()?;
     durable_fs::sync(directory)

@@ -156,6 +156,9 @@ async fn new_state_without_a_new_version_is_blamed_on_the_build() {
         "{failure}"
     );
     assert_eq!(old[0].diverged_members(), []);
+    // A supervisor's restart must not serve the state until the next regular comparison.
+    old[0].read_barrier(deadline()).await.unwrap();
+    assert!(places[2].try_start::<Sum<1, NEW_FIELD>>().await.is_err());
 
     let gone_back = places[2].start::<Old>().await;
     assert_agrees(&gone_back, 3).await;
@@ -196,6 +199,8 @@ async fn node_that_has_diverged_serves_only_with_a_corrected_build() {
 
     let others = start_all::<Sum<2, STILL_COUNTS>>(&places[..2]).await;
     others[0].read_barrier(deadline()).await.unwrap();
+    // Nobody can confirm the state of another version, so this clears nothing.
+    stop(places[2].start::<Sum<3, COUNTS>>().await).await;
     assert_diverged(places[2].try_start::<Sum<2, STILL_COUNTS>>().await);
     stop_all(others).await;
 

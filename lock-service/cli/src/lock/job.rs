@@ -30,6 +30,14 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> Option<RunName> {
              starts by local time, it can be skipped when the clocks change. Give --time-zone on all machines",
         );
     }
+    let is_period = |run: &&RunName| {
+        run.as_str().ends_with(['m', 'h', 'd']) && Period::parse(run.as_str()).is_ok()
+    };
+    if let Some(run) = once.as_ref().filter(is_period) {
+        say(format_args!(
+            "warning: --once {run} names one run, which never comes again. For a period, use --once-per {run}"
+        ));
+    }
     let of_period = || RunName::new((*once_per)?.run_at(now, *time_zone)).ok();
     let run = once.clone().or_else(of_period)?;
     let request = &mut arguments.request;
@@ -98,12 +106,16 @@ pub(super) async fn explain(
         ));
         return Ok(ExitCode::SUCCESS);
     }
-    // After the first semicolon, the detail has advice for users of the HTTP API.
-    let why: String = problem.detail.split(';').take(1).collect();
+    let (why, advice) = problem
+        .detail
+        .split_once(';')
+        .unwrap_or((&problem.detail, ""));
+    let advice = advice
+        .replace("retry_failed", "--retry-failed")
+        .replace("max_attempts", "--max-attempts");
+    let why = why.replace(" of the run", "");
     let message = format!(
-        "\"{lock}\": the run \"{run}\" is not tried again, because {}{details}. For another attempt, add --retry-failed \
-         and a larger --max-attempts",
-        why.replace(" of the run", "")
+        "\"{lock}\": the run \"{run}\" is not tried again, because {why}{details};{advice}"
     );
     Err(Failure::new(exit::RUN_FAILED, message))
 }

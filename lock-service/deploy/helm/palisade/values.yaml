@@ -75,6 +75,8 @@ safeStop:
 serviceMonitor:
   enabled: false
   interval: 15s
+  # The alert PalisadeJobOverdue watches the locks that begin with this.
+  jobsPrefix: nightly/
   # What your Prometheus selects, for example {release: prometheus}.
   labels: {}
   # A secret with an access token of the role `read`. By default, the one that `make-secrets` writes.

@@ -555,7 +555,8 @@ const ENDS = new Map([
 ]);
 
 function holdResult(hold) {
-  const text = hold.result ?? (hold.end ? ENDS.get(hold.end) ?? 'released without a result' : 'running');
+  const released = `${hold.run ? 'unfinished: stopped, or ' : ''}released without a result`;
+  const text = hold.result ?? (hold.end ? ENDS.get(hold.end) ?? released : 'running');
   const colour = { succeeded: 'good', failed: 'bad' }[hold.result] ?? (text.startsWith('unfinished') && 'warn');
   return [h('span', { class: colour }, text), hold.message && `: ${hold.message}`];
 }

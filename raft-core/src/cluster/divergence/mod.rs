@@ -53,6 +53,8 @@ pub(crate) enum Finding {
 pub(crate) enum Mark {
     AllBuilds(String),
     OneBuild(u32, String),
+    /// Any build may start, but compares its state first.
+    NoBuild(String),
 }
 
 pub(crate) struct Divergence {
@@ -182,12 +184,15 @@ impl Divergence {
                     .change_identity(|identity| identity.diverged = Some(why))
                     .await
             }
-            Some(Mark::OneBuild(code, why)) => {
-                let path = self.data_directory.clone();
-                run_blocking(move || Ok(diverged_builds::add(&path, code, &why)?)).await
-            }
+            Some(Mark::OneBuild(code, why)) => self.add_build(Some(code), why).await,
+            Some(Mark::NoBuild(why)) => self.add_build(None, why).await,
             None => Ok(()),
         }
+    }
+
+    async fn add_build(&self, code: Option<u32>, why: String) -> Result<(), StartError> {
+        let path = self.data_directory.clone();
+        run_blocking(move || Ok(diverged_builds::add(&path, code, &why)?)).await
     }
 
     async fn tell_members(&self) {

@@ -221,7 +221,7 @@ impl Divergence {
             .collect::<FuturesUnordered<_>>()
     }
 
-    /// If another build has diverged with this node's data, compares the state at once. The data may be to blame, and
+    /// If this node's state has differed before, compares the state at once. The data may be to blame, and
     /// the node must not serve it until the next regular checkpoint. Returns whether the state differs again.
     pub async fn recheck(&self, hashes: &StateHashes) -> Result<bool, StartError> {
         let path = self.data_directory.clone();
@@ -242,12 +242,11 @@ impl Divergence {
             return Ok(false);
         };
         let hashed = hashes.newest_after(index.saturating_sub(1));
-        if let Ok((index, own)) = tokio::time::timeout(HASH_TIMEOUT, hashed).await {
-            self.check_hash(index, own).await;
-            if !self.is_found() {
-                let path = self.data_directory.clone();
-                run_blocking(move || Ok(diverged_builds::clear(&path)?)).await?;
-            }
+        if let Ok((index, own)) = tokio::time::timeout(HASH_TIMEOUT, hashed).await
+            && self.check_hash(index, own).await
+        {
+            let path = self.data_directory.clone();
+            run_blocking(move || Ok(diverged_builds::clear(&path)?)).await?;
         }
         Ok(self.is_found())
     }
@@ -262,8 +261,9 @@ impl Divergence {
         }
     }
 
-    /// Stops this node if `own`, its hash at the checkpoint `index`, is wrong or may be.
-    async fn check_hash(&self, index: u64, own: StateHash) {
+    /// Stops this node if `own`, its hash at the checkpoint `index`, is wrong or may be. Returns whether a majority has
+    /// confirmed it.
+    async fn check_hash(&self, index: u64, own: StateHash) -> bool {
         let hashes = [(self.coordinator.identity.node, Some(own))].into();
         let mut comparison = StateComparison { index, hashes };
         let membership = self.coordinator.status().membership;
@@ -293,7 +293,7 @@ impl Divergence {
                 if !comparison.hashes.values().flatten().all_equal() {
                     tracing::error!(index, %own, "another member has a different state at this log index");
                 }
-                return;
+                return comparison.hash_of_majority(&membership) == Some(own);
             }
         };
         let why = format!(
@@ -303,8 +303,9 @@ impl Divergence {
             self.report_state(why, is_outvoted);
         } else {
             let failure = MachineFailure::BuildsDisagree(format!("on this node, {why}"));
-            self.begin_to_stop(NodeFailure::Machine(failure), None);
+            self.begin_to_stop(NodeFailure::Machine(failure), Some(Mark::NoBuild(why)));
         }
+        false
     }
 
     /// Stops this node, whose state differs from that of the same build.

@@ -13,25 +13,32 @@ spec:
       {{- include "palisade.selector" . | nindent 6 }}
       app.kubernetes.io/component: nodes
   endpoints:
+    {{- range list "palisade" "palisade-jobs" }}
     - port: http
+      {{- if eq . "palisade-jobs" }}
+      path: /metrics/jobs
+      params:
+        prefix: [{{ $.Values.serviceMonitor.jobsPrefix | quote }}]
+      {{- end }}
       scheme: https
-      interval: {{ .Values.serviceMonitor.interval }}
+      interval: {{ $.Values.serviceMonitor.interval }}
       authorization:
         credentials:
-          name: {{ .Values.serviceMonitor.tokenSecret.name | default (printf "%s-prometheus" (include "palisade.name" .)) }}
-          key: {{ .Values.serviceMonitor.tokenSecret.key }}
+          name: {{ $.Values.serviceMonitor.tokenSecret.name | default (printf "%s-prometheus" (include "palisade.name" $)) }}
+          key: {{ $.Values.serviceMonitor.tokenSecret.key }}
       tlsConfig:
         # Prometheus connects to the pods' addresses, which are not in the certificate.
-        serverName: {{ include "palisade.name" . }}.{{ .Release.Namespace }}.svc
+        serverName: {{ include "palisade.name" $ }}.{{ $.Release.Namespace }}.svc
         ca:
           secret:
-            name: {{ include "palisade.httpTls" . }}
+            name: {{ include "palisade.httpTls" $ }}
             key: ca.crt
       relabelings:
         # The alerts in lock-service/deploy/prometheus expect it.
         - targetLabel: job
-          replacement: palisade
+          replacement: {{ . }}
         # Keeps the alerts of several releases in one Prometheus apart.
         - targetLabel: cluster
-          replacement: {{ .Release.Namespace }}/{{ include "palisade.name" . }}
+          replacement: {{ $.Release.Namespace }}/{{ include "palisade.name" $ }}
+    {{- end }}
 {{- end }}
