@@ -41,7 +41,7 @@ help:
 	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat"
 	@echo '  make list-campaigns   the parts'
 	@echo '  make package-test     installs the optimised package in an empty system'
-	@echo '  make bench-peers      compares Palisade with etcd on this machine, and writes docs/performance.md'
+	@echo '  make bench-peers      compares Palisade with PostgreSQL and etcd on this machine, and writes docs/performance.md'
 	@echo 'Record what must keep working:'
 	@echo '  make interfaces       adds new commands, fields and functions to the lists'
 	@echo '  make stored-data      adds data of this commit to those that later builds must open'
@@ -128,10 +128,10 @@ list-campaigns:
 bench-peers:
 	@scripts/set-up bench
 	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
-	cargo build --release --locked --workspace --example bench
+	cargo build --release --locked --workspace --bins --example bench
 	mkdir -p '$(target_dir)/tmp'
-	PALISADE_BIN_DIR='$(or $(abspath $(PROGRAMS)),$(target_dir)/dist)' TMPDIR='$(target_dir)/tmp' \
-	    '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)'
+	TMPDIR='$(target_dir)/tmp' '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)' \
+	    --package '$(or $(abspath $(PROGRAMS)),$(target_dir)/dist)'
 
 .PHONY: interfaces
 interfaces: programs

@@ -1,17 +1,12 @@
 //! Tests the guard of docs/how-it-works/fencing.md in a real PostgreSQL server, which each test starts. The tests are
 //! skipped if the server is not installed (Debian: `apt-get install postgresql`), and fail then if `CI` is set.
 
-use std::fs::{self, DirEntry};
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
-use nix::sys::signal::Signal;
-use nix::unistd::{Uid, User, chown};
-use tempfile::TempDir;
-use tests::{eventually, until};
+use tests::{Postgres, until};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{ChildStdin, ChildStdout};
+use tokio::net::unix::pipe::Receiver;
+use tokio::process::ChildStdin;
 
 const GUARD: &str = include_str!("../../docs/recipes/guard.sql");
 /// The SQLSTATE that the guard raises for a stale fencing token.
@@ -21,98 +16,43 @@ const ABORTED: &str = "25P02";
 /// What `psql` prints after each answer.
 const END: &str = "end of the answer";
 
-/// A PostgreSQL server for one test. It listens only on a Unix socket in its folder, and stops when dropped.
-struct Postgres {
-    server: Child,
-    programs: PathBuf,
-    folder: TempDir,
-}
-
 /// A connection: a `psql` that reads commands.
 struct Session {
     _psql: tokio::process::Child,
     commands: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    answers: Lines<BufReader<Receiver>>,
 }
 
-impl Postgres {
-    /// `None` if PostgreSQL is not installed.
-    async fn start() -> Option<Self> {
-        let Some(programs) = newest_installation() else {
-            tests::skip("PostgreSQL's server is not installed (apt-get install postgresql)");
-            return None;
-        };
-        let folder = TempDir::with_prefix("palisade-postgres-").unwrap();
-        let data = folder.path().join("data");
-        // PostgreSQL refuses to run as root.
-        let user = Uid::effective().is_root().then(|| {
-            ["postgres", "nobody"]
-                .iter()
-                .find_map(|name| User::from_name(name).unwrap())
-                .expect("a user to run PostgreSQL as")
-        });
-        if let Some(user) = &user {
-            chown(folder.path(), Some(user.uid), Some(user.gid)).unwrap();
-        }
-        let command = |program: &str| {
-            let mut command = Command::new(programs.join(program));
-            command.stdin(Stdio::null()).current_dir(folder.path());
-            if let Some(user) = &user {
-                command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-            }
-            command
-        };
-        let made = command("initdb")
-            .args(["--auth=trust", "--username=test", "--no-sync", "--pgdata"])
-            .arg(&data)
-            .output()
-            .unwrap();
-        assert!(made.status.success(), "{made:?}");
-        let log = fs::File::create(folder.path().join("log")).unwrap();
-        let server = command("postgres")
-            .arg("-D")
-            .arg(&data)
-            .arg("-k")
-            .arg(folder.path())
-            .args(["-c", "listen_addresses=", "-c", "fsync=off"])
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let postgres = Self {
-            server,
-            programs,
-            folder,
-        };
-        let mut session = eventually("PostgreSQL answers", async || {
-            let mut session = postgres.connect();
-            let answer = session.run("SELECT 1").await;
-            answer.is_ok_and(|answer| answer == "1").then_some(session)
-        })
-        .await;
-        session.run(GUARD).await.unwrap();
-        let account = "CREATE TABLE account AS SELECT 0::bigint AS balance";
-        session.run(account).await.unwrap();
-        Some(postgres)
-    }
+/// Starts a server with the guard and an account. `None` if PostgreSQL is not installed.
+async fn start() -> Option<Postgres> {
+    let Some(programs) = Postgres::installation() else {
+        tests::skip("PostgreSQL's server is not installed (apt-get install postgresql)");
+        return None;
+    };
+    let postgres = Postgres::start(&programs, None, &["fsync=off"]).await;
+    let mut session = connect(&postgres);
+    session.run(GUARD).await.unwrap();
+    let account = "CREATE TABLE account AS SELECT 0::bigint AS balance";
+    session.run(account).await.unwrap();
+    Some(postgres)
+}
 
-    fn connect(&self) -> Session {
-        let mut psql = tokio::process::Command::new("sh")
-            .args(["-c", r#"exec "$0" "$@" 2>&1"#])
-            .arg(self.programs.join("psql"))
-            .args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only"])
-            .args(["--set=VERBOSITY=sqlstate", "--username=test", "--host"])
-            .arg(self.folder.path())
-            .arg("postgres")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        Session {
-            commands: psql.stdin.take().unwrap(),
-            answers: BufReader::new(psql.stdout.take().unwrap()).lines(),
-            _psql: psql,
-        }
+fn connect(postgres: &Postgres) -> Session {
+    let (answers, output) = std::io::pipe().unwrap();
+    let mut psql = postgres
+        .client("psql")
+        .args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only"])
+        .arg("--set=VERBOSITY=sqlstate")
+        .stdin(Stdio::piped())
+        .stderr(output.try_clone().unwrap())
+        .stdout(output)
+        .spawn()
+        .unwrap();
+    let answers = Receiver::from_owned_fd(answers.into()).unwrap();
+    Session {
+        commands: psql.stdin.take().unwrap(),
+        answers: BufReader::new(answers).lines(),
+        _psql: psql,
     }
 }
 
@@ -153,22 +93,6 @@ impl Session {
     }
 }
 
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        // SIGQUIT ends PostgreSQL and its children at once, without a checkpoint.
-        tests::send_signal(self.server.id(), Signal::SIGQUIT);
-        self.server.wait().unwrap();
-    }
-}
-
-/// The folder of the newest version's programs.
-fn newest_installation() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-    let number = |version: &DirEntry| version.file_name().to_str()?.parse::<u32>().ok();
-    let servers = versions.filter(|version| version.path().join("bin/initdb").exists());
-    Some(servers.max_by_key(number)?.path().join("bin"))
-}
-
 const READ: &str = "SELECT balance FROM account";
 
 fn set(balance: i64) -> String {
@@ -177,10 +101,10 @@ fn set(balance: i64) -> String {
 
 #[tokio::test]
 async fn guard_rejects_a_smaller_fencing_token() {
-    let Some(postgres) = Postgres::start().await else {
+    let Some(postgres) = start().await else {
         return;
     };
-    let mut client = postgres.connect();
+    let mut client = connect(&postgres);
     for (token, balance) in [(7, 70), (7, 71), (9, 90)] {
         client.run_guarded(token, &set(balance)).await.unwrap();
     }
@@ -192,10 +116,10 @@ async fn guard_rejects_a_smaller_fencing_token() {
 /// Runs the same steps twice: first without the guard, as a control experiment, and then with the guard.
 #[tokio::test]
 async fn guard_must_also_check_reads() {
-    let Some(postgres) = Postgres::start().await else {
+    let Some(postgres) = start().await else {
         return;
     };
-    let (mut old, mut new) = (postgres.connect(), postgres.connect());
+    let (mut old, mut new) = (connect(&postgres), connect(&postgres));
 
     // Without the guard, both holders read 0, and then both write 1. One of the two increments is lost.
     for session in [&mut old, &mut new] {
@@ -216,13 +140,13 @@ async fn guard_must_also_check_reads() {
 
 #[tokio::test]
 async fn guard_lets_transactions_wait_for_each_other() {
-    let Some(postgres) = Postgres::start().await else {
+    let Some(postgres) = start().await else {
         return;
     };
-    let (mut old, mut watching) = (postgres.connect(), postgres.connect());
+    let (mut old, mut watching) = (connect(&postgres), connect(&postgres));
     old.run("BEGIN").await.unwrap();
     old.pass(1).await.unwrap();
-    let mut new = postgres.connect();
+    let mut new = connect(&postgres);
     let later = tokio::spawn(async move { new.run_guarded(2, READ).await });
     until("the later holder waits in the guard", async || {
         let waiting = watching.run(

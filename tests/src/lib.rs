@@ -30,6 +30,7 @@ mod load;
 pub mod measure;
 mod metrics;
 mod ports;
+mod postgres;
 mod wait;
 
 pub use acquire::{Acquire, Granted, holder, position, queue};
@@ -49,4 +50,5 @@ pub use load::{Load, Written};
 pub use lock_load::http as raw;
 pub use metrics::Scrape;
 pub use ports::free_in_a_row;
+pub use postgres::Postgres;
 pub use wait::{PATIENCE, eventually, patiently, until};

@@ -88,10 +88,6 @@ impl Etcd {
         self.clients[node]
     }
 
-    pub fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().map(Child::id).collect()
-    }
-
     /// Takes more locks, all with one lease, and keeps them.
     pub async fn hold(&self, locks: std::ops::Range<usize>) -> io::Result<()> {
         let mut connection = Grpc::connect(self.clients[self.leader().await?]).await?;

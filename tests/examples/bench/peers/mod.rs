@@ -1,22 +1,25 @@
-//! Compares Palisade with etcd, three nodes each on this machine, in alternating rounds, and writes the page of the
-//! handbook about speed.
+//! Compares Palisade with etcd and PostgreSQL, three nodes each on this machine, in alternating rounds, and writes the
+//! page of the handbook about speed.
 
 mod etcd;
 mod grpc;
 mod page;
+mod postgres;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
 use lock_load::{Measured, Plan};
 use serde_json::json;
 use tests::measure::processor_time;
-use tests::{Cluster, new_secret};
+use tests::{Cluster, Postgres, new_secret, replace_program};
 
 use self::etcd::{Etcd, EtcdClient, Task};
+use self::postgres::LockTable;
 use crate::load::{self, Noticed};
 
 /// How long the load runs before each measurement begins.
@@ -28,7 +31,7 @@ const LOCKS_PER_REQUEST: usize = 1_000;
 /// The number of clients in the series that do not vary it.
 const CLIENTS: usize = 64;
 
-/// Palisade and etcd on this machine, in alternating rounds
+/// Palisade, etcd and PostgreSQL on this machine, in alternating rounds
 #[derive(Args)]
 pub struct Arguments {
     /// Number of measurements of each system
@@ -46,6 +49,10 @@ pub struct Arguments {
     /// The etcd to run [default: the one that is installed]
     #[arg(long, env = "ETCD")]
     etcd: Option<PathBuf>,
+
+    /// The folder with the programs of the package
+    #[arg(long)]
+    package: PathBuf,
 
     /// The folder of the handbook
     #[arg(long, default_value = "docs")]
@@ -76,21 +83,37 @@ impl Series {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum System {
+    /// The build of `make run`.
+    Palisade,
+    /// The build of `make package`.
+    Package,
+    Etcd,
+    Postgres,
+}
+
+impl System {
+    fn takes_part_in(self, series: Series) -> bool {
+        match self {
+            Self::Palisade | Self::Etcd => true,
+            Self::Package | Self::Postgres => {
+                matches!(series, Series::Own { clients } if clients <= postgres::CLIENTS_MAX)
+            }
+        }
+    }
+}
+
 /// The measurements of one system in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub noticed: Noticed,
-    /// Processor time for one operation, in microseconds: of the leader, and of all other nodes together.
-    pub leader_us: f64,
-    pub others_us: f64,
+    /// Only of Palisade: processor time for one operation, in microseconds, of the leader and of all other nodes together.
+    pub processor_us: Option<[f64; 2]>,
 }
 
-/// The samples of both systems, in the order of the rounds.
-#[derive(Clone, Debug, Default)]
-pub struct Rounds {
-    pub palisade: Vec<Sample>,
-    pub etcd: Vec<Sample>,
-}
+/// The samples of each system, in the order of the rounds.
+pub type Rounds = BTreeMap<System, Vec<Sample>>;
 
 pub type Results = BTreeMap<Series, Rounds>;
 
@@ -99,18 +122,24 @@ pub async fn run(arguments: &Arguments) -> io::Result<()> {
         let advice = "etcd was not found: run `scripts/set-up bench`, or name it with --etcd";
         return Err(io::Error::other(advice));
     };
-    let palisade = Cluster::builder(3)
-        .unchecked()
-        .default_timeouts()
-        .start()
-        .await;
-    let machine = page::Machine::inspect(&binary, palisade.folder())?;
+    let Some(postgres) = Postgres::installation() else {
+        return Err(io::Error::other(
+            "PostgreSQL was not found: run `scripts/set-up bench`",
+        ));
+    };
+    let builder = || Cluster::builder(3).unchecked().default_timeouts();
+    let palisade = builder().start().await;
+    let packaged = arguments.package.join("palisaded");
+    let package =
+        builder().customise(move |_, command| replace_program(command, Command::new(&packaged)));
+    let machine = page::Machine::inspect(&binary, &postgres, palisade.folder())?;
     let folder = palisade.folder().join("etcd");
     std::fs::create_dir(&folder)?;
-    let etcd = Etcd::start(&binary, &folder).await?;
-    let both = Both {
+    let systems = Systems {
         palisade,
-        etcd,
+        package: package.start().await,
+        etcd: Etcd::start(&binary, &folder).await?,
+        postgres: LockTable::start(&postgres).await?,
         plan: Plan {
             warm_up: WARM_UP,
             duration: Duration::from_secs_f64(arguments.seconds),
@@ -127,85 +156,109 @@ pub async fn run(arguments: &Arguments) -> io::Result<()> {
         .chain([Series::Read { clients: CLIENTS }])
         .chain(waiters.map(|clients| Series::Shared { clients }));
     for series in series {
-        let rounds = both.rounds(series, arguments.rounds).await?;
+        let rounds = systems.rounds(series, arguments.rounds).await?;
         results.insert(series, rounds);
     }
     let mut held = 0;
     for locks in [0, arguments.live_locks / 10, arguments.live_locks] {
-        both.hold(held..locks).await?;
+        systems.hold(held..locks).await?;
         held = locks;
         let series = Series::Live { locks };
-        let rounds = both.rounds(series, arguments.rounds).await?;
+        let rounds = systems.rounds(series, arguments.rounds).await?;
         results.insert(series, rounds);
     }
     page::write(&arguments.docs, &machine, arguments.seconds, &results)
 }
 
-struct Both {
+struct Systems {
     palisade: Cluster,
+    package: Cluster,
     etcd: Etcd,
+    postgres: LockTable,
     plan: Plan,
 }
 
-impl Both {
+impl Systems {
     async fn rounds(&self, series: Series, rounds: usize) -> io::Result<Rounds> {
-        let mut all = Rounds::default();
-        for round in 0..rounds {
-            // Take turns, so that neither system is always measured right after the other.
-            for turn in [round % 2, (round + 1) % 2] {
-                if turn == 0 {
-                    let sample = self.repeat(Self::measure_palisade, series).await?;
-                    all.palisade.push(sample);
-                } else {
-                    let sample = self.repeat(Self::measure_etcd, series).await?;
-                    all.etcd.push(sample);
-                }
+        let mut order = vec![
+            System::Palisade,
+            System::Etcd,
+            System::Package,
+            System::Postgres,
+        ];
+        order.retain(|system| system.takes_part_in(series));
+        let mut all = Rounds::new();
+        for _ in 0..rounds {
+            for &system in &order {
+                let sample = self.repeat(system, series).await?;
+                all.entry(system).or_default().push(sample);
             }
+            // No system is always measured right after the same other one.
+            order.reverse();
         }
-        let speed = page::Comparison::new(&all, |sample| sample.noticed.per_second);
-        println!(
-            "{series:?}: Palisade {:.0}/s, etcd {:.0}/s, ratio {:.1} ({:.1} to {:.1})",
-            speed.palisade.y, speed.etcd.y, speed.ratio.y, speed.ratio.low, speed.ratio.high
-        );
+        for &system in all.keys() {
+            let speed = page::Comparison::new(&all, [System::Palisade, system], page::speed);
+            println!(
+                "{series:?}: {system:?} {:.0}/s. Palisade is {:.2} times as fast ({:.2} to {:.2})",
+                speed.theirs.y, speed.ratio.y, speed.ratio.low, speed.ratio.high
+            );
+        }
         Ok(all)
     }
 
     /// Repeats a measurement that fails, for example because of an election, so that the whole run is not lost.
-    async fn repeat(
-        &self,
-        measure: impl AsyncFn(&Self, Series) -> io::Result<Sample>,
-        series: Series,
-    ) -> io::Result<Sample> {
+    async fn repeat(&self, system: System, series: Series) -> io::Result<Sample> {
         let limit = self.plan.warm_up + self.plan.duration + RESERVE;
         let mut failure = io::Error::from(io::ErrorKind::TimedOut);
         for _ in 0..ATTEMPTS {
-            match tokio::time::timeout(limit, measure(self, series)).await {
+            match tokio::time::timeout(limit, self.measure(system, series)).await {
                 Ok(Ok(sample)) => return Ok(sample),
                 Ok(Err(error)) => failure = error,
                 Err(_) => {}
             }
-            println!("{series:?} is measured again: {failure}");
+            println!("{series:?} of {system:?} is measured again: {failure}");
         }
         Err(failure)
     }
 
-    async fn measure_palisade(&self, series: Series) -> io::Result<Sample> {
-        let leader = self.palisade.leader().await;
+    async fn measure(&self, system: System, series: Series) -> io::Result<Sample> {
+        let noticed = match system {
+            System::Palisade => return self.measure_palisade(&self.palisade, series).await,
+            System::Package => return self.measure_palisade(&self.package, series).await,
+            System::Etcd => self.measure_etcd(series).await?,
+            System::Postgres => self.postgres.measure(series.task().1, self.plan).await?,
+        };
+        Ok(Sample {
+            noticed,
+            processor_us: None,
+        })
+    }
+
+    async fn measure_palisade(&self, cluster: &Cluster, series: Series) -> io::Result<Sample> {
+        let leader = cluster.leader().await;
         let (task, clients) = series.task();
         let mode = match task {
             Task::Own => "uncontended",
             Task::Read => "read",
             Task::Shared => "contended",
         };
-        let nodes = (0..self.palisade.len()).map(|node| self.palisade.pid(node));
+        let nodes = (0..cluster.len()).map(|node| cluster.pid(node));
         let processors = Processors::of(nodes.collect(), leader);
-        let (palisade, leader) = (tests::palisade(), self.palisade.http(leader));
+        let (palisade, leader) = (tests::palisade(), cluster.http(leader));
         let (load, plan) = ((mode, clients), &self.plan);
         let noticed = load::run(&palisade, load, &leader.base, plan.warm_up, plan.duration);
-        Ok(self.sample(processors, noticed.await?))
+        let noticed = noticed.await?;
+        let operations = noticed.per_second * (plan.warm_up + plan.duration).as_secs_f64();
+        let processor_us = processors
+            .used()
+            .map(|time| time.as_secs_f64() * 1e6 / operations);
+        Ok(Sample {
+            noticed,
+            processor_us: Some(processor_us),
+        })
     }
 
-    async fn measure_etcd(&self, series: Series) -> io::Result<Sample> {
+    async fn measure_etcd(&self, series: Series) -> io::Result<Noticed> {
         let leader = self.etcd.leader().await?;
         let (task, clients) = series.task();
         let run = rand::random::<u32>();
@@ -216,7 +269,6 @@ impl Both {
             };
             EtcdClient::new(self.etcd.address(leader), task, lock)
         };
-        let processors = Processors::of(self.etcd.pids(), leader);
         let clients = (0..clients).map(client).collect();
         let never = std::future::pending();
         let measured: Measured = lock_load::run(clients, self.plan, never, |_| ()).await?;
@@ -229,26 +281,14 @@ impl Both {
             .last()
             .map(|(_, whole)| whole.quantiles())
             .ok_or_else(|| io::Error::other("nothing was measured"))?;
-        let noticed = Noticed {
+        Ok(Noticed {
             per_second: measured.per_second(),
             p50_ms: whole.p50_ms,
             p99_ms: whole.p99_ms,
-        };
-        Ok(self.sample(processors, noticed))
+        })
     }
 
-    fn sample(&self, processors: Processors, noticed: Noticed) -> Sample {
-        let [leader, others] = processors.used();
-        let seconds = (self.plan.warm_up + self.plan.duration).as_secs_f64();
-        let us = |time: Duration| time.as_secs_f64() * 1e6 / (noticed.per_second * seconds);
-        Sample {
-            noticed,
-            leader_us: us(leader),
-            others_us: us(others),
-        }
-    }
-
-    /// Takes more locks in both clusters and keeps them.
+    /// Takes more locks in Palisade and in etcd, and keeps them.
     async fn hold(&self, locks: std::ops::Range<usize>) -> io::Result<()> {
         self.etcd.hold(locks.clone()).await?;
         let leader = self.palisade.http(self.palisade.leader().await);

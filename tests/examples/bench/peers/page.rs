@@ -8,16 +8,17 @@ use std::time::Instant;
 
 use lock_load::plot::{Chart, Panel, Point, Series as Line, number};
 
-use super::{CLIENTS, Results, Rounds, Sample, Series};
+use super::{CLIENTS, Results, Rounds, Sample, Series, System};
 
 const TEMPLATE: &str = include_str!("page.md");
+const WITH_ETCD: [System; 2] = [System::Palisade, System::Etcd];
 const SYNCS: usize = 101;
 /// The share of the leader's processor time that cannot run in parallel: writing the log, consensus and applying. The
 /// figure comes from a profile of a leader with 64 clients.
 const SEQUENTIAL: f64 = 0.28;
 
 /// The page's placeholders for the machine and the programs, each with the shell command that prints its value.
-const FACTS: [(&str, &str); 9] = [
+const FACTS: [(&str, &str); 10] = [
     ("date", "date +%F"),
     ("processors", "nproc"),
     (
@@ -39,6 +40,10 @@ const FACTS: [(&str, &str); 9] = [
         "etcd_version",
         "\"$ETCD\" --version | awk 'NR == 1 {print $NF}'",
     ),
+    (
+        "postgres_version",
+        "\"$POSTGRES\"/postgres --version | cut -d ' ' -f 3",
+    ),
 ];
 
 /// Facts about the machine on which the benchmark ran.
@@ -48,18 +53,12 @@ pub struct Machine {
 
 impl Machine {
     /// `folder` is on the disk that the nodes use.
-    pub fn inspect(etcd: &Path, folder: &Path) -> io::Result<Self> {
+    pub fn inspect(etcd: &Path, postgres: &Path, folder: &Path) -> io::Result<Self> {
         let palisaded = ::tests::bin_dir().join("palisaded");
         let mut facts = vec![("sync_ms", number(sync_ms(folder)?))];
-        let (build, options) = if ::tests::bin_dir().ends_with("dist") {
-            ("optimised as for its package", "")
-        } else {
-            let build = "the build of `make run`. Its package is optimised further";
-            (build, " PROGRAMS=target/release")
-        };
-        facts.extend([("build", build.to_owned()), ("options", options.to_owned())]);
         for (name, command) in FACTS {
             let mut shell = Command::new("sh");
+            shell.env("POSTGRES", postgres);
             shell.env("ETCD", etcd).env("PALISADED", &palisaded);
             let output = shell.env("FOLDER", folder).args(["-c", command]).output()?;
             let printed = String::from_utf8_lossy(&output.stdout);
@@ -93,30 +92,34 @@ fn median(mut values: Vec<f64>) -> Point {
     }
 }
 
-/// The medians of Palisade and of etcd, and the median of the ratios between them in each round.
+pub fn speed(sample: &Sample) -> f64 {
+    sample.noticed.per_second
+}
+
+/// The medians of two systems, and the median of the ratios between them in each round.
 pub struct Comparison {
-    pub palisade: Point,
-    pub etcd: Point,
+    pub ours: Point,
+    pub theirs: Point,
     pub ratio: Point,
 }
 
 impl Comparison {
-    pub fn new(rounds: &Rounds, value: impl Fn(&Sample) -> f64) -> Self {
-        let all = |samples: &[Sample]| samples.iter().map(&value).collect::<Vec<f64>>();
-        let (palisade, etcd) = (all(&rounds.palisade), all(&rounds.etcd));
-        let ratios = palisade.iter().zip(&etcd).map(|(one, other)| one / other);
+    pub fn new(rounds: &Rounds, systems: [System; 2], value: impl Fn(&Sample) -> f64) -> Self {
+        let samples = systems.map(|system| rounds.get(&system).into_iter().flatten());
+        let [ours, theirs] = samples.map(|samples| samples.map(&value).collect::<Vec<f64>>());
+        let ratios = ours.iter().zip(&theirs).map(|(one, other)| one / other);
         Self {
             ratio: median(ratios.collect()),
-            palisade: median(palisade),
-            etcd: median(etcd),
+            ours: median(ours),
+            theirs: median(theirs),
         }
     }
 
     fn row(&self, what: &str, unit: &str) -> String {
         format!(
             "| {what} | {}{unit} | {}{unit} | **{}** ({} to {}) |",
-            number(self.palisade.y),
-            number(self.etcd.y),
+            number(self.ours.y),
+            number(self.theirs.y),
             number(self.ratio.y),
             number(self.ratio.low),
             number(self.ratio.high)
@@ -132,10 +135,36 @@ pub fn write(docs: &Path, machine: &Machine, seconds: f64, results: &Results) ->
     std::fs::write(docs.join("performance.md"), text(machine, seconds, results))
 }
 
+/// Compares both builds with PostgreSQL.
+fn postgres_rows(results: &Results) -> String {
+    let mut rows = Vec::new();
+    for (series, rounds) in results
+        .iter()
+        .filter(|(_, it)| it.contains_key(&System::Postgres))
+    {
+        let (_, clients) = series.task();
+        for (build, system) in [
+            ("`make run`", System::Palisade),
+            ("package", System::Package),
+        ] {
+            let systems = [system, System::Postgres];
+            let p99 = Comparison::new(rounds, systems, |sample| sample.noticed.p99_ms);
+            let row =
+                Comparison::new(rounds, systems, speed).row(&format!("{clients} | {build}"), "/s");
+            rows.push(format!(
+                "{row} {} ms | {} ms |",
+                number(p99.ours.y),
+                number(p99.theirs.y)
+            ));
+        }
+    }
+    rows.join("\n")
+}
+
 fn text(machine: &Machine, seconds: f64, results: &Results) -> String {
     let mut rows = Vec::new();
     for (series, rounds) in results {
-        let speed = Comparison::new(rounds, |sample| sample.noticed.per_second);
+        let speed = Comparison::new(rounds, WITH_ETCD, speed);
         let what = match series {
             Series::Own { clients: 1 } => "cycles, 1 client".to_owned(),
             Series::Own { clients } => format!("cycles, {clients} clients"),
@@ -145,16 +174,24 @@ fn text(machine: &Machine, seconds: f64, results: &Results) -> String {
         };
         rows.push(speed.row(&what, "/s"));
         if *series == (Series::Own { clients: 1 }) {
-            let time = Comparison::new(rounds, |sample| sample.noticed.p50_ms);
+            let time = Comparison::new(rounds, WITH_ETCD, |sample| sample.noticed.p50_ms);
             rows.push(time.row("median time of a cycle, 1 client", " ms"));
         }
     }
     let rounds_of = |clients| results.get(&Series::Own { clients }).cloned();
     let [busy, alone] = [CLIENTS, 1].map(|clients| rounds_of(clients).unwrap_or_default());
-    let speed = Comparison::new(&busy, |sample| sample.noticed.per_second);
-    let leader_us = Comparison::new(&busy, |sample| sample.leader_us).palisade.y;
-    let others_us = Comparison::new(&busy, |sample| sample.others_us).palisade.y;
-    let alone = Comparison::new(&alone, |sample| sample.noticed.p50_ms);
+    let with_postgres = |rounds| {
+        Comparison::new(rounds, [System::Palisade, System::Postgres], speed)
+            .ratio
+            .y
+    };
+    let postgres_ratios = [&busy, &alone].map(with_postgres);
+    let speed = Comparison::new(&busy, WITH_ETCD, speed);
+    let [leader_us, others_us] = [0, 1].map(|part| {
+        let us = |sample: &Sample| sample.processor_us.map_or(f64::NAN, |it| it[part]);
+        Comparison::new(&busy, WITH_ETCD, us).ours.y
+    });
+    let alone = Comparison::new(&alone, WITH_ETCD, |sample| sample.noticed.p50_ms);
     let plan = [2.0, 4.0, 8.0].map(|processors: f64| {
         let at_most = processors.min(1.0 / SEQUENTIAL) * 1e6 / leader_us;
         format!("| {processors} | {} |", number(two_digits(at_most)))
@@ -162,11 +199,17 @@ fn text(machine: &Machine, seconds: f64, results: &Results) -> String {
     let mut facts = machine.facts.clone();
     facts.extend([
         // A cycle makes two changes: an acquire and a release.
-        ("change_ms", number(alone.palisade.y / 2.0)),
-        ("own_64", number(two_digits(speed.palisade.y))),
+        ("change_ms", number(alone.ours.y / 2.0)),
+        ("own_64", number(two_digits(speed.ours.y))),
         ("own_64_ratio", number(speed.ratio.y)),
         ("rows", rows.join("\n")),
-        ("rounds", busy.palisade.len().to_string()),
+        ("postgres_64_ratio", number(postgres_ratios[0])),
+        ("postgres_1_ratio", number(postgres_ratios[1])),
+        ("postgres_rows", postgres_rows(results)),
+        (
+            "rounds",
+            busy.values().map(Vec::len).max().unwrap_or(0).to_string(),
+        ),
         ("seconds", number(seconds)),
         ("leader_us", number(leader_us)),
         ("follower_us", number(others_us / 2.0)),
@@ -202,14 +245,14 @@ fn charts(results: &Results) -> Vec<(&'static str, Chart)> {
                 name: name.to_owned(),
                 points: points
                     .iter()
-                    .map(|(_, rounds)| point(Comparison::new(rounds, value)))
+                    .map(|(_, rounds)| point(Comparison::new(rounds, WITH_ETCD, value)))
                     .collect(),
             };
             Panel {
                 y_label,
                 series: vec![
-                    line("Palisade", |both| both.palisade),
-                    line("etcd", |both| both.etcd),
+                    line("Palisade", |both| both.ours),
+                    line("etcd", |both| both.theirs),
                 ],
             }
         };
@@ -218,13 +261,10 @@ fn charts(results: &Results) -> Vec<(&'static str, Chart)> {
             x_label: x_label.to_owned(),
             x: points.iter().map(|(x, _)| number(*x as f64)).collect(),
             panels: vec![
-                panel(format!("{y_label} per second"), |sample| {
-                    sample.noticed.per_second
+                panel(format!("{y_label} per second"), speed),
+                panel("p99 of their time, in ms".to_owned(), |sample| {
+                    sample.noticed.p99_ms
                 }),
-                panel(
-                    "99th percentile of their time, in ms".to_owned(),
-                    |sample| sample.noticed.p99_ms,
-                ),
             ],
         };
         (name, chart)
@@ -248,8 +288,7 @@ mod tests {
                 p50_ms: 1.0,
                 p99_ms: 2.0,
             },
-            leader_us: 100.0,
-            others_us: 60.0,
+            processor_us: Some([100.0, 60.0]),
         };
         speeds.iter().map(sample).collect()
     }
@@ -257,27 +296,33 @@ mod tests {
     #[test]
     fn ratios_are_those_of_rounds_and_not_of_medians() {
         // In the last round, the machine was slow for both systems.
-        let rounds = Rounds {
-            palisade: samples(&[800.0, 600.0, 80.0]),
-            etcd: samples(&[100.0, 200.0, 20.0]),
-        };
-        let speed = Comparison::new(&rounds, |sample| sample.noticed.per_second);
-        assert_eq!((speed.palisade.y, speed.etcd.y), (600.0, 100.0));
+        let rounds = Rounds::from([
+            (System::Palisade, samples(&[800.0, 600.0, 80.0])),
+            (System::Etcd, samples(&[100.0, 200.0, 20.0])),
+        ]);
+        let speed = Comparison::new(&rounds, WITH_ETCD, speed);
+        assert_eq!((speed.ours.y, speed.theirs.y), (600.0, 100.0));
         let ratio = &speed.ratio;
         assert_eq!((ratio.y, ratio.low, ratio.high), (4.0, 3.0, 8.0));
     }
 
     #[test]
     fn page_has_all_figures_and_no_placeholder() {
-        let rounds = Rounds {
-            palisade: samples(&[8_040.0]),
-            etcd: samples(&[1_005.0]),
-        };
+        let rounds = Rounds::from([
+            (System::Palisade, samples(&[8_040.0])),
+            (System::Package, samples(&[10_050.0])),
+            (System::Etcd, samples(&[1_005.0])),
+            (System::Postgres, samples(&[2_010.0])),
+        ]);
         let own = Series::Own { clients: CLIENTS };
         let results = Results::from([(own, rounds)]);
-        let machine = Machine::inspect(Path::new("true"), &std::env::temp_dir()).unwrap();
+        let machine =
+            Machine::inspect(Path::new("true"), Path::new("none"), &std::env::temp_dir()).unwrap();
         let page = text(&machine, 1.6, &results);
         assert!(page.contains("| cycles, 64 clients | 8,040/s | 1,005/s | **8** (8 to 8) |"));
+        assert!(
+            page.contains("| 64 | package | 10,050/s | 2,010/s | **5** (5 to 5) | 2 ms | 2 ms |")
+        );
         // Two processors, of which each cycle takes 100 us.
         assert!(page.contains("| 2 | 20,000 |"), "{page}");
         assert!(!page.contains('{'), "{page}");
