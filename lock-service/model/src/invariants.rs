@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::{Due, Lease, Lock, LockTable, Needs, Origin, WaitingRequest, change_lock};
+use crate::waiters::{Pool, PoolId};
 use crate::{LeaseId, LockName, LockRequest, Mode, RecordedHold, Token};
 
 /// The state breaks an invariant. The message says which, for the person who looks for the bug.
@@ -52,9 +53,11 @@ impl LockTable {
         (indexed.deadlines, indexed.usage, indexed.delays) = Default::default();
         (indexed.access_tokens.names, indexed.memory) = Default::default();
         indexed.older_answers.by_token.clear();
+        indexed.pools.clear();
         indexed.index()?;
         let is_same = [
             ("locks", self.locks == indexed.locks),
+            ("pools", self.pools == indexed.pools),
             ("deadlines", self.deadlines == indexed.deadlines),
             ("usage", self.usage == indexed.usage),
             ("delays", self.delays == indexed.delays),
@@ -202,9 +205,20 @@ impl LockTable {
             ensure(is_sorted && can_wait, || {
                 format!("{} cannot wait at {place} for {:?}", wait.lease, wait.locks)
             })?;
+            let fits_pool = |id: PoolId| {
+                let principal = lease.and_then(|lease| lease.principal.as_ref());
+                let is_theirs = |pool: &Pool| pool.principal.as_ref() == principal;
+                id <= *place
+                    && self.can_be_in_pool(&wait.locks, wait.needs)
+                    && self.pools.get(&id).is_none_or(is_theirs)
+                    && self.member_of(id).is_none_or(|it| it.locks == wait.locks)
+            };
+            ensure(wait.pool.is_none_or(fits_pool), || {
+                format!("the request at {place} is in a wrong pool")
+            })?;
             let of_lease = of_lease.entry(wait.lease).or_default();
             of_lease.push(WaitingRequest::new(*place, wait));
-            self.queue_wait(*place, wait);
+            self.index_wait(*place, wait);
         }
         self.leases.iter().try_for_each(|(id, lease)| {
             let waits = of_lease.remove(id).unwrap_or_default();
@@ -279,9 +293,10 @@ impl LockTable {
         };
         self.locks.iter().try_for_each(|(name, lock)| {
             let is_late = lock.delay.is_some_and(|delay| delay.until >= until);
-            ensure(lock.is_free() && (is_late || lock.queue.is_empty()), || {
-                format!("nothing is granted until {until}, and {name} is {lock:?}")
-            })
+            ensure(
+                lock.is_free() && (is_late || self.head(lock).is_none()),
+                || format!("nothing is granted until {until}, and {name} is {lock:?}"),
+            )
         })
     }
 

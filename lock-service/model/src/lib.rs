@@ -110,6 +110,7 @@ mod memory;
 mod memory_use;
 mod older_answers;
 mod outcome;
+mod queues;
 mod quota;
 mod read;
 mod recent_changes;
@@ -121,6 +122,7 @@ mod snapshot;
 mod state;
 mod timestamp;
 mod version_1;
+mod waiters;
 
 pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefusal};
 pub use apply::WAIT_WITHOUT_CLIENT_MS;

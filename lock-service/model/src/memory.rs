@@ -19,6 +19,8 @@ const HOLD: u64 = 520;
 /// The set of holders of a lock that is not exclusive.
 const HOLDERS: u64 = 330;
 const WAIT: u64 = 950;
+/// A lock in the list of a request that waits in a pool.
+const LISTED: u64 = 64;
 const DELAY: u64 = 440;
 const TOMBSTONE: u64 = 500;
 /// The lists of a lease that has finished requests.
@@ -188,7 +190,14 @@ impl Wait {
     /// Includes what the request will need when it is granted, because that cannot be refused.
     pub(crate) fn bytes(&self) -> u64 {
         let job = self.job.as_ref().map_or(0, |_| JOB);
-        WAIT + request_bytes(&self.locks, self.value.as_ref(), self.needs) + job
+        let alone = WAIT + request_bytes(&self.locks, self.value.as_ref(), self.needs) + job;
+        alone - self.bytes_of_pool()
+    }
+
+    /// What the requests of a pool need only once: all locks but the one that each will get.
+    pub(crate) fn bytes_of_pool(&self) -> u64 {
+        let others = self.pool.map_or(0, |_| self.locks.len() as u64 - 1);
+        others * (HOLD - LISTED)
     }
 }
 

@@ -12,7 +12,8 @@ pub struct Quota {
     pub leases_max: u64,
     /// Live leases plus tombstones. Default 500,000.
     pub tombstones_max: u64,
-    /// Places in the queues of locks. A request that waits for three locks takes three places. Default 100,000.
+    /// Places in the queues of locks. A request that waits for three locks takes three places. Each further request of a
+    /// pool takes one. Default 100,000.
     pub queue_places_max: u64,
     /// Places in queues, plus locks that are held or delayed. Default 500,000. This limit applies since model version
     /// 4. The normal encoding leaves the field out, so that older builds can read the quota.

@@ -104,7 +104,7 @@ impl<'a> LockSummary<'a> {
 
     /// Includes overdue requests that have not been ended yet.
     pub fn queue_length(self) -> usize {
-        self.lock.waiter_count()
+        self.table.waiter_count(self.lock)
     }
 
     /// Until when the lock is blocked, and why.
@@ -341,8 +341,8 @@ impl LockTable {
         match self.locks.get(name) {
             None => QueuePlace::default(),
             Some(lock) => QueuePlace {
-                ahead: lock.queue.ahead_of(queued_position) as u64,
-                length: lock.queue.len() as u64,
+                ahead: self.ahead_in_queue(lock, queued_position) as u64,
+                length: self.queue_length(lock) as u64,
             },
         }
     }
@@ -376,7 +376,7 @@ impl LockTable {
 
     /// How many holders and waiting requests a lock has, including overdue ones that have not been ended yet.
     pub fn holders_and_waiters(&self, name: &LockName) -> usize {
-        let count = |lock: &Lock| lock.holder_count() + lock.waiter_count();
+        let count = |lock: &Lock| lock.holder_count() + self.waiter_count(lock);
         self.locks.get(name).map_or(0, count)
     }
 
@@ -515,13 +515,12 @@ impl LockTable {
         // If `most` cut the list, use the stored total. This total includes overdue items that have not been ended yet.
         let count = |shown: usize, all: usize| (if shown < most { shown } else { all }) as u64;
         let holders: Vec<_> = lock.holders().filter_map(holder).take(most).collect();
-        let queue: Vec<_> = lock
-            .queue
-            .iter()
-            .chain(lock.away.iter())
-            .filter_map(waiter)
-            .take(most)
+        let mut queue: Vec<_> = self
+            .waiters_of(lock)
+            .flat_map(|waiters| waiters.iter().filter_map(waiter).take(most))
             .collect();
+        queue.sort_by_key(|waiter| (waiter.is_client_away, waiter.queued_position));
+        queue.truncate(most);
         let first = queue.first().filter(|first| !first.is_client_away);
         let first_waits_for = first.and_then(|first| self.obstacle_of(first, name));
         let delay = self.live_delay(lock);
@@ -532,7 +531,7 @@ impl LockTable {
             holder_count: count(holders.len(), lock.holder_count()),
             holders,
             first_waits_for,
-            queue_length: count(queue.len(), lock.waiter_count()),
+            queue_length: count(queue.len(), self.waiter_count(lock)),
             queue,
             delay,
         })

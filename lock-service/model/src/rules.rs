@@ -48,4 +48,6 @@ rules! {
     V9 refuses_outdated_commands;
     /// Fencing tokens follow the clock, however far the cluster's first fencing token is ahead of it.
     V9 always_follows_clock;
+    /// Requests for one lock of the same list wait together, and the list counts once against limits and quotas.
+    V9 has_pools;
 }

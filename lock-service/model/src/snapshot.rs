@@ -4,7 +4,7 @@
 //! magic "PALISADE" · format version (u32, little-endian)
 //! header · leases · waits · lock delays · tombstones · events · additions ·
 //! quota of locks · access tokens · attempts · needs of a restore · connections · waits for one of several locks ·
-//! older answers · recent changes · histories · jobs of waits · end mark
+//! older answers · recent changes · histories · jobs of waits · pools of waits · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -20,6 +20,7 @@
 //!   The number of waits that need only one of their locks, then their positions.
 //! - Format 8: a late clock, and the numbers of older answers and of recent changes. Then these answers and changes.
 //! - Format 9: the last date, and the numbers of histories and of waits that have a job. Then these histories and jobs.
+//! - Format 10: the number of waits that are in a pool, then the pool of each.
 //!
 //! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
 //! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
@@ -43,7 +44,7 @@ const MAGIC: [u8; 8] = *b"PALISADE";
 
 /// The formats that this build reads, besides format 1. The build writes the oldest format that fits the cluster's
 /// model version. So older builds can read the snapshots until the model version is raised.
-const FORMATS: RangeInclusive<u32> = 3..=9;
+const FORMATS: RangeInclusive<u32> = 3..=10;
 
 /// No valid record is this long: a lease holds at most 10,000 locks (`Settings::validate`), and the name and value of
 /// each lock have less than 67,000 bytes together.
@@ -144,7 +145,7 @@ impl Frozen {
             Some(ModelVersion::V6) => 5,
             Some(ModelVersion::V7) => 6,
             Some(ModelVersion::V8) => 7,
-            Some(ModelVersion::V9) => 9,
+            Some(ModelVersion::V9) => 10,
         };
         to.write_all(&format.to_le_bytes())?;
         let mut writer = Writer {
@@ -224,6 +225,14 @@ impl Frozen {
             writer.record(&(table.date, histories.len() as u64, jobs().count() as u64))?;
             writer.records(histories)?;
             writer.records(jobs())?;
+        }
+        if format >= 10 {
+            let pools = || {
+                let waits = table.waits.iter();
+                waits.filter_map(|(place, it)| Some((place, it.pool?)))
+            };
+            writer.record(&(pools().count() as u64))?;
+            writer.records(pools())?;
         }
         writer.record(&END)
     }
@@ -440,6 +449,13 @@ impl Reader<'_> {
             self.read_pairs("job", jobs, |place: Position, job| {
                 let wait = table.waits.get_mut(&place).map(Arc::make_mut);
                 wait.map(|wait| wait.job = Some(job)).is_some()
+            })?;
+        }
+        if format >= 10 {
+            let waits = self.record("number of waits in pools")?;
+            self.read_pairs("pool", waits, |place: Position, pool| {
+                let wait = table.waits.get_mut(&place).map(Arc::make_mut);
+                wait.map(|wait| wait.pool = Some(pool)).is_some()
             })?;
         }
         if self.record::<u32>("end mark")? != END {

@@ -4,7 +4,6 @@
 //! some neighbours of the changed value. To make that cheap, leases and waits are in an `Arc`. Most locks are small, so
 //! they need no `Arc`.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
@@ -14,6 +13,7 @@ use crate::attempts::{Attempts, Connections};
 use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
 use crate::memory_use::{MemoryUse, trim};
 use crate::recent_changes::RecentChanges;
+use crate::waiters::{Pool, PoolId, Queue, Waiters};
 use crate::{
     AccessTokens, BodyHash, ClusterId, Dated, Event, Grant, History, Job, LeaseEnd, LeaseId,
     LockHeldReason, LockName, LockRequest, Metadata, Mode, ModelVersion, Owner, Position,
@@ -55,6 +55,8 @@ pub struct LockTable {
     /// The locks that are held, waited for or delayed. Except for the delays, this is derived from `leases` and
     /// `waits`.
     pub(crate) locks: OrdMap<LockName, Lock>,
+    /// Derived from `waits`. Empty before model version 9.
+    pub(crate) pools: OrdMap<PoolId, Pool>,
     /// For a delayed lock, the principal of the lease that caused the delay. Empty before model version 4.
     pub(crate) delay_principals: OrdMap<LockName, Principal>,
     /// How much of its quota each principal uses. Derived from the items that have a principal.
@@ -192,6 +194,9 @@ pub(crate) struct Wait {
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) job: Option<Arc<Job>>,
+    /// Snapshots store this field separately, because older formats do not have it.
+    #[serde(skip)]
+    pub(crate) pool: Option<PoolId>,
 }
 
 /// How many of its locks a request needs.
@@ -254,19 +259,12 @@ pub(crate) struct Lock {
     /// The number of permits; `None` for an exclusive or shared lock. It cannot change while the lock exists.
     pub(crate) limit: Option<u32>,
     pub(crate) held: Held,
-    /// The waiting requests, except those in `away`. They get the lock in this order.
-    pub(crate) queue: Queue,
-    /// The requests that are skipped because their clients are away. They keep their places, in case a client returns.
-    pub(crate) away: Queue,
+    /// Without those in the pools.
+    pub(crate) waiters: Waiters,
+    /// The ids of the pools whose lists have this lock.
+    pub(crate) pools: Queue,
     pub(crate) delay: Option<Delay>,
 }
-
-/// The requests that wait for a lock, oldest first, by the positions at which they were queued.
-///
-/// This is a sorted array and not a set, so that a binary search also tells how many requests are ahead. Removing the
-/// first request is cheap. Removing any other request moves up to half of the array, 16 bytes for each request.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Queue(Option<Arc<VecDeque<Position>>>);
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) enum Held {
@@ -377,14 +375,8 @@ impl Lease {
 
     /// The number of locks that the lease holds or waits for.
     pub(crate) fn lock_count(&self) -> u64 {
-        self.queue_places().saturating_add(self.holds.len() as u64)
-    }
-
-    /// The number of locks that the lease waits for.
-    fn queue_places(&self) -> u64 {
-        self.waits
-            .iter()
-            .fold(0, |sum, waiting| sum.saturating_add(waiting.locks))
+        let waited = self.waits.iter().map(|waiting| waiting.locks);
+        waited.fold(self.holds.len() as u64, u64::saturating_add)
     }
 
     pub(crate) fn waiting(&self, request: &RequestId) -> Option<&WaitingRequest> {
@@ -464,12 +456,12 @@ impl Lock {
     }
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.is_free() && self.waiter_count() == 0 && self.delay.is_none()
+        self.is_free() && !self.has_waiters() && self.delay.is_none()
     }
 
-    /// The number of requests that wait for the lock, including requests whose clients are away.
-    pub(crate) fn waiter_count(&self) -> usize {
-        self.queue.len() + self.away.len()
+    /// Including requests whose clients are away.
+    fn has_waiters(&self) -> bool {
+        self.waiters.len() > 0 || !self.pools.is_empty()
     }
 
     /// Whether `mode` has the same limit of permits as the lock, or both have no permits.
@@ -512,27 +504,14 @@ impl Lock {
                 DelayReason::MinimumHold => LockHeldReason::MinimumHold { remaining_ms },
             });
         }
-        let head = self.head();
+        let head = table.head(self);
         let is_reserved = head.is_some() && head != place || !self.has_limit_of(mode);
         is_reserved.then_some(LockHeldReason::Queued)
-    }
-
-    fn queue_of(&mut self, wait: &Wait) -> &mut Queue {
-        if wait.is_client_away() {
-            &mut self.away
-        } else {
-            &mut self.queue
-        }
     }
 
     /// Whether the first request in the queue can get the lock in this mode.
     pub(crate) fn is_grantable(&self, mode: Mode) -> bool {
         self.delay.is_none() && self.has_room_for(mode)
-    }
-
-    /// The place of the first request in the queue.
-    pub(crate) fn head(&self) -> Option<Position> {
-        self.queue.iter().next()
     }
 
     pub(crate) fn holder_count(&self) -> usize {
@@ -623,44 +602,6 @@ pub(crate) fn change_lock<R>(
     result
 }
 
-impl Queue {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Position> + '_ {
-        self.0.iter().flat_map(|places| places.iter().copied())
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |places| places.len())
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
-    /// How many requests wait ahead of the request that was queued at `place`.
-    pub(crate) fn ahead_of(&self, place: Position) -> usize {
-        let places = self.0.as_ref();
-        places.map_or(0, |places| places.partition_point(|other| *other < place))
-    }
-
-    pub(crate) fn insert(&mut self, place: Position) {
-        let places = Arc::make_mut(self.0.get_or_insert_default());
-        if let Err(at) = places.binary_search(&place) {
-            places.insert(at, place);
-        }
-    }
-
-    pub(crate) fn remove(&mut self, place: Position) {
-        let Some(shared) = &mut self.0 else { return };
-        let places = Arc::make_mut(shared);
-        if let Ok(at) = places.binary_search(&place) {
-            places.remove(at);
-        }
-        if places.is_empty() {
-            self.0 = None;
-        }
-    }
-}
-
 impl LockTable {
     pub fn new() -> Self {
         Self::default()
@@ -702,7 +643,7 @@ impl LockTable {
         let locks = wait.locks_with(lock)?;
         let can_be_granted = |request: &LockRequest| {
             let lock = self.locks.get(&request.lock);
-            lock.is_some_and(|lock| lock.head() == Some(place) && lock.is_grantable(request.mode))
+            lock.is_some_and(|it| it.is_grantable(request.mode) && self.head(it) == Some(place))
         };
         let is_live = !self.is_past(wait.deadline) && self.live_lease(wait.lease).is_some();
         (is_live && locks.iter().all(can_be_granted)).then_some(locks)
@@ -742,7 +683,6 @@ impl LockTable {
         self.memory.add(lease.principal.as_ref(), lease.bytes());
         self.change_usage(lease.principal.as_ref(), |usage| {
             usage.leases += 1;
-            usage.queue_places = usage.queue_places.saturating_add(lease.queue_places());
             usage.locks += lease.holds.len() as u64;
         });
     }
@@ -752,15 +692,17 @@ impl LockTable {
         let lease = Arc::unwrap_or_clone(self.leases.remove(&id)?);
         self.deadlines.remove(&(lease.deadline, Due::Lease(id)));
         self.memory.remove(lease.principal.as_ref(), lease.bytes());
+        let mut places = 0;
         for waiting in &lease.waits {
             if let Some(wait) = self.waits.get(&waiting.queued_position) {
+                places += wait.places();
                 self.memory
                     .transfer(lease.principal.as_ref(), None, wait.bytes());
             }
         }
         self.change_usage(lease.principal.as_ref(), |usage| {
             usage.leases -= 1;
-            usage.queue_places = usage.queue_places.saturating_sub(lease.queue_places());
+            usage.queue_places -= places;
             usage.locks -= lease.holds.len() as u64;
         });
         Some(lease)
@@ -803,96 +745,48 @@ impl LockTable {
     pub(crate) fn unlink_holder(&mut self, id: LeaseId, lock: &LockName, mode: Mode) -> bool {
         change_lock(&mut self.locks, lock, |lock| {
             lock.remove_holder(id, mode);
-            !lock.queue.is_empty()
+            lock.has_waiters()
         })
     }
 
-    /// Adds the wait to the queues of its locks and to `deadlines`.
-    pub(crate) fn queue_wait(&mut self, queued_position: Position, wait: &Wait) {
-        for request in &wait.locks {
-            change_lock(&mut self.locks, &request.lock, |lock| {
-                lock.limit = request.mode.limit();
-                lock.queue_of(wait).insert(queued_position);
-            });
-        }
+    fn principal_of(&self, wait: &Wait) -> Option<Principal> {
+        self.leases.get(&wait.lease)?.principal.clone()
+    }
+
+    /// Adds the wait to its queues, to `deadlines` and to the usage of its principal.
+    pub(crate) fn index_wait(&mut self, queued_position: Position, wait: &Wait) {
+        let principal = self.principal_of(wait);
+        self.join_queues(queued_position, wait, principal.as_ref());
         self.deadlines
             .insert((wait.deadline, Due::Wait(queued_position)));
-        let principal = self
-            .leases
-            .get(&wait.lease)
-            .and_then(|it| it.principal.as_ref());
-        self.memory.add(principal, wait.bytes());
+        self.memory.add(principal.as_ref(), wait.bytes());
+        self.change_usage(principal.as_ref(), |it| it.queue_places += wait.places());
     }
 
     pub(crate) fn put_wait(&mut self, queued_position: Position, wait: Wait) {
-        self.queue_wait(queued_position, &wait);
+        self.index_wait(queued_position, &wait);
         if let Some(lease) = self.lease_mut(wait.lease) {
-            let principal = lease.principal.clone();
             lease
                 .waits
                 .push(WaitingRequest::new(queued_position, &wait));
-            let places = wait.locks.len() as u64;
-            self.change_usage(principal.as_ref(), |usage| usage.queue_places += places);
         }
         self.waits.insert(queued_position, Arc::new(wait));
-    }
-
-    /// Changes the attempts of a waiting request. If the client has now gone away or come back, moves the request
-    /// between `queue` and `away`, and returns the names of its locks.
-    pub(crate) fn change_attempts(
-        &mut self,
-        queued_position: Position,
-        change: impl FnOnce(&mut Wait),
-    ) -> Vec<LockName> {
-        let Some(wait) = self.waits.get_mut(&queued_position).map(Arc::make_mut) else {
-            return Vec::new();
-        };
-        let was_away = wait.is_client_away();
-        change(wait);
-        if wait.is_client_away() == was_away {
-            return Vec::new();
-        }
-        let locks: Vec<LockName> = wait
-            .locks
-            .iter()
-            .map(|request| request.lock.clone())
-            .collect();
-        for name in &locks {
-            change_lock(&mut self.locks, name, |lock| {
-                let (mut from, mut to) = (&mut lock.queue, &mut lock.away);
-                if was_away {
-                    std::mem::swap(&mut from, &mut to);
-                }
-                from.remove(queued_position);
-                to.insert(queued_position);
-            });
-        }
-        locks
     }
 
     /// Removes the wait from its queues, from `deadlines` and from its lease, if the lease still exists.
     pub(crate) fn take_wait(&mut self, queued_position: Position) -> Option<Wait> {
         let wait = Arc::unwrap_or_clone(self.waits.remove(&queued_position)?);
+        self.leave_queues(queued_position, &wait);
         self.deadlines
             .remove(&(wait.deadline, Due::Wait(queued_position)));
-        let principal = self
-            .leases
-            .get(&wait.lease)
-            .and_then(|it| it.principal.as_ref());
-        self.memory.remove(principal, wait.bytes());
-        for request in &wait.locks {
-            change_lock(&mut self.locks, &request.lock, |lock| {
-                lock.queue_of(&wait).remove(queued_position);
-            });
-        }
+        let principal = self.principal_of(&wait);
+        self.memory.remove(principal.as_ref(), wait.bytes());
+        self.change_usage(principal.as_ref(), |it| it.queue_places -= wait.places());
         if let Some(lease) = self.lease_mut(wait.lease) {
             lease
                 .waits
                 .retain(|waiting| waiting.queued_position != queued_position);
             trim(&mut lease.waits);
-            let principal = lease.principal.clone();
-            let places = wait.locks.len() as u64;
-            self.change_usage(principal.as_ref(), |usage| usage.queue_places -= places);
         }
         Some(wait)
     }

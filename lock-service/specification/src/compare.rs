@@ -135,7 +135,7 @@ impl Specification {
         check_size(Field::Owner, owner.bytes(), settings.owner_max_bytes)?;
         self.check_restore_hold()?;
         self.check_room_for_leases(leases.len() as u64)?;
-        self.check_room_for_locks(&names, self.principal.as_ref())?;
+        self.check_room_for_locks(&names, names.len() as u64, self.principal.as_ref())?;
         self.check_token_limit(names.len() as u64)
     }
 }

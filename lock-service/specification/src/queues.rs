@@ -1,5 +1,7 @@
 //! The rules for acquires, queues and cancels. Each queue is first come, first served.
 
+use std::collections::BTreeSet;
+
 use lock_model::*;
 
 use crate::numbers::{after, left_ms};
@@ -50,6 +52,41 @@ impl Specification {
             .into_iter()
             .map(|wait| wait.acquire.locks.len() as u64)
             .sum()
+    }
+
+    /// The places of these requests for quotas. The list of a pool counts only for one of its requests.
+    pub(crate) fn quota_places<'w>(waits: impl Iterator<Item = &'w Wait>) -> u64 {
+        let mut pools = BTreeSet::new();
+        let places = waits.map(|wait| match wait.pool {
+            Some(pool) if !pools.insert(pool) => 1,
+            _ => wait.acquire.locks.len() as u64,
+        });
+        places.sum()
+    }
+
+    /// The pool in which a request for one of its locks would wait. A new pool is named after the request's `place`.
+    fn pool_for(&self, acquire: &Acquire, place: Position) -> Option<Position> {
+        let is_exclusive = acquire.locks.iter().all(|it| it.mode == Mode::Exclusive);
+        if self.model_version < 9 || !is_exclusive {
+            return None;
+        }
+        let is_same = |wait: &&Wait| {
+            wait.acquire.locks == acquire.locks
+                && self.principal_of(&wait.acquire) == self.principal_of(acquire)
+        };
+        let has_room = |request: &LockRequest| {
+            let waiters = self.waiters(&request.lock).into_iter();
+            BTreeSet::from_iter(waiters.filter_map(|wait| wait.pool)).len() < 8
+        };
+        let same = self.waits.values().filter(is_same).find_map(|it| it.pool);
+        same.or(acquire.locks.iter().all(has_room).then_some(place))
+    }
+
+    pub(crate) fn principal_of(&self, acquire: &Acquire) -> Option<&Principal> {
+        match self.leases.get(&acquire.lease) {
+            Some(lease) => lease.principal.as_ref(),
+            None => self.principal.as_ref(),
+        }
     }
 
     /// Whether the request and its lease are both before their deadlines.
@@ -159,7 +196,9 @@ impl Specification {
                 return Err(self.refuse(&acquire, refusal));
             }
         }
-        self.check_room(&acquire, is_one_of, must_wait)?;
+        let pool = self.pool_for(&acquire, position);
+        let pool = pool.filter(|_| is_one_of && must_wait);
+        self.check_room(&acquire, is_one_of, must_wait, pool)?;
         if job.is_some() {
             self.create_history(&acquire)?;
         }
@@ -207,6 +246,7 @@ impl Specification {
             place: position,
             acquire,
             is_one_of,
+            pool,
             deadline,
             minimum_hold_ms,
             job: job.cloned(),
@@ -299,25 +339,25 @@ impl Specification {
         acquire: &Acquire,
         is_one_of: bool,
         must_wait: bool,
+        pool: Option<Position>,
     ) -> Result<(), Refusal> {
         let settings = &self.settings;
         let (lease, new) = (self.leases.get(&acquire.lease), acquire.locks.len() as u64);
         let held = lease.map_or(0, |lease| lease.holds.len() as u64);
         let all = held + self.queue_places_of(acquire.lease) + if is_one_of { 1 } else { new };
         check_limit(Limit::LocksPerLease, all, settings.locks_per_lease_max)?;
-        let principal = match lease {
-            Some(lease) => lease.principal.as_ref(),
-            None => self.principal.as_ref(),
-        };
+        let principal = self.principal_of(acquire);
+        let joins_pool = pool.is_some() && self.waits.values().any(|wait| wait.pool == pool);
+        let new = if joins_pool { 1 } else { new };
         let names: Vec<_> = acquire.locks.iter().map(|lock| &lock.lock).collect();
-        self.check_room_for_locks(&names, principal)?;
+        self.check_room_for_locks(&names, new, principal)?;
         if !must_wait {
             return self.check_token_limit(new);
         }
         let lengths = names.iter().map(|lock| self.waiters(lock).len() as u64);
         let length = lengths.max().unwrap_or(0) + 1;
         check_limit(Limit::Queue, length, settings.queue_max)?;
-        if is_one_of {
+        if is_one_of && pool.is_none() {
             check_limit(Limit::QueueForOneOf, length, 100_000 / new)?;
         }
         let Some(principal) = principal else {

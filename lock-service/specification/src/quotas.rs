@@ -2,6 +2,7 @@
 
 use lock_model::*;
 
+use crate::state::Wait;
 use crate::{Specification, ensure};
 
 /// The quota of a new cluster.
@@ -45,13 +46,14 @@ impl Specification {
     pub fn usage(&self, principal: &Principal) -> Usage {
         let is_theirs = |other: &Option<Principal>| other.as_ref() == Some(principal);
         let mut usage = Usage::default();
-        for (id, lease) in &self.leases {
+        for lease in self.leases.values() {
             if is_theirs(&lease.principal) {
                 usage.leases += 1;
                 usage.locks += lease.holds.len() as u64;
-                usage.queue_places += self.queue_places_of(*id);
             }
         }
+        let is_their_wait = |wait: &&Wait| self.principal_of(&wait.acquire) == Some(principal);
+        usage.queue_places = Self::quota_places(self.waits.values().filter(is_their_wait));
         let delays = self.delays.values();
         usage.locks += delays.filter(|delay| is_theirs(&delay.principal)).count() as u64;
         let histories = self.histories.values();
@@ -120,6 +122,7 @@ impl Specification {
     pub(crate) fn check_room_for_locks(
         &self,
         names: &[&LockName],
+        wanted: u64,
         principal: Option<&Principal>,
     ) -> Result<(), Refusal> {
         let existing = self.lock_names();
@@ -135,7 +138,7 @@ impl Specification {
             return Ok(());
         };
         let usage = self.usage(principal);
-        let all = usage.locks + usage.queue_places + names.len() as u64;
+        let all = usage.locks + usage.queue_places + wanted;
         check_limit(Limit::LocksOfPrincipal, all, self.quota.locks_max)
     }
 }

@@ -102,6 +102,8 @@ pub struct Wait {
     pub acquire: Acquire,
     /// Whether the request wants only one of its locks.
     pub is_one_of: bool,
+    /// The place of the first request of its pool.
+    pub(crate) pool: Option<Position>,
     pub deadline: Timestamp,
     pub(crate) minimum_hold_ms: u64,
     pub(crate) job: Option<Job>,

@@ -90,7 +90,8 @@ impl Specification {
     }
 
     /// A command uses the locks and leases that it names, and the holders of these locks. It also uses the leases of
-    /// overdue requests at the front of each lock's queue, and at the front of each lock's skipped requests.
+    /// overdue requests at the front of each lock's queue, and at the front of each lock's skipped requests. Each pool
+    /// has its own front, and so have the requests outside of pools.
     fn is_used(&self, item: &Item, command: &Command) -> bool {
         let locks = named_locks(command);
         let id = match item {
@@ -100,10 +101,15 @@ impl Specification {
             Item::Answer(_) | Item::OldHash(_) | Item::RestoreHold => return false,
         };
         let is_at_front = |waits: Vec<&Wait>| {
+            let is_first = |wait: &Wait| {
+                let mut up_to_it = waits
+                    .iter()
+                    .filter(|other| other.pool == wait.pool && other.place <= wait.place);
+                up_to_it.all(|other| !self.is_live(other))
+            };
             waits
                 .iter()
-                .take_while(|wait| !self.is_live(wait))
-                .any(|wait| wait.acquire.lease == id)
+                .any(|it| it.acquire.lease == id && is_first(it))
         };
         names_lease(command, id)
             || locks.into_iter().any(|lock| {

@@ -14,6 +14,7 @@ use crate::decided_requests::{Decided, Verdict};
 use crate::state::{
     Delay, DelayReason, Lease, Lock, Needs, Origin, Wait, WaitAdditions, WaitingRequest,
 };
+use crate::waiters::PoolId;
 use crate::{
     Acquire, BodyHash, EventKind, Field, Grant, Granted, Job, LeaseEnd, LeaseId, Limit,
     LockRequest, Mode, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
@@ -23,14 +24,15 @@ use crate::{
 /// created the lease and the lease has had no grant yet. Other leases live for their TTL.
 pub const WAIT_WITHOUT_CLIENT_MS: u64 = 30_000;
 
-/// The limit for the length of a list of which one lock is wanted, times the length of its longest queue. One entry can
-/// grant or end all these requests, and each of them then leaves all its queues.
+/// Outside of a pool, the limit for the length of a list of which one lock is wanted, times the length of its longest
+/// queue. One entry can grant or end all these requests, and each of them then leaves all its queues.
 const ONE_OF_PLACES_MAX: u64 = 100_000;
 
 enum AcquireAction<'r> {
     /// Grant these locks.
     Grant(&'r [LockRequest]),
-    Queue,
+    /// Let the request wait, in this pool if there is one.
+    Queue(Option<PoolId>),
     /// Refuse the request, and remember the refusal.
     Refuse(Refusal),
 }
@@ -62,9 +64,10 @@ impl Transition<'_> {
         {
             return Err(self.refuse(acquire, refusal));
         }
-        let (must_wait, locks) = match self.choose_action(acquire, &locks, needs, lease)? {
-            AcquireAction::Grant(granted) => (false, granted),
-            AcquireAction::Queue => (true, locks.as_ref()),
+        let action = self.choose_action(acquire, &locks, needs, lease, position)?;
+        let (must_wait, pool, locks) = match action {
+            AcquireAction::Grant(granted) => (false, None, granted),
+            AcquireAction::Queue(pool) => (true, pool, locks.as_ref()),
             AcquireAction::Refuse(refusal) => return Err(self.refuse(acquire, refusal)),
         };
         if job.is_some() {
@@ -97,7 +100,7 @@ impl Transition<'_> {
             job,
         };
         if must_wait {
-            return Ok(self.queue(&request, needs, wait_deadline, position));
+            return Ok(self.queue(&request, needs, pool, wait_deadline, position));
         }
         let (grants, remaining_ms) = self.grant(&request, position);
         Ok(Response::Granted(Granted {
@@ -180,7 +183,7 @@ impl Transition<'_> {
             return Err(Refusal::RequestMismatch);
         }
         Ok(Some(Response::Queued(Queued {
-            ahead: self.ahead_of(queued_position, &wait.locks, wait.needs),
+            ahead: self.ahead_of(queued_position, wait),
             queued_position,
             deadline: wait.deadline,
             remaining_ms: self.table.clock.ms_until(wait.deadline),
@@ -211,15 +214,16 @@ impl Transition<'_> {
         }
     }
 
-    fn ahead_of(&self, queued_position: Position, locks: &[LockRequest], needs: Needs) -> u64 {
-        let ahead = |request: &LockRequest| {
-            let lock = self.table.locks.get(&request.lock)?;
-            Some(lock.queue.ahead_of(queued_position))
-        };
-        let all = locks.iter().filter_map(ahead);
-        let ahead = match needs {
+    fn ahead_of(&self, place: Position, wait: &Wait) -> u64 {
+        let table = &*self.table;
+        let locks = wait.locks.iter().filter_map(|it| table.locks.get(&it.lock));
+        let all = locks.map(|lock| table.ahead_in_queue(lock, place));
+        let pool = wait.pool.and_then(|id| table.pools.get(&id));
+        let in_pool = pool.map_or(0, |pool| pool.waiters.queue.ahead_of(place));
+        let ahead = match wait.needs {
             Needs::All => all.max(),
-            Needs::One => all.min(),
+            // Most often the first lock has no other waiters, and no lock can have fewer.
+            Needs::One => all.clone().find(|it| *it == in_pool).or_else(|| all.min()),
         };
         ahead.unwrap_or(0) as u64
     }
@@ -318,26 +322,29 @@ impl Transition<'_> {
         sorted: &'r [LockRequest],
         needs: Needs,
         lease: Option<&Lease>,
+        position: Position,
     ) -> Result<AcquireAction<'r>, Refusal> {
-        let mut obstacle = None;
+        let (mut obstacle, mut is_any_free) = (None, false);
         let (mut new_locks, mut longest_queue) = (0, 0);
         for request in sorted {
             let lock = self.table.locks.get(&request.lock);
             if let Some(refusal) = self.conflict(lease, request, lock) {
                 return Ok(AcquireAction::Refuse(refusal));
             }
+            is_any_free = is_any_free || needs == Needs::One && self.is_free(request, lock);
             let Some(lock) = lock else {
                 new_locks += 1;
                 continue;
             };
-            longest_queue = longest_queue.max(lock.waiter_count() as u64);
+            longest_queue = longest_queue.max(self.table.waiter_count(lock) as u64);
             obstacle = obstacle.or_else(|| self.refusal_if_held(request, lock));
         }
         let is_restored = self.table.restore_hold_until().is_some();
         let mut locks = sorted;
-        if needs == Needs::One
+        let is_free = |it: &&LockRequest| self.is_free(it, self.table.locks.get(&it.lock));
+        if is_any_free
             && !is_restored
-            && let Some(free) = acquire.locks.iter().find(|request| self.is_free(request))
+            && let Some(free) = acquire.locks.iter().find(is_free)
         {
             // From here on, this is a request for that lock alone.
             (locks, obstacle) = (std::slice::from_ref(free), None);
@@ -350,7 +357,7 @@ impl Transition<'_> {
                 return Ok(AcquireAction::Refuse(refusal));
             }
         }
-        let (settings, wanted) = (&self.table.settings, locks.len() as u64);
+        let settings = &self.table.settings;
         let needed = needs.count(locks.len()) as u64;
         let all = lease.map_or(0, Lease::lock_count).saturating_add(needed);
         check_limit(Limit::LocksPerLease, all, settings.locks_per_lease_max)?;
@@ -358,13 +365,17 @@ impl Transition<'_> {
             Some(lease) => lease.principal.as_ref(),
             None => self.principal.as_ref(),
         };
+        let pool = must_wait.then(|| self.table.pool_for(locks, needs, principal, position));
+        let pool = pool.flatten();
+        let joins_pool = pool.is_some_and(|id| id != position);
+        let wanted = if joins_pool { 1 } else { locks.len() as u64 };
         self.check_room_for_locks(new_locks, principal, wanted)?;
         if !must_wait {
             self.check_token_limit(wanted)?;
             return Ok(AcquireAction::Grant(locks));
         }
         check_limit(Limit::Queue, longest_queue + 1, settings.queue_max)?;
-        if needs == Needs::One {
+        if needs == Needs::One && pool.is_none() {
             check_limit(
                 Limit::QueueForOneOf,
                 longest_queue + 1,
@@ -376,13 +387,12 @@ impl Transition<'_> {
             let max = self.table.quota.queue_places_max;
             check_limit(Limit::QueuePlacesOfPrincipal, places, max)?;
         }
-        Ok(AcquireAction::Queue)
+        Ok(AcquireAction::Queue(pool))
     }
 
     /// Whether a new request can get the lock now.
-    fn is_free(&self, request: &LockRequest) -> bool {
-        let lock = self.table.locks.get(&request.lock);
-        lock.is_none_or(|lock| lock.is_grantable(request.mode) && lock.head().is_none())
+    fn is_free(&self, request: &LockRequest, lock: Option<&Lock>) -> bool {
+        lock.is_none_or(|lock| lock.is_grantable(request.mode) && self.table.head(lock).is_none())
     }
 
     /// Returns a refusal if the lease already holds or waits for the lock, or if the mode does not fit the lock.
@@ -422,7 +432,7 @@ impl Transition<'_> {
         Some(Refusal::LockHeld {
             lock: request.lock.clone(),
             reason: lock.obstacle(request.mode, None, self.table)?,
-            queue_length: lock.queue.len() as u64,
+            queue_length: self.table.queue_length(lock) as u64,
         })
     }
 
@@ -430,6 +440,7 @@ impl Transition<'_> {
         &mut self,
         request: &Request<'_>,
         needs: Needs,
+        pool: Option<PoolId>,
         deadline: Timestamp,
         position: Position,
     ) -> Response {
@@ -450,6 +461,7 @@ impl Transition<'_> {
             },
             needs,
             job: request.job.cloned(),
+            pool,
         };
         self.table.put_wait(position, wait);
         let lease = self.table.leases.get(&request.lease);
@@ -473,8 +485,9 @@ impl Transition<'_> {
                 deadline,
             });
         }
+        let wait = self.table.waits.get(&position);
         Response::Queued(Queued {
-            ahead: self.ahead_of(position, request.locks, needs),
+            ahead: wait.map_or(0, |wait| self.ahead_of(position, wait)),
             queued_position: position,
             deadline,
             remaining_ms: now.ms_until(deadline),

@@ -103,8 +103,9 @@ impl Transition<'_> {
 
     /// Changes the attempts of a waiting request. This may take the request out of its queues, or put it back.
     fn change_attempts(&mut self, place: Position, change: impl FnOnce(&mut Wait)) {
-        let changed = self.table.change_attempts(place, change);
-        self.changed_queues.extend(changed);
+        if let Some(wait) = self.table.change_attempts(place, change) {
+            self.note_changed_queues(&wait);
+        }
     }
 
     /// Ends an attempt of a granted request. Releases the locks if no attempt can have told the client of the grant.

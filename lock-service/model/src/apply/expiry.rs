@@ -1,14 +1,15 @@
 //! Step 1 of an entry: ends the leases, waits and other items whose deadlines have passed.
 //!
 //! First, the overdue items that the command may use end, without a limit. These are the leases that the command names,
-//! the holders and delays of its locks, and the requests at the front of these locks' queues. Then the other overdue
-//! items end, earliest deadline first, up to the setting `expiry_cap`. This second part runs only for the first command
-//! of an entry.
+//! the holders and delays of its locks, and the requests at the front of these locks' queues and pools. Then the other
+//! overdue items end, earliest deadline first, up to the setting `expiry_cap`. This second part runs only for the first
+//! command of an entry.
 
 use std::collections::BTreeSet;
 
 use super::Transition;
 use crate::state::{Deadline, Due, Lock, LockTable, Wait};
+use crate::waiters::Waiters;
 use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, WaitEnd};
 
 impl LockTable {
@@ -105,7 +106,7 @@ impl Transition<'_> {
             | Command::RevokeById { lease, .. } => self.collect_lease(*lease, &mut overdue),
             Command::ForceRelease { lock, lease, .. } | Command::Finish { lock, lease, .. } => {
                 self.collect_lease(*lease, &mut overdue);
-                self.collect_lock(lock, &mut overdue);
+                self.collect_locks([lock], &mut overdue);
             }
             Command::Renew { leases } => leases
                 .iter()
@@ -114,11 +115,11 @@ impl Transition<'_> {
                 .iter()
                 .for_each(|attempt| self.collect_lease(attempt.lease, &mut overdue)),
             Command::EndDelay { lock } | Command::Forget { lock, .. } => {
-                self.collect_lock(lock, &mut overdue)
+                self.collect_locks([lock], &mut overdue)
             }
             Command::CompareAndChange { locks, .. } => {
+                self.collect_locks(locks.iter().map(|it| &it.lock), &mut overdue);
                 for compared in locks {
-                    self.collect_lock(&compared.lock, &mut overdue);
                     if let Some(LockChange::Grant { lease, .. }) = &compared.change {
                         self.collect_lease(*lease, &mut overdue);
                     }
@@ -130,10 +131,7 @@ impl Transition<'_> {
             | Command::AcquireOneOf { acquire, .. }
             | Command::Start { acquire, .. } => {
                 self.collect_lease(acquire.lease, &mut overdue);
-                acquire
-                    .locks
-                    .iter()
-                    .for_each(|request| self.collect_lock(&request.lock, &mut overdue));
+                self.collect_locks(acquire.locks.iter().map(|it| &it.lock), &mut overdue);
             }
         }
         overdue
@@ -158,15 +156,42 @@ impl Transition<'_> {
         }
     }
 
-    fn collect_lock(&self, name: &LockName, overdue: &mut BTreeSet<Deadline>) {
-        let Some(lock) = self.table.locks.get(name) else {
+    fn collect_locks<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n LockName, IntoIter: ExactSizeIterator>,
+        overdue: &mut BTreeSet<Deadline>,
+    ) {
+        let names = names.into_iter();
+        if self.are_only_tombstones_overdue(names.len()) {
             return;
-        };
-        if let Some(delay) = lock.delay.filter(|delay| self.table.is_past(delay.until)) {
-            overdue.insert((delay.until, Due::Delay(name.clone())));
         }
-        self.collect_holders(name, lock, overdue);
-        for queue in [&lock.queue, &lock.away] {
+        let mut pools = BTreeSet::new();
+        for name in names {
+            let Some(lock) = self.table.locks.get(name) else {
+                continue;
+            };
+            if let Some(delay) = lock.delay.filter(|delay| self.table.is_past(delay.until)) {
+                overdue.insert((delay.until, Due::Delay(name.clone())));
+            }
+            self.collect_holders(name, lock, overdue);
+            self.collect_front(&lock.waiters, overdue);
+            pools.extend(lock.pools.iter());
+        }
+        for pool in pools.iter().filter_map(|id| self.table.pools.get(id)) {
+            self.collect_front(&pool.waiters, overdue);
+        }
+    }
+
+    /// Under load, a few tombstones are always overdue. Looks at no more than `most` of them.
+    fn are_only_tombstones_overdue(&self, most: usize) -> bool {
+        let is_tombstone = |due: &Due| matches!(due, Due::Tombstone(_) | Due::Answer(_));
+        let mut deadlines = self.table.deadlines.iter().take(most + 1);
+        let other = deadlines.find(|(at, due)| !self.table.is_past(*at) || !is_tombstone(due));
+        other.is_some_and(|(at, _)| !self.table.is_past(*at))
+    }
+
+    fn collect_front(&self, waiters: &Waiters, overdue: &mut BTreeSet<Deadline>) {
+        for queue in [&waiters.queue, &waiters.away] {
             let waits = queue
                 .iter()
                 .filter_map(|place| self.table.waits.get(&place));

@@ -1,6 +1,6 @@
 //! Steps 2 and 4 of an entry: grants locks to the requests at the heads of the queues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Transition;
@@ -51,6 +51,8 @@ impl Transition<'_> {
             return;
         }
         let changed = std::mem::take(&mut self.changed_queues);
+        self.changed_pools.clear();
+        let mut locks_of_pools = BTreeMap::new();
         let mut candidates: BTreeSet<LockName> = changed
             .iter()
             .filter_map(|lock| self.first_lock_of_head(lock))
@@ -66,9 +68,25 @@ impl Transition<'_> {
             if wait.locks.first() != locks.first() {
                 self.announce_end(&wait, queued_position, WaitEnd::GotOtherLock);
             }
-            let changed = wait.locks.iter();
-            candidates.extend(changed.filter_map(|request| self.first_lock_of_head(&request.lock)));
+            // The free locks that this request could have got are candidates already. So the next request of a pool
+            // finds them, and only the requests outside of pools need another look.
+            let changed = match wait.pool {
+                Some(id) => &*locks_of_pools
+                    .entry(id)
+                    .or_insert_with(|| self.with_own_queue(&wait.locks)),
+                None => &wait.locks,
+            };
+            let heads = changed.iter();
+            candidates.extend(heads.filter_map(|request| self.first_lock_of_head(&request.lock)));
         }
+    }
+
+    fn with_own_queue(&self, locks: &[LockRequest]) -> Vec<LockRequest> {
+        let has_own_queue = |request: &&LockRequest| {
+            let lock = self.table.locks.get(&request.lock);
+            lock.is_some_and(|lock| !lock.waiters.queue.is_empty())
+        };
+        locks.iter().filter(has_own_queue).cloned().collect()
     }
 
     /// Finds the request at the head of this lock's queue, and returns the first lock, by name, that it would get
@@ -78,7 +96,7 @@ impl Transition<'_> {
         if matches!(lock.held, Held::Exclusive(_)) {
             return None;
         }
-        let wait = self.table.waits.get(&lock.head()?)?;
+        let wait = self.table.waits.get(&self.table.head(lock)?)?;
         match wait.needs {
             Needs::All => wait.locks.first().map(|request| request.lock.clone()),
             Needs::One => Some(name.clone()),
@@ -89,7 +107,7 @@ impl Transition<'_> {
     /// the request must be first in the queues of these locks, which must have room for it and no delay. The request
     /// and its lease must not be overdue. An overdue request blocks its queues until an entry ends it.
     fn grantable_head(&self, lock: &LockName) -> Option<(Position, Vec<LockRequest>)> {
-        let head = self.table.locks.get(lock)?.head()?;
+        let head = self.table.head(self.table.locks.get(lock)?)?;
         let wait = self.table.waits.get(&head)?;
         let locks = self.table.grantable_locks(head, wait, lock)?;
         let has_tokens = self.check_token_limit(locks.len() as u64).is_ok();

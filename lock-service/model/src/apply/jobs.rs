@@ -32,7 +32,7 @@ impl LockTable {
     /// The requests with a job that wait for a lock, oldest first.
     fn waiting_jobs(&self, lock: &LockName) -> Vec<(Position, Arc<Job>)> {
         let queues = self.locks.get(lock).into_iter();
-        let places = queues.flat_map(|lock| lock.queue.iter().chain(lock.away.iter()));
+        let places = queues.flat_map(|lock| lock.waiters.iter());
         let job = |place| Some((place, self.waits.get(&place)?.job.clone()?));
         let mut jobs: Vec<_> = places.filter_map(job).collect();
         jobs.sort_by_key(|(place, _)| *place);

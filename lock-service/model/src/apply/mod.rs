@@ -17,11 +17,14 @@ mod tokens;
 
 pub use self::acquire::WAIT_WITHOUT_CLIENT_MS;
 
+use std::collections::BTreeSet;
+
 use crate::decided_requests::{Decided, Verdict};
 use crate::recent_changes::Subject;
 use crate::state::{
     Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Needs, Origin, Tombstone, Wait,
 };
+use crate::waiters::PoolId;
 use crate::{
     Command, Entry, EntryOutcome, Event, EventKind, HoldEnd, LeaseEnd, LeaseId, LockName, Position,
     Principal, Quota, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
@@ -80,6 +83,8 @@ struct Transition<'a> {
     /// Locks whose first waiter may now be grantable, because a holder, a waiter or a delay has gone. The list is not
     /// sorted, and may contain a lock more than once.
     changed_queues: Vec<LockName>,
+    /// The pools whose locks are all in `changed_queues`.
+    changed_pools: BTreeSet<PoolId>,
 }
 
 impl<'a> Transition<'a> {
@@ -98,6 +103,7 @@ impl<'a> Transition<'a> {
             events: Vec::new(),
             principal: None,
             changed_queues: Vec::new(),
+            changed_pools: BTreeSet::new(),
         }
     }
 
@@ -284,6 +290,14 @@ impl<'a> Transition<'a> {
         }
     }
 
+    /// Notes that the request has left its queues, or has come back to them.
+    fn note_changed_queues(&mut self, wait: &Wait) {
+        if wait.pool.is_none_or(|id| self.changed_pools.insert(id)) {
+            let locks = wait.locks.iter().map(|request| request.lock.clone());
+            self.changed_queues.extend(locks);
+        }
+    }
+
     /// Ends a wait without a grant.
     fn end_wait(&mut self, queued_position: Position, reason: WaitEnd) {
         let Some(wait) = self.table.take_wait(queued_position) else {
@@ -297,8 +311,7 @@ impl<'a> Transition<'a> {
             WaitEnd::LeaseEnded { .. } | WaitEnd::GotOtherLock => None,
         };
         let (lease, request) = (wait.lease, wait.request);
-        let locks = wait.locks.iter().map(|locked| locked.lock.clone());
-        self.changed_queues.extend(locks);
+        self.note_changed_queues(&wait);
         self.announce_end(&wait, queued_position, reason);
         if let Some(refusal) = refusal {
             let decided = Decided {

@@ -121,6 +121,9 @@ const WRONG: &[(&str, Break)] = &[
         lease(table, 'A').holds.clear();
         lease(table, 'F').put_hold(hold);
     }),
+    ("wrong pool", |table| {
+        wait(table).pool = Some(Position::default());
+    }),
     ("waits for", |table| lease(table, 'F').waits.clear()),
     ("waits for", |table| lease(table, 'F').waits[0].locks += 1),
     ("waits for", |table| {
@@ -163,7 +166,10 @@ const WRONG: &[(&str, Break)] = &[
         lock(table, "alone").held = Held::Exclusive(id('B'));
     }),
     ("index of locks", |table| {
-        lock(table, "shared").queue.insert(Position::default());
+        lock(table, "shared")
+            .waiters
+            .queue
+            .insert(Position::default());
     }),
     ("index of locks", |table| {
         table.locks.insert(name("nobody"), Lock::default());

@@ -69,6 +69,11 @@ fn estimate_covers_what_is_allocated() {
         "acquire N taken as=r wait=5000 at=1".to_owned(),
         format!("acquire N taken as=r wait=5000 value={value} at=1"),
         format!("acquire N taken {locks} as=r wait=5000 at=1"),
+        format!(
+            "acquire B {} as=r; acquire N {0} as=r wait=5000 needs=one",
+            twenty("")
+        ),
+        "acquire B a# as=r#; acquire N a# as=r wait=5000 needs=one".to_owned(),
         "open N ttl=5000; acquire N lock-# as=r; release N #".to_owned(),
         "acquire B lock as=r#; release B #".to_owned(),
         "acquire B taken as=r#".to_owned(),

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use lock_model::{Acquire, Command, LeaseId, Limit, LockTable, Refusal, Response};
+use lock_model::{Acquire, Command, EventKind, LeaseId, Limit, LockTable, Refusal, Response};
 
 use crate::commands::{Words, command, lock};
 use crate::judged::next_entry;
@@ -70,36 +70,83 @@ fn lock_shows_the_first_waiters_and_their_number() {
     }
 }
 
-#[test]
-fn one_of_has_a_short_queue_for_a_long_list() {
+fn run(line: &str) -> Command {
+    command(&mut Words::of(line)).unwrap()
+}
+
+/// Leases A and B hold half of 1,024 locks each. Returns the state and the names.
+fn table_with_held_ids(version: u32) -> (LockTable, Vec<String>) {
     let mut table = LockTable::new();
     let names: Vec<String> = (0..1_024).map(|number| format!("id/{number}")).collect();
-    let run = |line: &str| command(&mut Words::of(line)).unwrap();
-    apply(&mut table, &run("bootstrap"));
+    apply(&mut table, &run(&format!("bootstrap version={version}")));
     for (lease, half) in ["A", "B"].into_iter().zip(names.chunks(512)) {
-        apply(
-            &mut table,
-            &run(&format!("acquire {lease} {} as=r", half.join(" "))),
-        );
+        let line = format!("acquire {lease} {} as=r", half.join(" "));
+        apply(&mut table, &run(&line));
     }
+    (table, names)
+}
+
+/// Lets up to `most` new leases wait for one of `names`. Returns how many wait, and why no more can.
+fn wait_for_one_of(table: &mut LockTable, names: &[String], most: u64) -> (u64, Option<Refusal>) {
+    let names = names.join(" ");
     let mut one_of = run(&format!(
-        "acquire C {} as=r wait=60000 needs=one",
-        names.join(" ")
+        "acquire C {names} as=r wait=60000 needs=one by=ci"
     ));
-    for number in 0..=97_u128 {
+    let before = table.counts().waits;
+    for number in 0..most {
         if let Command::AcquireOneOf { acquire, .. } = &mut one_of {
-            acquire.lease = LeaseId(number.to_be_bytes());
+            acquire.lease = LeaseId(u128::from(before + number).to_be_bytes());
         }
-        let (limit, max) = (Limit::QueueForOneOf, 97);
-        match apply(&mut table, &one_of) {
-            Response::Queued(_) => assert!(number < 97),
-            other => assert_eq!(
-                (number, other),
-                (97, Response::Refused(Refusal::LimitReached { limit, max }))
-            ),
+        match apply(table, &one_of) {
+            Response::Queued(_) => {}
+            Response::Refused(refusal) => return (number, Some(refusal)),
+            other => panic!("{other:?}"),
         }
     }
+    (most, None)
+}
+
+fn short_queue(max: u64) -> Option<Refusal> {
+    let limit = Limit::QueueForOneOf;
+    Some(Refusal::LimitReached { limit, max })
+}
+
+#[test]
+fn one_of_has_a_short_queue_for_a_long_list_before_model_version_9() {
+    let (mut table, names) = table_with_held_ids(8);
+    let waiting = wait_for_one_of(&mut table, &names, 1_000);
+    assert_eq!(waiting, (97, short_queue(97)));
     let outcome = table.apply(next_entry(&table, 0), &run("revoke A"));
     assert!(outcome.events.len() <= 512 + 2 * 97);
     assert_eq!((table.counts().waits, table.check()), (0, Ok(())));
+}
+
+#[test]
+fn a_thousand_requests_wait_in_a_pool_and_are_granted_in_order() {
+    let (mut table, names) = table_with_held_ids(9);
+    assert_eq!(wait_for_one_of(&mut table, &names, 1_000), (1_000, None));
+    let places = table.usage().map(|(_, usage)| usage.queue_places);
+    assert_eq!(places.sum::<u64>(), 1_024 + 999);
+    let mut granted = Vec::new();
+    for line in ["revoke A", "revoke B"] {
+        for event in table.apply(next_entry(&table, 0), &run(line)).events {
+            if let EventKind::Granted { lease, .. } = event.kind {
+                granted.push(u128::from_be_bytes(lease.0));
+            }
+        }
+    }
+    assert_eq!(granted, Vec::from_iter(0..1_000));
+    assert_eq!((table.counts().waits, table.check()), (0, Ok(())));
+}
+
+#[test]
+fn ninth_list_with_the_same_lock_has_a_short_queue() {
+    let (mut table, names) = table_with_held_ids(9);
+    apply(&mut table, &run("quota queue_places_max=1000000"));
+    for first in 0..8 {
+        assert_eq!(wait_for_one_of(&mut table, &names[first..], 1), (1, None));
+    }
+    let ninth = wait_for_one_of(&mut table, &names[24..], 1_000);
+    assert_eq!(ninth, (100 - 8, short_queue(100)));
+    assert_eq!(wait_for_one_of(&mut table, &names, 5), (5, None));
 }

@@ -106,6 +106,7 @@ fn apply_answers_random_logs_as_specified() {
         let mut restored = LockTable::new();
         let mut tokens_before = restored.access_tokens().clone();
         let new = match log % 5 {
+            2 => Workload::with_pools,
             3 => Workload::with_absent_clients,
             4 => Workload::with_jobs,
             _ => Workload::new,

@@ -46,6 +46,8 @@ pub struct Workload {
     has_absent_clients: bool,
     /// Whether most requests are jobs.
     has_jobs: bool,
+    /// Whether most requests want one lock of a list.
+    has_pools: bool,
     /// The number in the last request id. Each new request takes the next number.
     requests: u64,
     /// Some of the last acquires, which later lines may repeat.
@@ -86,6 +88,7 @@ impl Workload {
             has_long_memory: false,
             has_absent_clients: false,
             has_jobs: false,
+            has_pools: false,
             requests: 0,
             repeatable: Vec::new(),
             clusters: 1,
@@ -110,6 +113,15 @@ impl Workload {
         }
     }
 
+    /// Creates a log in which many requests wait for one lock of a few overlapping lists.
+    pub fn with_pools(seed: u64) -> Self {
+        Self {
+            has_pools: true,
+            has_absent_clients: seed.is_multiple_of(2),
+            ..Self::new(seed)
+        }
+    }
+
     fn settings(&mut self, remembers_by_time: bool) -> String {
         let mut chosen = SETTINGS.map(|(name, values)| (name, self.random.from(values)));
         if self.has_long_memory {
@@ -118,6 +130,20 @@ impl Workload {
                     "decided_max" if !remembers_by_time => *value = 1_000,
                     "tombstone_ttl_ms" => *value = 3_600_000,
                     _ => {}
+                }
+            }
+        }
+        if self.has_pools {
+            for (name, value) in &mut chosen {
+                if [
+                    "leases_max",
+                    "locks_max",
+                    "queue_max",
+                    "locks_per_lease_max",
+                ]
+                .contains(name)
+                {
+                    *value = 100;
                 }
             }
         }
@@ -146,7 +172,7 @@ impl Workload {
             // With the high floor, the clocks of later lines are behind the first fencing token.
             let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
             let version = self.random.from(&VERSIONS);
-            let version = if self.has_jobs {
+            let version = if self.has_jobs || self.has_pools {
                 9
             } else if self.has_absent_clients {
                 version.max(7)
@@ -219,7 +245,8 @@ impl Workload {
     }
 
     fn lease(&mut self) -> char {
-        char::from(b'A' + self.random.below(9) as u8)
+        let leases = if self.has_pools { 26 } else { 9 };
+        char::from(b'A' + self.random.below(leases) as u8)
     }
 
     fn lock(&mut self) -> String {
@@ -283,6 +310,12 @@ impl Workload {
                 locks.push(self.requested(&lock));
             }
         }
+        let is_of_pool = self.has_pools && !self.random.one_in(3);
+        if is_of_pool {
+            let lists = ["012", "012", "210", "01", "20", "12", "0", "0123", "014"];
+            let list = self.random.from(&lists).chars();
+            locks = list.map(|number| format!("lock-{number}")).collect();
+        }
         self.requests += 1;
         let (lease, locks, request) = (self.lease(), locks.join(" "), self.requests);
         let waits = [0, 0, 500, 3_000, 3_000, 20_000, u64::MAX];
@@ -293,7 +326,7 @@ impl Workload {
             "acquire {lease} {locks} as=r{request} owner={owner} wait={wait} delay={delay}"
         );
         let has_one_of = table.model_version() >= Some(ModelVersion::V8);
-        if self.random.one_in(if has_one_of { 3 } else { 100 }) {
+        if is_of_pool || self.random.one_in(if has_one_of { 3 } else { 100 }) {
             line += " needs=one";
         }
         if self.random.one_in(8) {
