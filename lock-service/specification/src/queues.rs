@@ -82,6 +82,10 @@ impl Specification {
         same.or(acquire.locks.iter().all(has_room).then_some(place))
     }
 
+    pub(crate) fn pool_size(&self, pool: Option<Position>) -> u64 {
+        self.waits.values().filter(|it| it.pool == pool).count() as u64
+    }
+
     pub(crate) fn principal_of(&self, acquire: &Acquire) -> Option<&Principal> {
         match self.leases.get(&acquire.lease) {
             Some(lease) => lease.principal.as_ref(),
@@ -347,7 +351,7 @@ impl Specification {
         let all = held + self.queue_places_of(acquire.lease) + if is_one_of { 1 } else { new };
         check_limit(Limit::LocksPerLease, all, settings.locks_per_lease_max)?;
         let principal = self.principal_of(acquire);
-        let joins_pool = pool.is_some() && self.waits.values().any(|wait| wait.pool == pool);
+        let joins_pool = pool.is_some() && self.pool_size(pool) > 0;
         let new = if joins_pool { 1 } else { new };
         let names: Vec<_> = acquire.locks.iter().map(|lock| &lock.lock).collect();
         self.check_room_for_locks(&names, new, principal)?;
@@ -357,8 +361,18 @@ impl Specification {
         let lengths = names.iter().map(|lock| self.waiters(lock).len() as u64);
         let length = lengths.max().unwrap_or(0) + 1;
         check_limit(Limit::Queue, length, settings.queue_max)?;
-        if is_one_of && pool.is_none() {
-            check_limit(Limit::QueueForOneOf, length, 100_000 / new)?;
+        if pool.is_some() {
+            let max = 2_000_000 / names.len() as u64;
+            check_limit(Limit::QueueForOneOf, self.pool_size(pool) + 1, max)?;
+        } else if is_one_of {
+            let outside = |lock| {
+                self.waiters(lock)
+                    .iter()
+                    .filter(|it| it.pool.is_none())
+                    .count()
+            };
+            let most = names.iter().copied().map(outside).max().unwrap_or(0);
+            check_limit(Limit::QueueForOneOf, most as u64 + 1, 100_000 / new)?;
         }
         let Some(principal) = principal else {
             return Ok(());

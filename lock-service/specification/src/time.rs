@@ -123,9 +123,17 @@ impl Specification {
 
     /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
     fn expiry_cost(&self, item: &Item) -> u64 {
+        // A request that leaves others in its pool counts once for every 64 locks.
+        let of_wait = |wait: &Wait| {
+            let shares_pool = wait.pool.is_some() && self.pool_size(wait.pool) > 1;
+            (wait.acquire.locks.len() as u64).div_ceil(if shares_pool { 64 } else { 1 })
+        };
         let locks = match item {
-            Item::Wait(place) => self.waits[place].acquire.locks.len() as u64,
-            Item::Lease(id) => self.leases[id].holds.len() as u64 + self.queue_places_of(*id),
+            Item::Wait(place) => of_wait(&self.waits[place]),
+            Item::Lease(id) => {
+                let waits = self.waits_of(*id).into_iter().map(of_wait);
+                self.leases[id].holds.len() as u64 + waits.sum::<u64>()
+            }
             _ => 0,
         };
         locks.max(1)

@@ -25,8 +25,10 @@ use crate::{
 pub const WAIT_WITHOUT_CLIENT_MS: u64 = 30_000;
 
 /// Outside of a pool, the limit for the length of a list of which one lock is wanted, times the length of its longest
-/// queue. One entry can grant or end all these requests, and each of them then leaves all its queues.
+/// queue without pools. One entry can grant or end all these requests, and each of them then leaves all its queues.
 const ONE_OF_PLACES_MAX: u64 = 100_000;
+/// The limit for the length of a pool's list times its requests. Each request has a copy of the list.
+const POOL_NAMES_MAX: u64 = 2_000_000;
 
 enum AcquireAction<'r> {
     /// Grant these locks.
@@ -325,7 +327,7 @@ impl Transition<'_> {
         position: Position,
     ) -> Result<AcquireAction<'r>, Refusal> {
         let (mut obstacle, mut is_any_free) = (None, false);
-        let (mut new_locks, mut longest_queue) = (0, 0);
+        let (mut new_locks, mut longest_queue, mut most_own_waiters) = (0, 0, 0);
         for request in sorted {
             let lock = self.table.locks.get(&request.lock);
             if let Some(refusal) = self.conflict(lease, request, lock) {
@@ -337,6 +339,7 @@ impl Transition<'_> {
                 continue;
             };
             longest_queue = longest_queue.max(self.table.waiter_count(lock) as u64);
+            most_own_waiters = most_own_waiters.max(lock.waiters.len());
             obstacle = obstacle.or_else(|| self.refusal_if_held(request, lock));
         }
         let is_restored = self.table.restore_hold_until().is_some();
@@ -367,20 +370,21 @@ impl Transition<'_> {
         };
         let pool = must_wait.then(|| self.table.pool_for(locks, needs, principal, position));
         let pool = pool.flatten();
-        let joins_pool = pool.is_some_and(|id| id != position);
-        let wanted = if joins_pool { 1 } else { locks.len() as u64 };
+        let joined = pool.and_then(|id| self.table.pools.get(&id));
+        let wanted = joined.map_or(locks.len() as u64, |_| 1);
         self.check_room_for_locks(new_locks, principal, wanted)?;
         if !must_wait {
             self.check_token_limit(wanted)?;
             return Ok(AcquireAction::Grant(locks));
         }
         check_limit(Limit::Queue, longest_queue + 1, settings.queue_max)?;
-        if needs == Needs::One && pool.is_none() {
-            check_limit(
-                Limit::QueueForOneOf,
-                longest_queue + 1,
-                ONE_OF_PLACES_MAX / wanted,
-            )?;
+        if needs == Needs::One {
+            let (others, max) = match pool {
+                Some(_) => (joined.map_or(0, |it| it.waiters.len()), POOL_NAMES_MAX),
+                None => (most_own_waiters, ONE_OF_PLACES_MAX),
+            };
+            let max = max / locks.len() as u64;
+            check_limit(Limit::QueueForOneOf, others as u64 + 1, max)?;
         }
         if let Some(principal) = principal {
             let places = self.table.usage_of(principal).queue_places + wanted;

@@ -10,7 +10,10 @@ use std::collections::BTreeSet;
 use super::Transition;
 use crate::state::{Deadline, Due, Lock, LockTable, Wait};
 use crate::waiters::Waiters;
-use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, WaitEnd};
+use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, Position, WaitEnd};
+
+/// To free this many names takes about as long as to change one lock.
+const NAMES_PER_LOCK: u64 = 64;
 
 impl LockTable {
     /// Whether an item is past its deadline and has not been ended yet.
@@ -69,8 +72,12 @@ impl Transition<'_> {
     /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
     fn expiry_cost(&self, deadline: &Deadline) -> u64 {
         let freed = match &deadline.1 {
-            Due::Wait(place) => self.table.waits.get(place).map(|it| it.locks.len() as u64),
-            Due::Lease(id) => self.table.leases.get(id).map(|lease| lease.lock_count()),
+            Due::Wait(place) => self.cost_of_wait(*place),
+            Due::Lease(id) => self.table.leases.get(id).map(|lease| {
+                let waits = lease.waits.iter();
+                let waits = waits.filter_map(|it| self.cost_of_wait(it.queued_position));
+                lease.holds.len() as u64 + waits.sum::<u64>()
+            }),
             Due::Delay(_)
             | Due::Tombstone(_)
             | Due::RestoreHold
@@ -78,6 +85,17 @@ impl Transition<'_> {
             | Due::Answer(_) => None,
         };
         freed.unwrap_or(1).max(1)
+    }
+
+    /// While others stay in its pool, a request touches none of its locks, and only frees its list.
+    fn cost_of_wait(&self, place: Position) -> Option<u64> {
+        let wait = self.table.waits.get(&place)?;
+        let pool = wait.pool.and_then(|id| self.table.pools.get(&id));
+        let names = wait.locks.len() as u64;
+        Some(match pool {
+            Some(pool) if pool.waiters.len() > 1 => names.div_ceil(NAMES_PER_LOCK),
+            _ => names,
+        })
     }
 
     fn overdue_items_used_by(&self, command: &Command) -> BTreeSet<Deadline> {

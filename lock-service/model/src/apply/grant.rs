@@ -52,7 +52,7 @@ impl Transition<'_> {
         }
         let changed = std::mem::take(&mut self.changed_queues);
         self.changed_pools.clear();
-        let mut locks_of_pools = BTreeMap::new();
+        let mut own_heads_by_pool = BTreeMap::new();
         let mut candidates: BTreeSet<LockName> = changed
             .iter()
             .filter_map(|lock| self.first_lock_of_head(lock))
@@ -68,25 +68,32 @@ impl Transition<'_> {
             if wait.locks.first() != locks.first() {
                 self.announce_end(&wait, queued_position, WaitEnd::GotOtherLock);
             }
-            // The free locks that this request could have got are candidates already. So the next request of a pool
-            // finds them, and only the requests outside of pools need another look.
-            let changed = match wait.pool {
-                Some(id) => &*locks_of_pools
-                    .entry(id)
-                    .or_insert_with(|| self.with_own_queue(&wait.locks)),
-                None => &wait.locks,
+            let Some(id) = wait.pool else {
+                let changed = wait.locks.iter();
+                candidates.extend(changed.filter_map(|it| self.first_lock_of_head(&it.lock)));
+                continue;
             };
-            let heads = changed.iter();
-            candidates.extend(heads.filter_map(|request| self.first_lock_of_head(&request.lock)));
+            // The free locks that this request could have got are candidates already, so the next request of a pool
+            // finds them. Only a request outside of pools needs another look, and only if this pool no longer blocks it.
+            let own_heads = own_heads_by_pool
+                .entry(id)
+                .or_insert_with(|| self.own_heads(&wait.locks));
+            let pool = self.table.pools.get(&id);
+            let next = pool.and_then(|pool| pool.waiters.queue.iter().next());
+            let changed = own_heads
+                .iter()
+                .filter(|(head, _)| next.is_none_or(|next| *head < next));
+            candidates.extend(changed.filter_map(|(_, lock)| self.first_lock_of_head(lock)));
         }
     }
 
-    fn with_own_queue(&self, locks: &[LockRequest]) -> Vec<LockRequest> {
-        let has_own_queue = |request: &&LockRequest| {
-            let lock = self.table.locks.get(&request.lock);
-            lock.is_some_and(|lock| !lock.waiters.queue.is_empty())
+    /// The locks that have requests outside of pools in their queues, each with the place of the first.
+    fn own_heads(&self, locks: &[LockRequest]) -> Vec<(Position, LockName)> {
+        let own_head = |request: &LockRequest| {
+            let lock = self.table.locks.get(&request.lock)?;
+            Some((lock.waiters.queue.iter().next()?, request.lock.clone()))
         };
-        locks.iter().filter(has_own_queue).cloned().collect()
+        locks.iter().filter_map(own_head).collect()
     }
 
     /// Finds the request at the head of this lock's queue, and returns the first lock, by name, that it would get

@@ -157,6 +157,7 @@ fn encoding_of_snapshots_does_not_change() {
             "now=350 finish N nightly 109 succeeded fine date=310",
             "now=360 start O nightly as=r1 ttl=5000 once=v2 date=320",
             "now=370 start P nightly as=r1 ttl=5000 once=v2 wait=60000 date=330",
+            "now=380 acquire Q long other as=r1 ttl=5000 wait=60000 at=7 needs=one",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

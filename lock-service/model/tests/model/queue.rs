@@ -147,6 +147,19 @@ fn ninth_list_with_the_same_lock_has_a_short_queue() {
         assert_eq!(wait_for_one_of(&mut table, &names[first..], 1), (1, None));
     }
     let ninth = wait_for_one_of(&mut table, &names[24..], 1_000);
-    assert_eq!(ninth, (100 - 8, short_queue(100)));
+    assert_eq!(ninth, (100, short_queue(100)));
     assert_eq!(wait_for_one_of(&mut table, &names, 5), (5, None));
+}
+
+#[test]
+fn full_pool_refuses_and_soon_ends_when_it_is_overdue() {
+    let (mut table, names) = table_with_held_ids(9);
+    let waiting = wait_for_one_of(&mut table, &names, 2_000);
+    assert_eq!(waiting, (1_953, short_queue(1_953)));
+    let mut entries = 0;
+    while table.counts().waits > 0 {
+        table.apply(next_entry(&table, 60_000), &Command::Tick);
+        entries += 1;
+    }
+    assert!((30..40).contains(&entries), "{entries}");
 }
