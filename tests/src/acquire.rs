@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use crate::http::{Http, Reply};
 use crate::identity::{new_secret, secret_id};
-use crate::wait::{PATIENCE, until};
+use test_support::{PATIENCE, until};
 
 /// The body of a request to `POST /v1/acquire`.
 #[derive(Clone, Debug)]

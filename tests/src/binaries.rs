@@ -1,13 +1,12 @@
 //! Finds and runs the built programs.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::wait::patiently;
+use test_support::patiently;
 
 /// The variable, and its value, that gives the nodes of tests a long election timeout. A flag overrides it.
 ///
@@ -16,14 +15,6 @@ use crate::wait::patiently;
 /// quarter of it, and a node reports no leader after one second without them. Also, a cluster whose nodes all start again
 /// waits for this timeout.
 pub const ELECTION_TIMEOUT: (&str, &str) = ("PALISADE_ELECTION_TIMEOUT_MS", "2000");
-
-/// Says that a test cannot run on this machine. Panics if `CI` is set, because there every test must run.
-pub fn skip(reason: &str) {
-    let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
-    assert!(!is_ci, "{reason}");
-    // Unlike `eprintln!`, this is shown when the test passes.
-    writeln!(std::io::stderr(), "SKIPPED: {reason}").expect("standard error is open");
-}
 
 /// Returns the folder of the built programs: `PALISADE_BIN_DIR` if it is set. Otherwise, searches the folder of this
 /// executable and its parent folder, because test executables are in `deps`.

@@ -5,7 +5,7 @@ use lock_api::EventPosition;
 use serde_json::Value;
 
 use crate::http::{Http, OpenReply, Reply};
-use crate::wait::patiently;
+use test_support::patiently;
 
 #[derive(Clone, Debug)]
 pub struct SentEvent {

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::wait::PATIENCE;
+use test_support::PATIENCE;
 
 /// The longest time that a node accepts for a request.
 const LONGEST_TIMEOUT_MS: u64 = 60_000;

@@ -31,12 +31,11 @@ pub mod measure;
 mod metrics;
 mod ports;
 mod postgres;
-mod wait;
 
 pub use acquire::{Acquire, Granted, holder, position, queue};
 pub use binaries::{
     ELECTION_TIMEOUT, bin_dir, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded,
-    run_to_end, send_signal, skip,
+    run_to_end, send_signal,
 };
 pub use certificates::{Authority, NodeCertificate, put};
 pub use cluster::{
@@ -51,4 +50,4 @@ pub use lock_load::http as raw;
 pub use metrics::Scrape;
 pub use ports::free_in_a_row;
 pub use postgres::Postgres;
-pub use wait::{PATIENCE, eventually, patiently, until};
+pub use test_support::{PATIENCE, eventually, patiently, skip, until};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use faults::{End, Proxies, Rule};
 use tokio::net::TcpStream;
 
-use crate::wait::eventually;
+use test_support::eventually;
 
 /// One proxy in front of each node of a cluster. Dropping this value closes the connections.
 #[derive(Debug)]

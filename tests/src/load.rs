@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::acquire::{Acquire, holder};
 use crate::http::Http;
-use crate::wait::until;
+use test_support::until;
 
 /// Locks are kept far longer than any test runs.
 const TTL_MS: u64 = 3_600_000;

@@ -208,8 +208,7 @@ mod tests {
         let address = std::net::Ipv4Addr::LOCALHOST.to_ipv6_mapped();
         let stream = match TcpStream::connect((address, to)).await {
             Ok(stream) => stream,
-            Err(error) if std::env::var_os("CI").is_some() => panic!("no IPv6: {error}"),
-            Err(error) => return eprintln!("SKIPPED: no IPv6: {error}"),
+            Err(error) => return test_support::skip(&format!("no IPv6: {error}")),
         };
         let from = stream.local_addr().unwrap().port();
         let nodes = || vec![(4, std::process::id())];

@@ -18,8 +18,6 @@ mod ports;
 mod preload;
 mod process;
 mod proxies;
-#[cfg(test)]
-mod tests;
 
 pub use links::{End, Layout, NodeAddresses, Rule, Rules};
 pub use ports::Ports;

@@ -273,7 +273,7 @@ pub fn is_machine_overloaded() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{LONG, until};
+    use test_support::{PATIENCE, until};
 
     #[tokio::test]
     async fn start_keeps_the_output_of_earlier_starts() {
@@ -283,21 +283,21 @@ mod tests {
         let mut sleep = Command::new("sh");
         sleep.args(["-c", "echo began >&2; exec sleep 60"]);
         process.start(&mut sleep).unwrap();
-        until(|| process.has_logged("began")).await;
+        until("it has begun", async || process.has_logged("began")).await;
         assert!(process.listening_ports().is_empty());
         assert!(!process.has_stopped());
         process.pause().unwrap();
         assert_eq!(process.state(), ProcessState::Paused);
-        until(|| process.has_stopped()).await;
+        until("it has stopped", async || process.has_stopped()).await;
         // A paused process is resumed first, so that it can react to SIGTERM.
-        let status = process.terminate(LONG).await.unwrap();
+        let status = process.terminate(PATIENCE).await.unwrap();
         assert!(!status.success());
         assert_eq!(process.state(), ProcessState::Down);
 
         let mut panic = Command::new("sh");
         panic.args(["-c", "echo thread main panicked at x; exit 7"]);
         process.start(&mut panic).unwrap();
-        until(|| process.exit_status().is_some()).await;
+        until("it has ended", async || process.exit_status().is_some()).await;
         assert_eq!(process.state(), ProcessState::Running);
         assert_eq!(process.take_exit_status().unwrap().code(), Some(7));
         assert_eq!(process.state(), ProcessState::Down);
@@ -313,7 +313,7 @@ mod tests {
         let mut stubborn = Command::new("sh");
         stubborn.args(["-c", "trap '' TERM; echo ready; while :; do sleep 1; done"]);
         process.start(&mut stubborn).unwrap();
-        until(|| process.has_logged("ready")).await;
+        until("it is ready", async || process.has_logged("ready")).await;
         let error = process.terminate(Duration::from_millis(50)).await;
         assert!(error.unwrap_err().to_string().contains("was killed"));
         assert_eq!(process.state(), ProcessState::Down);
@@ -340,7 +340,10 @@ mod tests {
                 .collect();
             let began = Instant::now();
             let is_clear = || began.elapsed() > Duration::from_secs(1) && !idle.starves();
-            until(|| is_clear() && busy.iter().all(Process::starves)).await;
+            until("the busy processes starve", async || {
+                is_clear() && busy.iter().all(Process::starves)
+            })
+            .await;
             let limit = began.elapsed().mul_f64(0.9);
             assert!(idle.is_late(began, limit));
             assert!(!busy[0].is_late(began, limit));

@@ -397,7 +397,7 @@ impl Pump {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{in_time, until};
+    use test_support::{patiently, until};
 
     /// Starts an echo server with a link from client 0. Returns the proxies and the address that the client dials.
     async fn echo() -> (Proxies, SocketAddr) {
@@ -436,7 +436,7 @@ mod tests {
     async fn expect_word(stream: &mut TcpStream, word: &[u8; 4]) -> io::Result<()> {
         let mut heard = [0; 4];
         let read = stream.read_exact(&mut heard);
-        in_time(read).await?;
+        patiently("the echo", read).await?;
         assert_eq!(&heard, word);
         Ok(())
     }
@@ -470,7 +470,7 @@ mod tests {
         network.set(&Rules::from([(TO_NODE, Rule::SmallOnly { max_bytes: 4 })]));
         let (mut large, mut small) = (dial(listen).await, dial(listen).await);
         large.write_all(b"one two ").await.unwrap();
-        until(|| network.large_pieces() > 0).await;
+        until("a large piece is seen", async || network.large_pieces() > 0).await;
         hears_nothing(&mut large).await;
         send_word(&mut small, b"one ").await.unwrap();
         assert_eq!(network.large_pieces(), 1);
@@ -486,7 +486,10 @@ mod tests {
         network.set(&Rules::from([(TO_NODE, Rule::Delay { least, jitter })]));
         let began = Instant::now();
         stream.shutdown().await.unwrap();
-        assert_eq!(in_time(stream.read(&mut [0])).await.unwrap(), 0);
+        assert_eq!(
+            patiently("the end", stream.read(&mut [0])).await.unwrap(),
+            0
+        );
         assert!(began.elapsed() >= least);
     }
 
@@ -526,7 +529,7 @@ mod tests {
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         let node = TcpListener::bind(layout.nodes[0].client).await.unwrap();
         let served = async { tokio::join!(dial(dialled), node.accept()) };
-        in_time(served).await.1.unwrap();
+        patiently("it is served", served).await.1.unwrap();
     }
 
     #[tokio::test]
@@ -538,7 +541,7 @@ mod tests {
             let at = |first: SocketAddr| SocketAddr::new(first.ip(), first.port() + offset);
             let listener = TcpListener::bind(at(node.peer)).await.unwrap();
             let served = async { tokio::join!(dial(at(node.advertised_peer)), listener.accept()) };
-            in_time(served).await.1.unwrap();
+            patiently("it is served", served).await.1.unwrap();
         }
     }
 
@@ -547,7 +550,7 @@ mod tests {
         let (network, listen) = echo().await;
         drop(dial(listen).await);
         network.set_node_process(0, None);
-        in_time(async {
+        patiently("the exchange", async {
             while TcpStream::connect(listen).await.is_ok() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

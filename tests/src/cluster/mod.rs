@@ -20,10 +20,10 @@ use crate::acquire::{Acquire, Granted};
 use crate::binaries::{palisade_command, palisaded, run_to_end};
 use crate::http::Http;
 use crate::link::Links;
-use crate::wait::{PATIENCE, eventually, until};
 pub use node::NodeFiles;
 use node::{Node, Origin};
 pub use pool::PooledCluster;
+use test_support::{PATIENCE, eventually, until};
 
 type Customise = Arc<dyn Fn(&NodeFiles, &mut Command) + Send + Sync>;
 

@@ -124,7 +124,7 @@ fn any_table() -> impl Strategy<Value = (History, Vec<u8>)> {
     })
 }
 
-/// The histories with which `make fuzz` begins. They have locks, dates and the habits of other programs.
+/// The histories with which fuzzing begins. They have locks, dates and the habits of other programs.
 fn any_example() -> impl Strategy<Value = (Format, Vec<u8>)> {
     let folders = [
         (Format::Edn, "edn"),

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use serde_json::Value;
+use test_support::blocking::eventually;
 
 fn jepsen() -> Command {
     Command::new(env!("CARGO_BIN_EXE_palisade-jepsen"))
@@ -301,19 +302,6 @@ fn clients_of(harness: u32) -> Vec<(u32, char)> {
         *parent == harness && command == "palisade-jepsen\0client\0"
     });
     found.into_iter().map(|found| (found.0, found.2)).collect()
-}
-
-/// Calls `inspect` until it returns `Ok`. After three minutes, panics with the last error.
-#[track_caller]
-fn eventually<T>(mut inspect: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(180);
-    loop {
-        match inspect() {
-            Ok(found) => return found,
-            Err(instead) => assert!(std::time::Instant::now() < deadline, "{instead}"),
-        }
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
 }
 
 /// A process that does not outlive a test that fails.

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
+use test_support::blocking::until;
 
 use crate::fake_server::{FakeServer, Reaction, granted, problem, released, renewed};
-use crate::support::{
-    Running, assert_ends, children, command_line, is_alive, palisade, send, wait_until,
-};
+use crate::support::{Running, assert_ends, children, command_line, is_alive, palisade, send};
 
 const TTL: Duration = Duration::from_secs(5);
 
@@ -90,7 +89,7 @@ impl Job {
     fn start_steps(options: &[&str]) -> Self {
         let job = Self::start(options, STEPS);
         for name in STEP_NAMES.iter().chain(&["daemon"]) {
-            wait_until(name, || job.file(name).exists());
+            until(name, || job.file(name).exists());
         }
         job
     }
@@ -125,7 +124,7 @@ impl Job {
     #[track_caller]
     fn wait_for_steps(&self) -> Duration {
         let mut alive_for = Duration::ZERO;
-        wait_until("the steps end", || {
+        until("the steps end", || {
             let since_renewal = self.state.lock().unwrap().renewed.unwrap().elapsed();
             let have_ended = living_steps(self.folder.path()).is_empty();
             if !have_ended {
@@ -243,7 +242,7 @@ fn lock_stops_the_steps_of_a_nested_lock() {
     let quoted = STEPS.replace('\'', r"'\''");
     let mut job = Job::start(&[], &format!("STEPS='{quoted}'; {script} & sh step outer"));
     for name in STEP_NAMES.iter().chain(&["daemon", "outer"]) {
-        wait_until(name, || job.file(name).exists());
+        until(name, || job.file(name).exists());
     }
     send(
         Signal::SIGKILL,

@@ -13,14 +13,15 @@ use std::time::Duration;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::Signal;
 use serde_json::json;
+use test_support::blocking::until;
+use test_support::skip;
 
 use crate::fake_server::{
     FakeServer, Reaction, Request, TOKEN, cluster_with_handlers, granted, healthy, problem,
     problem_with, queued, renewed,
 };
 use crate::support::{
-    Family, assert_ends, descendants, is_alive, lock, palisade, send, skip, start, stderr, stdout,
-    wait_until,
+    Family, assert_ends, descendants, is_alive, lock, palisade, send, start, stderr, stdout,
 };
 
 #[test]
@@ -89,9 +90,9 @@ fn wait_that_was_asked_for_lasts_through_outages_and_reloads() {
             .collect::<HashSet<_>>()
             .len()
     };
-    wait_until("it waits", || count_leases() > 0);
+    until("it waits", || count_leases() > 0);
     send(Signal::SIGUSR1, standby.id());
-    wait_until("it has given up a request", || count_leases() > 1);
+    until("it has given up a request", || count_leases() > 1);
     is_back.store(true, Ordering::SeqCst);
     let output = standby.wait_with_output();
     assert_ends(&output, 0, &["until the wait is over"]);
@@ -341,7 +342,7 @@ fn lock_passes_signals_to_the_command() {
             ready.display()
         );
         let child = start(&server, &[], &["sh", "-c", &script]);
-        wait_until("the command runs", || ready.exists());
+        until("the command runs", || ready.exists());
         send(signal, child.id());
         assert_ends(&child.wait_with_output(), 9, &[]);
         assert_eq!(server.requests("/v1/release").len(), 1);
@@ -390,7 +391,7 @@ fn lock_passes_a_sigterm_of_systemd_once() {
             exit.display()
         );
         let palisade = start(&server, &[], &["sh", "-c", &script]);
-        wait_until("the command runs", || got.exists());
+        until("the command runs", || got.exists());
         let mut systemd = ServiceManager::start();
         if is_sent_to_all {
             systemd.terminate(&[vec![palisade.id()], descendants(palisade.id())].concat())
@@ -398,13 +399,13 @@ fn lock_passes_a_sigterm_of_systemd_once() {
             systemd.terminate(&[palisade.id()])
         }
         let received = || std::fs::read_to_string(&got).unwrap();
-        wait_until("the command gets the signal", || !received().is_empty());
+        until("the command gets the signal", || !received().is_empty());
         // Wait, because a wrong second SIGTERM would come with a delay.
         std::thread::sleep(Duration::from_millis(500));
         assert_eq!(received(), "TERM\n", "sent to all: {is_sent_to_all}");
         // A later SIGTERM is passed on too.
         systemd.terminate(&[palisade.id()]);
-        wait_until("it gets the next", || received() == "TERM\nTERM\n");
+        until("it gets the next", || received() == "TERM\nTERM\n");
         std::fs::write(&exit, "").unwrap();
         assert_ends(&palisade.wait_with_output(), 0, &[]);
     }
@@ -426,7 +427,7 @@ fn lock_gives_the_group_time_after_a_sigterm() {
         &["--ttl", "5m", "--grace", "1m"],
         &["sh", "-c", &script],
     );
-    wait_until("the command runs", || got.exists());
+    until("the command runs", || got.exists());
     send(Signal::SIGTERM, palisade.id());
     assert_ends(&palisade.wait_with_output(), 143, &[]);
     assert_eq!(std::fs::read_to_string(&got).unwrap(), "TERM\nclean\n");
@@ -470,7 +471,7 @@ fn lock_cancels_its_wait_after_a_signal() {
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let server = cluster_with_handlers(queued, |_| renewed(15_000));
         let child = start(&server, &["--wait", "1h"], &["true"]);
-        wait_until("palisade waits", || {
+        until("palisade waits", || {
             !server.requests("/v1/acquire").is_empty()
         });
         send(signal, child.id());

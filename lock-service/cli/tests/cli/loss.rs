@@ -7,13 +7,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::Signal;
+use test_support::blocking::until;
+use test_support::skip;
 
 use crate::fake_server::{
     FakeServer, Reaction, TOKEN, cluster, cluster_with_handlers, granted, problem, renewed,
 };
 use crate::support::{
-    Family, Running, assert_ends, command_line, is_alive, lock, send, skip, start, wait_until,
-    wall_clock,
+    Family, Running, assert_ends, command_line, is_alive, lock, send, start, wall_clock,
 };
 
 const TTL_MS: u64 = 5_000;
@@ -55,7 +56,7 @@ fn lose_with_a_stubborn_group(is_palisade_stopped: bool) -> u128 {
     if is_palisade_stopped {
         // Then the watchdog kills the group.
         send(Signal::SIGSTOP, child.id());
-        wait_until("the group is dead", || pids.map(is_alive) == [false, false]);
+        until("the group is dead", || pids.map(is_alive) == [false, false]);
         send(Signal::SIGCONT, child.id());
     }
     assert_ends(&child.wait_with_output(), 70, &["LOCK LOST"]);
@@ -88,7 +89,7 @@ fn on_lost_runs_only_after_a_loss() {
     assert_ends(&child.wait_with_output(), 70, &["lease_ended"]);
     assert_eq!(pids.map(is_alive), [false, false]);
     // After a loss, palisade does not wait for the command of --on-lost.
-    wait_until("--on-lost has run", || {
+    until("--on-lost has run", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == format!("a {TOKEN}\n"))
     });
 }
@@ -116,7 +117,7 @@ fn loss_reports_a_command_that_cannot_be_stopped() {
         .spawn();
     let palisade = Running::new(child.unwrap());
     let pid = || std::fs::read_to_string(&file).ok()?.trim().parse().ok();
-    wait_until("the command has another user", || {
+    until("the command has another user", || {
         pid().is_some_and(|pid| command_line(pid).starts_with("sleep"))
     });
     is_revoked.store(true, Ordering::SeqCst);
@@ -137,7 +138,7 @@ fn stopped_command_keeps_its_lock_without_job_control() {
     let (_family, child, pids) = Family::start(&server, &[], false);
     send(Signal::SIGSTOP, pids[0]);
     renewals.store(false, Ordering::SeqCst);
-    wait_until("a renewal after the stop", || {
+    until("a renewal after the stop", || {
         renewals.load(Ordering::SeqCst)
     });
     send(Signal::SIGCONT, pids[0]);
@@ -191,7 +192,7 @@ mod real_time {
             .spawn();
         let palisade = Running::new(child.unwrap());
         // Eight renewals take 4 s. SIGKILL has failed by then.
-        wait_until("eight renewals", || server.requests("/v1/renew").len() >= 8);
+        until("eight renewals", || server.requests("/v1/renew").len() >= 8);
         assert!(server.requests("/v1/release").is_empty());
         drop(end_of_input);
         assert_ends(&palisade.wait_with_output(), 70, &["keeps the lock"]);

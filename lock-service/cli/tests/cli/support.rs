@@ -5,16 +5,13 @@ use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
+use test_support::blocking::until;
 
 use crate::fake_server::FakeServer;
-
-/// How long a test waits for a condition before it fails. This is not a time limit that the product promises.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Builds a command that runs `palisade` with no signal ignored, even if `nohup` has started these tests.
 pub fn palisade(endpoint: &str) -> Command {
@@ -93,7 +90,7 @@ impl Running {
 
     pub fn wait_with_output(mut self) -> Output {
         let child = self.0.as_mut().unwrap();
-        wait_until("palisade ends", || child.try_wait().unwrap().is_some());
+        until("palisade ends", || child.try_wait().unwrap().is_some());
         self.0.take().unwrap().wait_with_output().unwrap()
     }
 }
@@ -172,20 +169,6 @@ pub fn command_line(pid: u32) -> String {
     String::from_utf8_lossy(&line).replace('\0', " ")
 }
 
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "never came true: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// Says that a test cannot run on this machine. In CI, that is a failure.
-pub fn skip(why: &str) {
-    assert!(std::env::var_os("CI").is_none(), "{why}");
-    eprintln!("SKIPPED: {why}");
-}
-
 /// A command of two processes: a shell and its child. It writes both process ids into files. Then both
 /// processes append the time to files again and again. They can be made to ignore SIGTERM.
 pub struct Family {
@@ -227,7 +210,7 @@ impl Family {
     /// Waits until both processes run, and returns their ids.
     fn pids(&self) -> [u32; 2] {
         let beats = |name: &str| beats(&self.file(&format!("{name}.beat"))).len();
-        wait_until("both run", || beats("child") > 0 && beats("grandchild") > 0);
+        until("both run", || beats("child") > 0 && beats("grandchild") > 0);
         ["child", "grandchild"].map(|name| {
             let pid = std::fs::read_to_string(self.file(name)).unwrap();
             pid.trim().parse().unwrap()

@@ -10,9 +10,10 @@ use nix::pty::openpty;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getsid};
 use serde_json::json;
+use test_support::blocking::until;
 
 use crate::fake_server::{FakeServer, answer, cancelled, cluster, healthy, queued, renewed};
-use crate::support::{cluster_of, exit_status, held_by, is_alive, wait_until};
+use crate::support::{cluster_of, exit_status, held_by, is_alive};
 
 /// A shell script that runs as the leader of a session with its own terminal, and the output on this terminal.
 struct OnTerminal {
@@ -62,7 +63,7 @@ impl OnTerminal {
     }
 
     fn wait_for(&self, text: &str) {
-        wait_until(text, || self.screen.lock().unwrap().contains(text));
+        until(text, || self.screen.lock().unwrap().contains(text));
     }
 
     /// Waits for the text `<NUMBER>`.
@@ -87,8 +88,8 @@ impl OnTerminal {
     /// Waits for the end. Returns the exit status, as a shell shows it, and the text on the screen.
     fn wait_for_end(&mut self) -> (Option<i32>, String) {
         let has_ended = || self.child.try_wait().unwrap().is_some();
-        wait_until("the session's leader ends", has_ended);
-        wait_until("the screen is complete", || self.reader.is_finished());
+        until("the session's leader ends", has_ended);
+        until("the screen is complete", || self.reader.is_finished());
         let status = self.child.wait().unwrap();
         let screen = self.screen.lock().unwrap().clone();
         (exit_status(status), screen)
@@ -326,7 +327,7 @@ fn control_z_lets_no_step_outlive_the_lock() {
     let mut terminal = OnTerminal::start(&cluster(|_| renewed(3_000)), script);
     let step = terminal.wait_for_number();
     terminal.type_in("\u{1a}");
-    wait_until("the step is killed", || !is_alive(step));
+    until("the step is killed", || !is_alive(step));
     terminal.type_in("\n");
     let screen = terminal.assert_ends_with("ended with 70");
     assert!(!screen.contains("\nnext step"), "{screen}");

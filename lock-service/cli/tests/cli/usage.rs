@@ -13,11 +13,12 @@ use std::time::Duration;
 use lock_api::path;
 use nix::sys::signal::Signal;
 use serde_json::json;
+use test_support::blocking::until;
 
 use crate::fake_server::{FakeServer, Reaction, Request, answer, problem, queued};
 use crate::support::{
     Running, assert_ends, cluster_of, exit_status, held_by, http_get, palisade, run, send, stderr,
-    stdout, wait_until,
+    stdout,
 };
 
 /// An endpoint at which no server listens.
@@ -394,7 +395,7 @@ fn backup_leaves_no_file_if_it_is_interrupted() {
         let mut palisade = palisade(&server.endpoint);
         let backup = palisade.arg("backup").arg(folder.path().join("backup"));
         let backup = Running::new(backup.spawn().unwrap());
-        wait_until("palisade asks for the backup", || {
+        until("palisade asks for the backup", || {
             server.requests(lock_api::path::BACKUP).len() > before
         });
         send(signal, backup.id());
@@ -440,7 +441,7 @@ fn sidecar_logs(server: &FakeServer, options: &[&str], expected: &str) -> String
     sidecar.args(options);
     sidecar.stderr(std::fs::File::create(&log).unwrap());
     let _sidecar = Running::new(sidecar.spawn().unwrap());
-    wait_until("the sidecar logs it", || read().contains(expected));
+    until("the sidecar logs it", || read().contains(expected));
     let text = read();
     let address = text.split("http://").nth(1).unwrap().lines().next();
     http_get(address.unwrap())

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use lock_client::{Clock, Error, HoldState, LockGuard, LockRequest, Loss};
 use serde_json::json;
+use test_support::until;
 use tokio::time::{Instant, sleep};
 
 use crate::fake_server::{FakeServer, Reaction, answer, cluster, granted, problem, renewed};
 use crate::simulation::Machine;
-use crate::support::{builder, client, clock, wait_until};
+use crate::support::{builder, client, clock};
 
 const TTL: Duration = Duration::from_millis(3_000);
 
@@ -44,7 +45,10 @@ async fn maximum_hold_ends_a_lock() {
     assert_eq!(held.token(), Err(Loss::HeldTooLong));
     while let HoldState::Held { .. } = watch.next().await {}
     // The client releases the lock although the holder does not call `release`.
-    wait_until(|| !server.requests("/v1/release").is_empty()).await;
+    until("the release arrives", async || {
+        !server.requests("/v1/release").is_empty()
+    })
+    .await;
     assert!(server.requests("/v1/release")[0].at > server.requests("/v1/acquire")[0].at + hold);
 }
 

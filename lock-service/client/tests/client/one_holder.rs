@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use lock_client::{Client, Error, HoldState, Loss, Session};
 use serde_json::{Value, json};
+use test_support::{PATIENCE, until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fake_server::{
@@ -13,7 +14,7 @@ use crate::fake_server::{
     renewed,
 };
 use crate::simulation::Machine;
-use crate::support::{PATIENCE, builder, client, clock, http_builder, wait_until};
+use crate::support::{builder, client, clock, http_builder};
 
 const TTL_MS: u64 = 3_000;
 
@@ -112,7 +113,10 @@ async fn renew_leaves_the_connection_of_a_foreign_answer() {
         let client = http_builder(&[&server.endpoint]).build().unwrap();
         let renewal =
             tokio::spawn(async move { client.renew(&"2".repeat(32).parse().unwrap()).await });
-        wait_until(|| server.requests("/v1/renew").len() >= 3).await;
+        until("three renewals arrive", async || {
+            server.requests("/v1/renew").len() >= 3
+        })
+        .await;
         renewal.abort();
         let requests = server.requests("/v1/renew");
         let connections: HashSet<_> = requests.iter().map(|request| request.from).collect();

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lock_client::Client;
+use test_support::until;
 use tokio::net::TcpSocket;
 use tokio::time::Instant;
 
@@ -12,7 +13,7 @@ use crate::fake_server::{
     FakeServer, Reaction, Request, cluster_with_handlers, granted, healthy, problem, queued,
     released, renewed,
 };
-use crate::support::{client, http_builder, wait_until};
+use crate::support::{client, http_builder};
 
 const TASKS: usize = 400;
 
@@ -77,7 +78,7 @@ async fn acquire_leaves_a_node_that_hangs() {
     let wait = lock.wait(Duration::from_secs(600)).acquire();
     let freeze = async {
         let waits = |node: &FakeServer| node.requests("/v1/acquire").len() == 2;
-        wait_until(|| nodes.iter().any(waits)).await;
+        until("a request waits", async || nodes.iter().any(waits)).await;
         grants.store(true, Ordering::SeqCst);
         nodes
             .iter()

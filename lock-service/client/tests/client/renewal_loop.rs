@@ -5,11 +5,12 @@ use std::time::Duration;
 use lock_api::LeaseSecret;
 use lock_client::{Client, LockGuard};
 use serde_json::{Value, json};
+use test_support::until;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
 use crate::fake_server::{Reaction, Request, TOKEN, answer, cluster, healthy, problem, renewed};
-use crate::support::{client, http_builder, wait_until};
+use crate::support::{client, http_builder};
 
 const TTL: Duration = Duration::from_secs(15);
 
@@ -84,7 +85,10 @@ fn client_renews_after_the_runtime_of_an_earlier_lock_has_ended() {
         let guards = take(&client, 1).await;
         let lease = server.requests("/v1/acquire").pop().unwrap().body["lease"].clone();
         let is_renewed = |request: &Request| request.body["lease"] == lease;
-        wait_until(|| server.requests("/v1/renew").iter().any(is_renewed)).await;
+        until("the lease is renewed", async || {
+            server.requests("/v1/renew").iter().any(is_renewed)
+        })
+        .await;
         assert!(guards[0].is_held() && !earlier[0].is_held());
     });
 }

@@ -8,24 +8,14 @@ use lock_client::{
     Check, Client, ClientBuilder, Endpoint, Exchange, NoReply, WireReply, WireRequest,
 };
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout};
+use test_support::PATIENCE;
+use tokio::time::{Instant, sleep};
 
 use crate::fake_server::{FakeServer, Request};
 use crate::simulation::{Machine, SimulatedClock};
 
-/// After this time, a test gives up. It promises no speed.
-pub const PATIENCE: Duration = Duration::from_secs(120);
 /// How long a request travels. Without it, a loop of requests would stop the paused clock.
 const LATENCY: Duration = Duration::from_millis(1);
-
-pub async fn wait_until(mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, waiting).await.unwrap();
-}
 
 /// A client for a test on the paused clock.
 pub fn client(servers: &[&FakeServer]) -> Client {
