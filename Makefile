@@ -21,6 +21,7 @@ ETCD ?= $(tools)/etcd/usr/bin/etcd
 target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
     | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
 seed = $(if $(SEED),PALISADE_SEED='$(SEED)')
+build_to_run = cargo build --release --locked --package lock-service --package palisade-cli
 client_interfaces = python go java typescript
 
 .PHONY: help
@@ -52,7 +53,7 @@ set-up:
 
 .PHONY: run
 run: set-up
-	cargo build --release --locked --package lock-service --package palisade-cli
+	$(build_to_run)
 	exec '$(target_dir)/release/palisaded' dev --nodes $(NODES) --data '$(DATA)'
 
 .PHONY: package package-test release
@@ -128,7 +129,8 @@ list-campaigns:
 bench-peers:
 	@scripts/set-up bench
 	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
-	cargo build --release --locked --workspace --bins --example bench
+	cargo build --release --locked --package tests --example bench
+	$(build_to_run)
 	mkdir -p '$(target_dir)/tmp'
 	TMPDIR='$(target_dir)/tmp' '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)' \
 	    --package '$(or $(abspath $(PROGRAMS)),$(target_dir)/dist)'
