@@ -124,15 +124,14 @@ campaigns: set-up
 list-campaigns:
 	@tests/campaigns/run --list
 
-# Its nodes need a disk, which /tmp may not be.
+# The nodes need a disk, which /tmp may not be, and PostgreSQL's user may not reach the target folder.
 .PHONY: bench-peers
 bench-peers:
 	@scripts/set-up bench
 	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
 	cargo build --release --locked --package tests --example bench
 	$(build_to_run)
-	mkdir -p '$(target_dir)/tmp'
-	TMPDIR='$(target_dir)/tmp' '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)' \
+	TMPDIR=/var/tmp '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)' \
 	    --package '$(or $(abspath $(PROGRAMS)),$(target_dir)/dist)'
 
 .PHONY: interfaces
