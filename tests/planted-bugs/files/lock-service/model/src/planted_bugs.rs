@@ -150,13 +150,16 @@ fn remove_first_waiters(table: &mut LockTable) -> BTreeSet<(LockName, Position)>
         .locks
         .iter()
         .filter_map(|(name, lock)| {
-            let place = lock.head().filter(|_| lock.queue.len() > 1)?;
+            let queue = &lock.waiters.queue;
+            let place = queue.iter().next().filter(|_| queue.len() > 1)?;
             let waits_for_one = table.waits.get(&place)?.locks.len() == 1;
             waits_for_one.then(|| (name.clone(), place))
         })
         .collect();
     for (name, place) in &first {
-        change_lock(&mut table.locks, name, |lock| lock.queue.remove(*place));
+        change_lock(&mut table.locks, name, |lock| {
+            lock.waiters.queue.remove(*place);
+        });
     }
     first
 }
@@ -164,7 +167,7 @@ fn remove_first_waiters(table: &mut LockTable) -> BTreeSet<(LockName, Position)>
 fn restore_waiters(table: &mut LockTable, waiters: &BTreeSet<(LockName, Position)>) {
     for (_, place) in waiters {
         if let Some(wait) = table.waits.get(place).cloned() {
-            table.queue_wait(*place, &wait);
+            table.join_queues(*place, &wait, None);
         }
     }
 }
