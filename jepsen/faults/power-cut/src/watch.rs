@@ -396,7 +396,11 @@ impl Call<'_> {
 
     /// Returns the value of `result`. After an error, the disk gives up, unless the program has ended meanwhile.
     fn or_give_up<T>(&self, what: &str, result: io::Result<T>) -> Option<T> {
-        let lives = || self.proc("fd").exists();
+        // A killed program loses this link before its files, and keeps its folder in /proc until its parent waits.
+        let lives = || match fs::read_link(self.proc("exe")) {
+            Ok(_) => true,
+            Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+        };
         let failed = |error: io::Error| {
             if lives() {
                 self.disk.give_up(&format!("reading {what}: {error}"));
