@@ -6,6 +6,7 @@ from __future__ import annotations
 import itertools
 import tempfile
 import threading
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -409,8 +410,11 @@ def connections_that_a_balancer_has_forgotten_are_not_tried_one_by_one(user: Use
     user.nodes.forget_connections()
     user.ok("fence", name="a", token=7)
     user.wait_for_renewals(1)
-    # A read, a renewal and their first repeats may each have found one.
-    assert len(user.nodes.forgotten_requests) <= 4, user.nodes.forgotten_requests
+    # Any number of requests may be sent before the first one times out, so count for the read and for each lease.
+    # The first repeat may still find a connection that was in use when the idle ones were dropped.
+    lost = user.nodes.forgotten_requests
+    attempts = Counter(name for it in lost for name in (leases_of(it) if it.path == RENEW else [it.path]))
+    assert max(attempts.values(), default=0) <= 2, lost
     assert user.count_held() == count
 
 
