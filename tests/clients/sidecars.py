@@ -11,6 +11,8 @@ import threading
 import time
 from typing import NamedTuple
 
+from cluster import eventually
+
 CANDIDATES = 3
 TTL = 5.0
 POLL_INTERVAL = 0.02
@@ -80,13 +82,10 @@ class Candidates:
 
     def wait_for_leader(self, limit: float) -> Candidate:
         """Returns the candidate that leads. Fails if there is no leader after `limit` seconds."""
-        until = time.monotonic() + limit
-        while time.monotonic() < until:
-            for candidate in self.all:
-                if candidate.sidecar.poll() is None and candidate.is_leader():
-                    return candidate
-            time.sleep(POLL_INTERVAL)
-        raise AssertionError(f"nobody leads after {limit} s")
+        return eventually("a candidate leads", self.leaders, limit)[0]
+
+    def leaders(self) -> list[Candidate]:
+        return [candidate for candidate in self.all if candidate.sidecar.poll() is None and candidate.is_leader()]
 
     def kill_leader(self) -> None:
         self.wait_for_leader(TTL).sidecar.send_signal(signal.SIGKILL)

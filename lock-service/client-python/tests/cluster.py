@@ -42,9 +42,9 @@ def skip(what: str, why: str) -> None:
     print(f"SKIPPED  {what}: {why}")
 
 
-def eventually(promise: str, condition: Callable[[], T]) -> T:
+def eventually(promise: str, condition: Callable[[], T], limit: float = PATIENCE) -> T:
     """Waits until `condition` returns a true value, and returns this value. Ignores network errors."""
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + limit
     while True:
         try:
             if found := condition():
@@ -52,7 +52,7 @@ def eventually(promise: str, condition: Callable[[], T]) -> T:
         except OSError:
             pass
         if time.monotonic() > until:
-            raise AssertionError(f"never came true: {promise}")
+            raise AssertionError(f"never came true within {limit:g} s: {promise}")
         time.sleep(0.02)
 
 
