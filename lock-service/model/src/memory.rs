@@ -196,8 +196,7 @@ impl Wait {
 
     /// What the requests of a pool need only once: all locks but the one that each will get.
     pub(crate) fn bytes_of_pool(&self) -> u64 {
-        let others = self.pool.map_or(0, |_| self.locks.len() as u64 - 1);
-        others * (HOLD - LISTED)
+        self.places_of_pool() * (HOLD - LISTED)
     }
 }
 

@@ -21,8 +21,8 @@ impl Wait {
     }
 
     /// What a pool adds to the place of its first request.
-    fn places_of_pool(&self) -> u64 {
-        self.locks.len() as u64 - 1
+    pub(crate) fn places_of_pool(&self) -> u64 {
+        self.pool.map_or(0, |_| self.locks.len() as u64 - 1)
     }
 }
 

@@ -70,6 +70,7 @@ impl Transition<'_> {
     }
 
     /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
+    /// A request in a pool counts less: see [`Self::cost_of_wait`].
     fn expiry_cost(&self, deadline: &Deadline) -> u64 {
         let freed = match &deadline.1 {
             Due::Wait(place) => self.cost_of_wait(*place),
