@@ -17,6 +17,7 @@ use crate::simulation::world::{ADMIN_TOKEN, World};
 /// A request for a lock. It can be sent again and again.
 #[derive(Clone, Debug)]
 pub struct Acquire {
+    /// With `one_of`: the first lock of the list, and in a [`Grant`] the granted one.
     pub lock: &'static str,
     pub body: Value,
     /// The number by which the judge knows the holder.
@@ -52,6 +53,20 @@ impl Acquire {
     pub fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
         self.body[field] = value.into();
         self
+    }
+
+    /// Asks for this request's lock or for `other`, whichever is free first.
+    pub fn or(self, other: &str) -> Self {
+        let list = json!([self.lock, other]);
+        self.with("lock", Value::Null).with("one_of", list)
+    }
+
+    fn granted_by(&self, grant: &Value) -> Self {
+        let lock = grant["locks"][0]["lock"].as_str().unwrap();
+        Self {
+            lock: lock.to_owned().leak(),
+            ..self.clone()
+        }
     }
 
     pub fn without_ids(self) -> Self {
@@ -136,7 +151,7 @@ impl Client {
         self.report_grant(request, &response);
         let mut grant = response.expect(200);
         Grant {
-            request: request.clone(),
+            request: request.granted_by(&grant),
             token: grant["token"].as_u64().unwrap(),
             lease: grant["lease"].take(),
         }
@@ -150,7 +165,7 @@ impl Client {
         {
             let lease_id = response.text("lease_id").to_owned();
             let hold = Hold {
-                lock: request.lock,
+                lock: request.granted_by(&response.body).lock,
                 mode: Mode::of(&request.body),
                 grant: Some((response.number("token"), lease_id)),
                 until: response.local_deadline(),

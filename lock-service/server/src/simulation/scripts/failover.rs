@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lock_api::path;
+
 use crate::simulation::scripted::*;
 
 /// Cluster time has whole milliseconds, and several timestamps are rounded.
@@ -52,6 +54,39 @@ fn waiters_are_granted_once_when_the_leader_dies() {
             assert_eq!(other.get("/v1/leases").await.body["leases"], json!([]));
             cluster.restart([leader]).await;
         }
+    });
+}
+
+#[test]
+fn waiters_for_one_of_two_locks_keep_their_order_when_all_nodes_die() {
+    script(3, async |cluster| {
+        let client = cluster.among(NODES);
+        let held = client.take("gpu", 2).await;
+        let either = || Acquire::waiting("gpu-0").or("gpu-1");
+        let first = client.queue_up(&either()).await;
+        let second = client.queue_up(&Acquire::waiting("gpu-1")).await;
+        // The earlier requests come back from a snapshot, and the last one from the log.
+        for node in NODES {
+            cluster
+                .at(node)
+                .post(path::SNAPSHOT, &json!({}))
+                .await
+                .expect(200);
+        }
+        let third = client.queue_up(&either()).await;
+        sleep(seconds(1)).await;
+        cluster.kill(NODES).await;
+        cluster.restart(NODES).await;
+        sleep(seconds(1)).await;
+
+        let mut last = held[1].clone();
+        for waiter in [first, second, third] {
+            client.release(&last).await;
+            last = within(seconds(1), "a grant", waiter).await.unwrap();
+            assert_eq!(last.request.lock, "gpu-1");
+        }
+        client.release(&held[0]).await;
+        assert!(client.is_free("gpu-0").await);
     });
 }
 

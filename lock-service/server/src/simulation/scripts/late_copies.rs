@@ -201,6 +201,27 @@ fn busy_lease_recognises_a_copy_whose_connection_stays_open() {
 }
 
 #[test]
+fn late_request_for_one_of_two_locks_takes_no_second_one() {
+    for_each_delay(async |cluster, delay, slow, client| {
+        let name = format!("gpu-{delay:?}");
+        let held = client.take(&name, 2).await;
+        let [one, other] = [0, 1].map(|number| held[number].request.lock);
+        let lease = open_lease(client).await;
+        let request = Acquire::waiting(one).or(other).with("lease", lease);
+        let at_slow = cluster.at(slow);
+        let grant = hold_up((cluster, delay, slow), at_slow.acquire(&request), async {
+            let waiting = client.queue_up(&request).await;
+            client.release(&held[0]).await;
+            client.release(&held[1]).await;
+            waiting.await.unwrap()
+        })
+        .await;
+        client.assert_holds(&grant).await;
+        assert!(client.is_free(other).await, "{delay:?}");
+    });
+}
+
+#[test]
 fn acquire_is_not_applied_again_after_the_cluster_has_forgotten_it() {
     for_each_delay(async |cluster, delay, slow, client| {
         let lease = open_lease(client).await;
