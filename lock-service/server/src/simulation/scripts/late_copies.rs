@@ -201,23 +201,24 @@ fn busy_lease_recognises_a_copy_whose_connection_stays_open() {
 }
 
 #[test]
-fn late_request_for_one_of_two_locks_takes_no_second_one() {
-    for_each_delay(async |cluster, delay, slow, client| {
-        let name = format!("gpu-{delay:?}");
-        let held = client.take(&name, 2).await;
-        let [one, other] = [0, 1].map(|number| held[number].request.lock);
-        let lease = open_lease(client).await;
-        let request = Acquire::waiting(one).or(other).with("lease", lease);
+fn late_request_for_one_of_two_locks_takes_none_after_its_release() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let ([slow, _], client) = (others(leader), cluster.at(leader));
+        let held = client.take("gpu", 2).await;
+        let lease = open_lease(&client).await;
+        let request = Acquire::waiting("gpu-0").or("gpu-1").with("lease", lease);
+        cluster.pause([slow]).await;
         let at_slow = cluster.at(slow);
-        let grant = hold_up((cluster, delay, slow), at_slow.acquire(&request), async {
+        let (copy, ()) = tokio::join!(at_slow.acquire(&request), async {
             let waiting = client.queue_up(&request).await;
             client.release(&held[0]).await;
             client.release(&held[1]).await;
-            waiting.await.unwrap()
-        })
-        .await;
-        client.assert_holds(&grant).await;
-        assert!(client.is_free(other).await, "{delay:?}");
+            client.release(&waiting.await.unwrap()).await;
+            cluster.run([slow]).await;
+        });
+        copy.expect_problem(409, "grant_ended");
+        assert!(client.is_free("gpu-0").await && client.is_free("gpu-1").await);
     });
 }
 
