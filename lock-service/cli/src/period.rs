@@ -32,9 +32,10 @@ impl Period {
         if fits_days && length.subsec_nanos() == 0 {
             return Ok(Self { seconds });
         }
+        // The advice has no `%`, because cron and systemd replace it.
         Err(
             "expected a time that divides a day, such as 15m or 6h, or up to 28 whole days. For months, use \
-             --once \"$(date -u +%Y-%m)\"",
+             this in a shell: --once \"$(date -u -I | cut -c1-7)\"",
         )
     }
 
