@@ -1,4 +1,4 @@
-# Functions to rehearse the handbook's procedures on one machine. Load them in an empty folder: . ./rehearse.sh
+# Functions to rehearse the handbook's procedures on one machine. Load them with `.` in an empty folder.
 # Linux answers on every address in 127.0.0.0/8. So 127.0.0.1 to 127.0.0.4 stand for four machines with the usual ports.
 PEERS=127.0.0.1:7201,127.0.0.2:7201,127.0.0.3:7201
 export PALISADE_ENDPOINTS=http://127.0.0.1:7101,http://127.0.0.2:7101,http://127.0.0.3:7101
