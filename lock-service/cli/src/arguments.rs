@@ -408,7 +408,7 @@ const ONCE: &str = "Run once";
 pub(crate) struct OnceArguments {
     /// Run the command only if no holder has succeeded with this run, such as a version. Otherwise exit with 0. Waits
     /// for up to a day, unless --wait or --try is given. Implies --record
-    #[arg(long, value_name = "RUN", help_heading = ONCE, value_parser = parse_run)]
+    #[arg(long, value_name = "RUN", help_heading = ONCE, value_parser = parse_new_run)]
     pub(crate) once: Option<RunName>,
 
     /// Like --once, and the run is the current period by this machine's clock, such as today for 1d. Waits for up to
@@ -969,6 +969,15 @@ fn parse_names(list: &str) -> anyhow::Result<Names> {
 /// Ignores spaces and line ends around the name, as from `$(cat VERSION)` of a Windows file.
 fn parse_run(text: &str) -> anyhow::Result<RunName> {
     Ok(RunName::new(text.trim_start_matches('\u{feff}').trim())?)
+}
+
+/// systemd and Kubernetes pass `$(date)` on as text. The job would run once under that name, and then never again.
+fn parse_new_run(text: &str) -> anyhow::Result<RunName> {
+    anyhow::ensure!(
+        !text.contains("$("),
+        "no shell has replaced `$(...)`, so the run would always have the same name. Start palisade with sh -c"
+    );
+    parse_run(text)
 }
 
 fn parse_zone(text: &str) -> Result<Tz, &'static str> {
