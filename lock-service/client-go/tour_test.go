@@ -21,28 +21,11 @@ import (
 	palisade "example.invalid/palisade/lock-service/client-go"
 )
 
-func newTourClient() (*palisade.Client, error) {
-	client, err := palisade.New(palisade.Config{
-		Endpoints: []string{"http://127.0.0.1:7101", "http://127.0.0.1:7102", "http://127.0.0.1:7103"},
-		ErrorLog:  log.Default(),
-	})
-	return client, err
-}
-
 func work(ctx context.Context, token int64) error {
 	if token < 1 {
 		return errors.New("no token")
 	}
 	return ctx.Err()
-}
-
-func sendInvoices(ctx context.Context, client *palisade.Client) error {
-	lock, err := client.Lock(ctx, "invoices")
-	if err != nil {
-		return err
-	}
-	defer lock.Unlock(ctx)
-	return work(lock.Context(), lock.Token())
 }
 
 func takeBoth(ctx context.Context, client *palisade.Client) error {
@@ -146,10 +129,7 @@ func TestAMiddlewareLetsOneRequestThroughAtATime(t *testing.T) {
 // The examples of the handbook's page are lines of this module, which is compiled and tested.
 func TestTheExamplesOfTheHandbookAreTested(t *testing.T) {
 	c, _ := client(t)
-	if _, err := newTourClient(); err != nil {
-		t.Error(err)
-	}
-	for _, example := range []func(context.Context, *palisade.Client) error{sendInvoices, takeBoth, makeReport, makeReport, serveAndLead} {
+	for _, example := range []func(context.Context, *palisade.Client) error{takeBoth, makeReport, makeReport, serveAndLead} {
 		ctx, cancel := context.WithTimeout(background, patience)
 		if err := example(ctx, c); err != nil {
 			t.Error(err)

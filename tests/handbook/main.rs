@@ -12,6 +12,7 @@
 #![cfg(test)]
 
 mod links;
+mod newcomer;
 mod page;
 mod shell;
 mod shown;
@@ -125,17 +126,18 @@ fn pages_with_commands_have_a_test() {
     }
 }
 
+/// Rust must be quoted from a file that is compiled. The tests of each client run the blocks in other languages.
 #[test]
-fn rust_in_the_book_is_quoted_from_a_file_that_is_compiled() {
+fn quotes_are_in_their_files() {
     let mut wrong = Vec::new();
     for path in book() {
         let text = std::fs::read_to_string(root().join(&path)).unwrap();
-        let blocks = page::blocks(&text);
-        let rust = blocks.iter().filter(|block| !block.has_commands());
-        for block in rust {
+        for block in page::blocks(&text) {
             let place = format!("{}:{}", path.display(), block.line);
             let Some(file) = &block.quotes else {
-                wrong.push(format!("{place}: name the file: <!-- quotes: FILE -->"));
+                if block.language == Language::Rust {
+                    wrong.push(format!("{place}: name the file: <!-- quotes: FILE -->"));
+                }
                 continue;
             };
             let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
@@ -145,28 +147,6 @@ fn rust_in_the_book_is_quoted_from_a_file_that_is_compiled() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// The tests of each client run these files.
-#[test]
-fn quotes_in_other_languages_are_in_their_files() {
-    let quote = r"(?ms)^<!-- quotes: (\S+) -->\n```(?:python|go|ts|java)\n(.*?)\n```$";
-    let quote = regex_lite::Regex::new(quote).unwrap();
-    let mut count = 0;
-    for path in book() {
-        let text = std::fs::read_to_string(root().join(&path)).unwrap();
-        for found in quote.captures_iter(&text) {
-            let (file, lines) = (&found[1], &found[2]);
-            let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
-            let page = path.display();
-            assert!(
-                page::is_quoted_from(lines, &source),
-                "{page}: not in {file}:\n{lines}"
-            );
-            count += 1;
-        }
-    }
-    assert!(count > 0);
 }
 
 #[test]
@@ -198,7 +178,15 @@ fn run(path: &str) {
     let mut bindings = Bindings::default();
     let mut edits = Vec::new();
     for block in &blocks {
-        run_block(path, block, &mut shell, &mut bindings, &mut edits);
+        for before in &block.before {
+            let done = shell.run(before, true);
+            assert_eq!(
+                done.status, 0,
+                "{path}:{}: before the block:\n{}",
+                block.line, done.output
+            );
+        }
+        edits.extend(run_block(path, block, &mut shell, &mut bindings));
     }
     if !edits.is_empty() {
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -212,21 +200,9 @@ fn run(path: &str) {
 
 type Edit = (std::ops::Range<usize>, Vec<String>);
 
-fn run_block(
-    path: &str,
-    block: &Block,
-    shell: &mut Shell,
-    bindings: &mut Bindings,
-    edits: &mut Vec<Edit>,
-) {
-    for before in &block.before {
-        let done = shell.run(before, true);
-        assert_eq!(
-            done.status, 0,
-            "{path}:{}: before the block:\n{}",
-            block.line, done.output
-        );
-    }
+/// Returns the outputs that differ from the page. Without `UPDATE_HANDBOOK`, such an output is a failure.
+fn run_block(path: &str, block: &Block, shell: &mut Shell, bindings: &mut Bindings) -> Vec<Edit> {
+    let mut edits = Vec::new();
     for step in &block.steps {
         let command = bindings.put_into(&step.command);
         let done = shell.run(&command, block.language == Language::Sh);
@@ -251,4 +227,5 @@ fn run_block(
             edits.push((step.shown_lines.clone(), printed));
         }
     }
+    edits
 }

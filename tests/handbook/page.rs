@@ -13,6 +13,8 @@ pub enum Language {
     Sh,
     /// `rust`: a part of a file that is compiled.
     Rust,
+    /// `python`, `go`, `ts` or `java`.
+    Other,
 }
 
 #[derive(Debug)]
@@ -23,6 +25,12 @@ pub struct Block {
     pub text: String,
     pub quotes: Option<String>,
     pub is_run: bool,
+    /// Whether only the newcomer runs or saves the block.
+    pub is_for_newcomer: bool,
+    /// The only source, `git` or `release`, from which the block installs.
+    pub source: Option<String>,
+    /// The name under which the reader saves the block.
+    pub file: Option<String>,
     /// Scripts that run before the block, to prepare it.
     pub before: Vec<String>,
     pub output_varies: bool,
@@ -43,25 +51,25 @@ pub struct Step {
 
 impl Block {
     pub fn has_commands(&self) -> bool {
-        self.language != Language::Rust
+        matches!(self.language, Language::Console | Language::Sh)
     }
 
     pub fn has_commands_to_run(&self) -> bool {
-        self.has_commands() && self.is_run
+        self.has_commands() && self.is_run && !self.is_for_newcomer
     }
 }
 
 /// A block, with the comments right before it.
 static BLOCK: LazyLock<Regex> = LazyLock::new(|| {
     let comments = r"(?P<comments>(?:^<!--(?:[^-]|-[^-]|--[^>])*-->\s*)*)";
-    let block = r"^ *```(?P<language>console|sh|rust)\n(?P<text>.*?)^ *```$";
+    let block = r"^ *```(?P<language>console|sh|rust|python|go|ts|java)\n(?P<text>.*?)^ *```$";
     Regex::new(&format!("(?ms){comments}{block}")).unwrap()
 });
 
 static COMMENT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?s)<!-- (?P<what>[^:]*?)(?:: (?P<reason>.*?))? *-->").unwrap());
 
-/// All `console`, `sh` and `rust` blocks, in order.
+/// All blocks that have a [`Language`], in order.
 ///
 /// # Panics
 /// Panics if an HTML comment is unknown or lacks its reason.
@@ -78,7 +86,8 @@ fn parse_block(page: &str, found: &Captures<'_>) -> Block {
     let (language, steps) = match &found["language"] {
         "console" => (Language::Console, steps(&text, line)),
         "rust" => (Language::Rust, Vec::new()),
-        _ => (Language::Sh, vec![Step::new(line, &text)]),
+        "sh" => (Language::Sh, vec![Step::new(line, &text)]),
+        _ => (Language::Other, Vec::new()),
     };
     let mut block = Block {
         language,
@@ -86,6 +95,9 @@ fn parse_block(page: &str, found: &Captures<'_>) -> Block {
         text,
         quotes: None,
         is_run: true,
+        is_for_newcomer: false,
+        source: None,
+        file: None,
         before: Vec::new(),
         output_varies: false,
         numbers_vary: false,
@@ -95,6 +107,8 @@ fn parse_block(page: &str, found: &Captures<'_>) -> Block {
         let reason = comment.name("reason").map(|it| it.as_str().to_owned());
         match (&comment["what"], reason) {
             ("not run", Some(_)) => block.is_run = false,
+            ("newcomer", source) => (block.is_for_newcomer, block.source) = (true, source),
+            ("save as", Some(file)) => (block.is_for_newcomer, block.file) = (true, Some(file)),
             ("quotes", Some(file)) => block.quotes = Some(file),
             ("before", Some(script)) => block.before.push(script),
             ("output varies", Some(_)) => block.output_varies = true,

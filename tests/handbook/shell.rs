@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tests::{ELECTION_TIMEOUT, PATIENCE, bin_dir};
@@ -20,6 +21,9 @@ start_cluster() {  # as `make run` does
 }
 "#;
 
+/// The subfolder for the scripts and their output.
+pub const SCRIPTS: &str = "scripts";
+
 pub struct Done {
     pub status: i32,
     /// Standard output and standard error.
@@ -31,19 +35,24 @@ pub struct Shell {
     process: Child,
     input: ChildStdin,
     statuses: Receiver<String>,
+    /// Has the scripts and their output in [`SCRIPTS`], and the files that the scripts make.
     folder: TempDir,
-    private: TempDir,
     scripts: usize,
+    patience: Duration,
 }
 
 impl Shell {
-    /// Starts the shell. Returns `None` if the system allows no namespaces.
+    /// Starts a shell in an empty folder, with the built programs, and with the repository in `~/palisade`. Returns
+    /// `None` if the system allows no namespaces.
     pub fn start(repository: &Path) -> Option<Self> {
         let tried = unshare().arg("true").status();
         if !tried.is_ok_and(|status| status.success()) {
             return None;
         }
         let folder = TempDir::with_prefix("palisade-handbook-").unwrap();
+        let home = folder.path().join("home");
+        std::fs::create_dir_all(home.join("empty")).unwrap();
+        std::os::unix::fs::symlink(repository, home.join("palisade")).unwrap();
         let (programs, path) = (bin_dir(), std::env::var("PATH").unwrap());
         let examples = programs.join("examples");
         let path = format!("{}:{}:{path}", programs.display(), examples.display());
@@ -53,15 +62,24 @@ impl Shell {
                 command.env_remove(name);
             }
         }
-        let mut process = command
+        command
             .args(["bash", "-c"])
             .arg("ip link set lo up && exec bash --noprofile --norc")
-            .current_dir(folder.path())
+            .current_dir(home.join("empty"))
             .env("PATH", path)
-            .env("HOME", folder.path())
-            .env("REPOSITORY", repository)
+            .env("HOME", home)
             .env("LC_ALL", "C.UTF-8")
-            .envs([ELECTION_TIMEOUT])
+            .envs([ELECTION_TIMEOUT]);
+        let mut shell = Self::spawn(command, folder, PATIENCE);
+        assert_eq!(shell.run(PRELUDE, true).status, 0);
+        Some(shell)
+    }
+
+    /// Starts `bash`, a command that ends up as a shell that reads its standard input, and that can write to
+    /// [`SCRIPTS`] in `folder`. Each script must end within `patience`.
+    pub fn spawn(mut bash: Command, folder: TempDir, patience: Duration) -> Self {
+        std::fs::create_dir(folder.path().join(SCRIPTS)).unwrap();
+        let mut process = bash
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
@@ -74,23 +92,22 @@ impl Shell {
                 let _ = say.send(line);
             }
         });
-        let mut shell = Self {
+        Self {
             input: process.stdin.take().unwrap(),
             process,
             statuses,
             folder,
-            private: TempDir::with_prefix("palisade-handbook-shell-").unwrap(),
             scripts: 0,
-        };
-        assert_eq!(shell.run(PRELUDE, true).status, 0);
-        Some(shell)
+            patience,
+        }
     }
 
     /// Runs a script in this shell. With `every_status`, the status is that of the first command that fails. Otherwise,
     /// it is the status of the last command.
     pub fn run(&mut self, script: &str, every_status: bool) -> Done {
         self.scripts += 1;
-        let file = |kind: &str| self.private.path().join(format!("{}.{kind}", self.scripts));
+        let scripts = self.folder.path().join(SCRIPTS);
+        let file = |kind: &str| scripts.join(format!("{}.{kind}", self.scripts));
         let (script_file, output) = (file("sh"), file("out"));
         std::fs::write(&script_file, format!("{script}\n")).unwrap();
         let trap = if every_status {
@@ -108,13 +125,14 @@ impl Shell {
         .unwrap();
         let status = self
             .statuses
-            .recv_timeout(PATIENCE)
+            .recv_timeout(self.patience)
             .map(|status| status.parse().unwrap());
         let output = std::fs::read(&output).unwrap_or_default();
         let output = String::from_utf8_lossy(&output).into_owned();
         let status = status.unwrap_or_else(|_| {
             panic!(
-                "no end within {PATIENCE:?}, or the shell ended, in {}:\n{script}\nwhich printed\n{output}",
+                "no end within {:?}, or the shell ended, in {}:\n{script}\nwhich printed\n{output}",
+                self.patience,
                 self.folder.path().display()
             )
         });

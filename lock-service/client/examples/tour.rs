@@ -23,7 +23,6 @@ async fn main() -> Step {
     let endpoints = given.as_deref().unwrap_or(DEFAULT_ENDPOINTS);
     let client = Client::connect(endpoints.split(',')).await?;
     match part.as_str() {
-        "billing" => billing(&client).await,
         "once" => once(&client).await,
         "modes" => modes(&client).await,
         "refusal" => refusal(&client).await,
@@ -31,25 +30,12 @@ async fn main() -> Step {
         "elections" => elections(&client).await,
         "watches" => watches(&client).await,
         "fences" => fences(&client).await,
-        _ => Err("usage: tour billing|once|modes|refusal|sessions|elections|watches|fences".into()),
+        _ => Err("usage: tour once|modes|refusal|sessions|elections|watches|fences".into()),
     }
 }
 
 async fn bill(token: FencingToken) {
     println!("billed under token {token}");
-}
-
-async fn billing(client: &Client) -> Step {
-    let guard = client
-        .lock("nightly-billing")
-        .ttl(Duration::from_secs(15))
-        .wait(Duration::from_secs(30))
-        .acquire()
-        .await?;
-    // `run` drops the future of `bill` as soon as the lock is lost.
-    guard.run(bill(guard.token()?)).await?;
-    guard.release().await?;
-    Ok(())
 }
 
 async fn once(client: &Client) -> Step {

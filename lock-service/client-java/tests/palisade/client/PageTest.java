@@ -73,7 +73,8 @@ class PageTest {
         List<String> statements = examples.stream()
                 .filter(block -> !block.contains("springframework") && !block.contains("Path.of(")).toList();
         try (var cluster = new TestCluster(3).ready()) {
-            String code = String.join("\n", statements);
+            // The other examples continue the first one's `main`.
+            String code = String.join("\n", statements).replaceFirst("(?s)class First \\{.*?\\{\n(.*?)\n    }\n}", "$1");
             for (int node = 0; node < 3; node++) {
                 code = code.replace("http://127.0.0.1:710" + (node + 1), cluster.urls.get(node));
             }
