@@ -25,13 +25,19 @@ const CLUSTERS: [&str; 2] = ["make run", "palisaded dev"];
 
 const FIRST_TERMINAL: &str = r#"
 in_first_terminal() {  # COMMAND: waits until it is ready, and shows what it has printed
-    local screen process
+    local screen
     screen=$(mktemp)
+    set -m
     eval "$1" >"$screen" 2>&1 &
-    process=$!
-    until grep -q ^ready "$screen" || ! kill -0 $process; do sleep 0.2; done
+    first_terminal=$!
+    set +m
+    until grep -Eq '^(not )?ready' "$screen" || ! kill -0 $first_terminal; do sleep 0.2; done
     cat "$screen"
     grep -q ^ready "$screen"
+}
+press_ctrl_c() {
+    kill -INT -- -$first_terminal
+    while kill -0 $first_terminal 2>/dev/null; do sleep 0.2; done
 }
 "#;
 
@@ -128,7 +134,7 @@ impl Reader {
         blocks.retain(|block| is_chosen(block) && (block.source.is_none() || names_source(block)));
         assert!(!blocks.is_empty(), "{path} has nothing for a newcomer");
         let mut bindings = Bindings::default();
-        // What follows a cluster in its block runs last, as after Ctrl-C. So what `make test` installs hides no gap.
+        // What follows a cluster in its block runs last. So what `make test` installs hides no gap.
         let mut last = Vec::new();
         for mut block in blocks {
             if let Some(file) = &block.file {
@@ -145,6 +151,7 @@ impl Reader {
             println!("{path}:{}: {} s", block.line, began.elapsed().as_secs());
         }
         for script in last {
+            self.enter("press_ctrl_c");
             let began = Instant::now();
             self.enter(&script);
             println!("{script}: {} s", began.elapsed().as_secs());
