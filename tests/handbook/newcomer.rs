@@ -75,7 +75,7 @@ from_git_and_release! {
     rust: |reader| use_client(reader, "docs/reference/rust-client.md");
     typescript: |mut reader: Reader| {
         // The page asks for a later Node.js than Debian 12 has.
-        reader.enter("PATH=/opt/node/bin:$PATH");
+        reader.enter(". /opt/use-node");
         use_client(reader, "docs/reference/typescript.md");
     };
 }
