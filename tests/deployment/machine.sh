@@ -84,6 +84,8 @@ boot_with_package() {
     mkdir "$folder/root"
     tar -C "$folder/root" -xf "$archive"
     cp "$1" "$folder/root/palisade.deb"
+    # A test starts cron when it has set its clock.
+    rm "$folder/root/etc/systemd/system/multi-user.target.wants/cron.service"
     # systemd takes over the cgroup in which it starts, so start it in a new cgroup.
     (
         echo $BASHPID >"$group/cgroup.procs"
