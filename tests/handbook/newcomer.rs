@@ -45,7 +45,7 @@ press_ctrl_c() {
 #[ignore = "the campaign `newcomer` runs it"]
 fn readme_works_in_a_clone() {
     let mut reader = Reader::new("git");
-    reader.enter("cd ~/palisade");
+    reader.enter(&format!("git clone {URL} && cd palisade"));
     reader.follow_whole_page("README.md");
 }
 
@@ -86,6 +86,7 @@ fn install_and_follow_tutorial(mut reader: Reader) {
 }
 
 fn use_client(mut reader: Reader, page: &str) {
+    reader.enter("sudo apt-get update");
     reader.enter(&format!("sudo apt-get install -y {RELEASE}/*.deb"));
     reader.enter("in_first_terminal 'palisaded dev'");
     reader.follow_first_steps(page);
