@@ -130,6 +130,7 @@ fn pages_with_commands_have_a_test() {
 #[test]
 fn quotes_are_in_their_files() {
     let mut wrong = Vec::new();
+    let mut other_quotes = 0;
     for path in book() {
         let text = std::fs::read_to_string(root().join(&path)).unwrap();
         for block in page::blocks(&text) {
@@ -140,6 +141,7 @@ fn quotes_are_in_their_files() {
                 }
                 continue;
             };
+            other_quotes += usize::from(block.language == Language::Other);
             let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
             if !page::is_quoted_from(&block.text, &source) {
                 wrong.push(format!("{place}: these lines are not in {file}"));
@@ -147,6 +149,7 @@ fn quotes_are_in_their_files() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(other_quotes > 0);
 }
 
 #[test]
