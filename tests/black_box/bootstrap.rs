@@ -22,9 +22,14 @@ async fn wiped_node_joins_as_a_new_member() {
     cluster.wipe(0);
     let founded = founded.as_str().unwrap();
     let advice = "remove that member first";
-    for words in [&[founded, "was erased", advice][..], &[advice]] {
+    cluster.restart(0);
+    cluster
+        .wait_failure(0, &[founded, "was erased", advice])
+        .await;
+    // Try several times, because a process can abort if it ends while it closes its database.
+    for _ in 0..10 {
         cluster.restart(0);
-        cluster.wait_failure(0, words).await;
+        cluster.wait_failure(0, &[advice]).await;
     }
     cluster.run_palisade("members remove n1", 0).await;
     cluster.restart(0);
@@ -130,40 +135,6 @@ async fn bootstrap_waits_until_the_peer_lists_agree() {
 }
 
 #[tokio::test]
-async fn nodes_that_all_lost_their_data_wait_for_a_restored_backup() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start().await;
-    let held = Acquire::new("job").granted(&cluster.http(0)).await;
-    let backup = back_up(&cluster.http(0), folder.path()).await;
-    until("all nodes remember their cluster", async || {
-        let note = |node| cluster.files(node).data.with_extension("cluster");
-        (0..3).all(|node| note(node).join("cluster_id").exists())
-    })
-    .await;
-    cluster.kill9_all();
-    for node in 0..3 {
-        cluster.wipe(node);
-        cluster.restart(node);
-    }
-    for node in 0..3 {
-        let advice = ["begins no new cluster", "mount it", "restore a backup"];
-        cluster.until_logged(node, &advice).await;
-        cluster.until_logged(node, &["still held"]).await;
-        let reply = Acquire::new("job").send(&cluster.http(node)).await;
-        reply.expect_problem(503, "no_leader");
-    }
-
-    cluster.terminate(1).await;
-    cluster.wipe(1);
-    restore(&backup, &cluster.files(1).data, "--hold-ms 0", 0).await;
-    cluster.restart(1);
-    // The other nodes join the restored node by themselves.
-    cluster.wait_ready().await;
-    let next = Acquire::new("job").granted(&cluster.http(0)).await;
-    assert!(next.token > held.token);
-}
-
-#[tokio::test]
 async fn restored_backup_makes_no_second_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start().await;
@@ -197,44 +168,6 @@ async fn restored_backup_makes_no_second_cluster() {
     // Follow the advice in the message.
     cluster.wipe(1);
     cluster.restart_all_and_wait().await;
-}
-
-#[tokio::test]
-async fn emptied_nodes_join_the_restored_last_node() {
-    let mut cluster = Cluster::start().await;
-    let held = Acquire::new("job").granted(&cluster.http(2)).await;
-    // After a restart, the last node cannot believe that it still leads.
-    cluster.kill9_all();
-    cluster.restart(2);
-    for node in [0, 1] {
-        cluster.wipe(node);
-        cluster.restart(node);
-        cluster.until_logged(node, &["waiting to be added"]).await;
-    }
-    // One of the empty nodes continues to run during the restore, and the other starts again after it.
-    cluster.terminate(1).await;
-    cluster.terminate(2).await;
-    let (data, backup) = (
-        cluster.files(2).data.clone(),
-        cluster.folder().join("last.backup"),
-    );
-    run_palisaded(
-        &format!("backup --data-dir {} {}", data.display(), backup.display()),
-        0,
-    )
-    .await;
-    cluster.wipe(2);
-    restore(&backup, &data, "--hold-ms 0", 0).await;
-    cluster.restart_and_wait(2).await;
-    cluster.restart_all_and_wait().await;
-    for node in [0, 1] {
-        assert_eq!(
-            cluster_id(&cluster, node).await,
-            cluster_id(&cluster, 2).await
-        );
-    }
-    let next = Acquire::new("job").granted(&cluster.http(0)).await;
-    assert!(next.token > held.token);
 }
 
 #[tokio::test]

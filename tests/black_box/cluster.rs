@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http, eventually, holder, position, until};
+use tests::{Acquire, Cluster, Http, eventually, holder, position};
 
 fn members(view: &Value) -> &Vec<Value> {
     view["members"].as_array().unwrap()
@@ -101,33 +101,6 @@ async fn status_names_a_member_that_is_down() {
         let member = member_of(&view, node);
         assert!(member["term"].is_u64(), "{view}");
     }
-}
-
-#[tokio::test]
-async fn node_serves_stale_reads_while_the_others_hang() {
-    let mut cluster = Cluster::start().await;
-    for http in cluster.each() {
-        let ready = http.get("/readyz").await.expect(200);
-        assert_eq!(ready["ready"], true);
-        assert!(position(&ready["position"]).index > 0);
-    }
-    cluster.stop_others(0);
-    let http = cluster.http(0);
-    until("only this node is reachable", async || {
-        let view = http.cluster().await;
-        assert_eq!(members(&view).len(), 3, "{view}");
-        let is_gone = |node| member_of(&view, node)["reported_ms_ago"].is_null();
-        !is_gone(0) && is_gone(1) && is_gone(2)
-    })
-    .await;
-    for path in ["/readyz", lock_api::path::BACKUP] {
-        let reply = http.with_timeout_ms(1_000).get(path).await;
-        assert!(reply.header("retry-after").is_some());
-        reply.expect_problem(503, "no_leader");
-    }
-    assert_eq!(http.get("/healthz").await.expect(200), "ok\n");
-    http.get("/version").await.expect(200);
-    cluster.cont_others(0);
 }
 
 #[tokio::test]

@@ -36,24 +36,6 @@ async fn bad_membership_change_names_the_field() {
 }
 
 #[tokio::test]
-async fn node_that_cannot_join_ends_with_advice() {
-    let mut cluster = Cluster::start().await;
-    let dead = cluster.follower().await;
-    let dead_id = cluster.node_id(dead).await;
-    let (http, peer) = (cluster.http_address(dead), cluster.peer_address(dead));
-    cluster.kill9(dead);
-    // Start a node with the dead node's addresses and an empty disk.
-    let wiped = cluster.join_at(http, peer, &[]);
-    // Try several times, because a process can abort if it ends while it closes its database.
-    for _ in 0..10 {
-        let advice = ["peer address", &dead_id, "remove that member first"];
-        cluster.wait_failure(wiped, &advice).await;
-        cluster.restart(wiped);
-    }
-    cluster.wait_end(wiped).await;
-}
-
-#[tokio::test]
 async fn removed_node_ends_with_advice() {
     let mut cluster = Cluster::builder(1).start().await;
     let learner = cluster.join(&["--learner"]);

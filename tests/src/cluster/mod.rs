@@ -228,11 +228,6 @@ impl Cluster {
     /// number, without waiting until it has joined.
     pub fn join(&mut self, arguments: &[&str]) -> usize {
         let [http, peer] = self.free_addresses();
-        self.join_at(http, peer, arguments)
-    }
-
-    /// Like [`Cluster::join`], but the node listens at these addresses.
-    pub fn join_at(&mut self, http: SocketAddr, peer: SocketAddr, arguments: &[&str]) -> usize {
         let number = self.nodes.len();
         let origin = Origin::Join(self.nodes.iter().map(|node| node.peer).join(","));
         let builder = self.builder.clone().arguments(arguments.iter().copied());
@@ -240,14 +235,6 @@ impl Cluster {
         node.start();
         self.nodes.push(node);
         number
-    }
-
-    /// Gives a stopped node other addresses for its next start.
-    pub fn relocate(&mut self, node: usize) {
-        let [http, peer] = self.free_addresses();
-        let node = &mut self.nodes[node];
-        assert!(!node.is_running(), "stop a node before it moves");
-        (node.http, node.peer, node.origin) = (http, peer, Origin::Existing);
     }
 
     /// Puts a proxy in front of each node's peer port. Call this before the nodes first start.

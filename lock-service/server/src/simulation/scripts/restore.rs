@@ -21,7 +21,23 @@ fn restored_cluster_grants_nothing_while_old_locks_can_last() {
             .await;
         cluster.kill(NODES).await;
         NODES.into_iter().for_each(|node| cluster.wipe(node));
+        cluster.run(NODES).await;
+        for node in NODES {
+            for advice in [
+                "begins no new cluster",
+                "mount it",
+                "restore a backup",
+                "still held",
+            ] {
+                cluster.until_logged(node, advice).await;
+            }
+            let refused = cluster.at(node).acquire(&Acquire::new("job")).await;
+            refused.expect_problem(503, "no_leader");
+        }
 
+        // The other nodes keep running, and join the restored node by themselves.
+        cluster.stop(0).await;
+        cluster.wipe(0);
         cluster.restore(&backup, 0);
         let began = now();
         cluster.restart(NODES).await;
@@ -39,7 +55,7 @@ fn restored_cluster_grants_nothing_while_old_locks_can_last() {
 #[test]
 fn backup_of_the_last_node_gives_a_cluster_that_grows_again() {
     script(3, async |cluster| {
-        let survivor = cluster.leader().await;
+        let [survivor, _] = others(cluster.leader().await);
         let limits = json!({"ttl_max_ms": 20_000});
         cluster
             .at(survivor)
@@ -47,9 +63,19 @@ fn backup_of_the_last_node_gives_a_cluster_that_grows_again() {
             .await
             .expect(200);
         let old_id = cluster.at(survivor).view().await["cluster_id"].take();
+        sleep(seconds(1)).await;
         cluster.kill(NODES).await;
+        cluster.run([survivor]).await;
+        for node in others(survivor) {
+            cluster.wipe(node);
+            cluster.run([node]).await;
+            cluster.until_logged(node, "waiting to be added").await;
+        }
+        // One of the empty nodes continues to run during the restore, and the other starts again after it.
+        cluster.stop(others(survivor)[0]).await;
+        cluster.stop(survivor).await;
         let backup = cluster.back_up(survivor);
-        NODES.into_iter().for_each(|node| cluster.wipe(node));
+        cluster.wipe(survivor);
 
         cluster.restore(&backup, survivor);
         cluster.restart(NODES).await;

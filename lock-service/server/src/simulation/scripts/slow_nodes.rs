@@ -235,6 +235,8 @@ fn healthy_cluster_with_a_long_election_timeout_always_has_a_majority() {
 #[test]
 fn view_of_the_cluster_does_not_wait_for_nodes_that_hang() {
     script(3, async |cluster| {
+        let client = cluster.at(0).with_timeout(SECOND);
+        assert_eq!(client.get(path::READYZ).await.expect(200)["ready"], true);
         cluster.pause(others(0)).await;
         // The node notices meanwhile that the others are gone.
         for _ in 0..20 {
@@ -242,5 +244,20 @@ fn view_of_the_cluster_does_not_wait_for_nodes_that_hang() {
             assert_eq!(members.len(), 3, "{members:?}");
             sleep(millis(100)).await;
         }
+        until("only this node has a report", async || {
+            let members = client.members().await;
+            let has_report = |it: &Value| !it["reported_ms_ago"].is_null();
+            members
+                .iter()
+                .all(|it| has_report(it) == (it["name"] == "n0"))
+        })
+        .await;
+        for path in [path::READYZ, path::BACKUP] {
+            let response = client.get(path).await;
+            assert!(response.headers.contains_key("retry-after"), "{path}");
+            response.expect_problem(503, "no_leader");
+        }
+        assert_eq!(client.get(path::HEALTHZ).await.expect(200), "ok\n");
+        client.get(path::VERSION).await.expect(200);
     });
 }
