@@ -80,8 +80,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::node::tests::{Group, deadline, retry_while_in_use};
-    use crate::simulation::register::Register;
+    use crate::node::tests::{Group, Register, deadline, retry_while_in_use};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn back_up_directory_keeps_what_the_last_node_stored() {
@@ -90,7 +89,7 @@ mod tests {
             config.keep_entries = 0;
         };
         for adjust in [with_snapshot, |_| {}] {
-            let mut group = Group::start_with(3, adjust).await;
+            let mut group = Group::start_with(adjust).await;
             for number in 0..20 {
                 group.node(0).propose(&number, deadline()).await.unwrap();
             }
@@ -100,9 +99,10 @@ mod tests {
             }
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("last.backup");
+            let data = &group.places[0].config.data_directory;
             let written = retry_while_in_use(async || {
                 let out = File::create(&path).unwrap();
-                back_up_directory(&group.folder(0), Register::default(), out, 7)
+                back_up_directory(data, Register::default(), out, 7)
             });
             let (info, _) = written.await.unwrap();
             assert_eq!(info.members.len(), 3);

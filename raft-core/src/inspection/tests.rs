@@ -1,22 +1,21 @@
 use std::fs;
 
 use super::*;
-use crate::node::tests::{Group, deadline, retry_while_in_use};
-use crate::simulation::register::Register;
+use crate::config::Start;
+use crate::node::tests::{Place, Register, deadline, retry_while_in_use, stop};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verify_describes_a_data_directory() {
-    let mut group = Group::start_with(1, |config| {
-        config.snapshot_after_entries = 20;
-        config.keep_entries = 5;
-    })
-    .await;
+    let mut place = Place::new("n0", Start::Alone);
+    place.config.snapshot_after_entries = 20;
+    place.config.keep_entries = 5;
+    let node = place.start::<Register>().await;
     // The log is purged in batches, so many entries are needed.
-    while group.node(0).status().progress.purged_index.is_none() {
-        group.node(0).propose(&7, deadline()).await.unwrap();
+    while node.status().progress.purged_index.is_none() {
+        node.propose(&7, deadline()).await.unwrap();
     }
-    group.stop(0).await;
-    let folder = group.folder(0);
+    stop(node).await;
+    let folder = place.config.data_directory.clone();
     let inspect_folder = async || verify(&folder, &Register::default());
     let seen = retry_while_in_use(inspect_folder).await.unwrap();
     assert_eq!(seen.problems, Vec::<String>::new());
@@ -34,11 +33,8 @@ async fn verify_describes_a_data_directory() {
     let seen = retry_while_in_use(inspect_folder).await.unwrap();
     let gone = "that snapshot is gone";
     assert!(seen.problems[0].contains(gone), "{seen:?}");
-    let error = retry_while_in_use(async || group.restart(0).await)
-        .await
-        .err()
-        .unwrap()
-        .to_string();
+    let restarted = place.try_start::<Register>().await;
+    let error = restarted.err().unwrap().to_string();
     assert!(
         error.contains(gone) && error.contains("Start::Join"),
         "{error}"

@@ -170,7 +170,7 @@ fn encode_if_understood<M: StateMachine>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::register::Register;
+    use crate::node::tests::Register;
 
     #[test]
     fn decode_command_accepts_and_reports_bytes_that_are_left_over() {

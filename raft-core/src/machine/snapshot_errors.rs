@@ -84,7 +84,7 @@ mod tests {
     use std::fs::File;
 
     use super::*;
-    use crate::simulation::register::Register;
+    use crate::node::tests::Register;
 
     #[test]
     fn machine_is_blamed_only_if_the_file_works() {

@@ -3,7 +3,7 @@ use std::num::NonZeroU32;
 
 use super::*;
 use crate::machine::{EntryContext, MachineError, SnapshotWriter};
-use crate::simulation::register::Register;
+use crate::node::tests::Register;
 
 const ENTRY: EntryContext = EntryContext {
     index: 1,

@@ -73,8 +73,6 @@ mod replica;
 mod upgrade;
 
 mod random;
-#[cfg(test)]
-pub(crate) mod register;
 mod violation;
 mod virtual_time;
 

@@ -57,7 +57,8 @@ async fn error_of_restore_is_named_and_ends_with_a_corrected_build() {
         node.propose(&f64::NAN, deadline()).await.unwrap();
     }
     take_snapshot(&node).await;
-    wait_until(|| node.status().progress.purged_index.is_some()).await;
+    let is_purged = || node.status().progress.purged_index.is_some();
+    wait_for("the log is purged", is_purged).await;
 
     let backup = tempfile::NamedTempFile::new().unwrap();
     let out = File::create(backup.path()).unwrap();

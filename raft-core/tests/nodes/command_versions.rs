@@ -189,7 +189,8 @@ async fn finish_upgrade_lasts_in_log_and_snapshot() {
 async fn new_cluster_begins_with_the_version_of_its_build() {
     let places = Place::three();
     let nodes = start_all::<List<New>>(&places).await;
-    wait_until(|| nodes.iter().all(|node| node.command_version() == 2)).await;
+    let is_raised = || nodes.iter().all(|node| node.command_version() == 2);
+    wait_for("all nodes have the version", is_raised).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,7 +203,8 @@ async fn join_refuses_an_old_build_and_hands_on_the_version() {
         node.propose(&New::Push(1), deadline()).await.unwrap();
     }
     take_snapshot(&node).await;
-    wait_until(|| node.status().progress.purged_index.is_some()).await;
+    let is_purged = || node.status().progress.purged_index.is_some();
+    wait_for("the log is purged", is_purged).await;
 
     let place = Place::new("n1", Start::Join(vec![first.address()]));
     let reason = place.failure::<List<Old>>().await;

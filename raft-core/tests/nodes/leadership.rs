@@ -31,7 +31,8 @@ async fn lost_ends_when_the_majority_is_gone() {
     let alone = nodes.remove(number);
     drop(nodes);
     in_time(leadership.lost()).await;
-    wait_until(|| alone.watch_leadership().borrow().is_none()).await;
+    let is_lost = || alone.watch_leadership().borrow().is_none();
+    wait_for("the watch shows the loss", is_lost).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,11 @@ mod bad_snapshots;
 mod changed_states;
 mod command_versions;
 mod leadership;
+mod place;
 mod sessions;
 mod stamps;
 mod support;
 mod waiting;
+
+// For `place`.
+use raft_core::{Config, Member, Node, Start, StartError, StateMachine};

@@ -6,8 +6,7 @@ use std::sync::OnceLock;
 
 use futures::future::join_all;
 use raft_core::{
-    CommandId, EntryContext, MachineError, Node, NodeFailure, SessionError, Sessions, Start,
-    restore,
+    CommandId, EntryContext, MachineError, NodeFailure, SessionError, Sessions, Start, restore,
 };
 
 use crate::support::*;
@@ -48,11 +47,8 @@ async fn propose_in_session_applies_once_on_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_session_keeps_to_the_limit() {
     let place = Place::new("n0", Start::Alone);
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let machine = Machine::default().with_limit(NonZeroU32::MIN);
-    let node = Node::start(place.config.clone(), listener, machine, ())
-        .await
-        .unwrap();
+    let node = place.open(machine).await.unwrap();
     for _ in 0..3 {
         node.open_session(deadline()).await.unwrap();
     }

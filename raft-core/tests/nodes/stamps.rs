@@ -47,7 +47,7 @@ impl StateMachine for Clock {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stamp_of_the_leader_is_kept_in_the_log() {
     let place = Place::new("n0", Start::Alone);
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = place.listen();
     let opened = Node::open(place.config.clone(), listener, Clock::default(), WallClock);
     let node = opened.await.unwrap();
     let stamp = node.propose(&(), deadline()).await.unwrap().response;

@@ -1,106 +1,25 @@
-//! Places for nodes, and a state machine whose builds differ.
+//! What only these tests do with nodes, and a state machine whose builds differ.
 
 use std::io::{self, Read};
 use std::marker::PhantomData;
-use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{join_all, select_all};
 use raft_core::{
-    Config, EntryContext, Leadership, MachineError, Member, Node, RaftNode, SnapshotWriter, Start,
-    StartError, StateMachine, verify,
+    EntryContext, Leadership, MachineError, Node, RaftNode, SnapshotWriter, StateMachine, verify,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tempfile::TempDir;
 
-/// After this time, a test gives up. It promises no speed.
-const LONG: Duration = Duration::from_secs(120);
-
-pub fn deadline() -> Instant {
-    Instant::now() + LONG
-}
-
-pub async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, work).await.expect("in time")
-}
-
-pub async fn wait_until(mut holds: impl FnMut() -> bool) {
-    in_time(async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
-}
-
-/// The folder and the port of a node, which outlast its process.
-pub struct Place {
-    pub config: Config,
-    listener: TcpListener,
-    _folder: TempDir,
-}
+pub use crate::place::*;
 
 impl Place {
-    pub fn new(name: &str, start: Start) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let member = Member::new(name, listener.local_addr().unwrap().to_string());
-        let mut config = Config::new(folder.path().join("data"), member, start);
-        config.keep_entries = 0;
-        Self {
-            config,
-            listener,
-            _folder: folder,
-        }
-    }
-
-    pub fn three() -> Vec<Self> {
-        let mut places = ["n0", "n1", "n2"].map(|name| Self::new(name, Start::Existing));
-        let peers: Vec<String> = places.iter().map(Self::address).collect();
-        for place in &mut places {
-            place.config.start = Start::InitialPeers(peers.clone());
-            // Long enough for a busy machine. Several tests must wait for it to pass.
-            place.config.election_timeout = (Duration::from_secs(1), Duration::from_secs(2));
-        }
-        places.into()
-    }
-
-    pub fn address(&self) -> String {
-        self.config.member.peer_address.clone()
-    }
-
-    pub async fn try_start<M: StateMachine + Default>(&self) -> Result<Node<M>, StartError> {
-        in_time(async {
-            loop {
-                let listener = self.listener.try_clone().unwrap().try_into().unwrap();
-                match Node::open(self.config.clone(), listener, M::default(), ()).await {
-                    // The tasks of the previous node end a moment after it was dropped.
-                    Err(StartError::InUse(_)) => tokio::time::sleep(LONG / 1000).await,
-                    started => return started,
-                }
-            }
-        })
-        .await
-    }
-
-    pub async fn start<M: StateMachine + Default>(&self) -> Node<M> {
-        self.try_start().await.unwrap()
-    }
-
     /// What `verify` says about the folder of a node that was stopped.
     pub async fn problems<M: StateMachine + Default>(&self) -> String {
-        in_time(async {
-            loop {
-                match verify(&self.config.data_directory, &M::default()) {
-                    Err(StartError::InUse(_)) => tokio::time::sleep(LONG / 1000).await,
-                    seen => return seen.unwrap().problems.join("; "),
-                }
-            }
-        })
-        .await
+        let inspect = async || verify(&self.config.data_directory, &M::default());
+        let seen = retry_while_in_use(inspect).await.unwrap();
+        seen.problems.join("; ")
     }
 
     /// Starts a node that must fail, at its start or soon after, and returns the reason.
@@ -124,10 +43,6 @@ pub async fn next_leader<M: StateMachine>(nodes: &[Node<M>]) -> (usize, Leadersh
     let waiting = nodes.iter().map(|node| node.wait_for_leadership().boxed());
     let (leadership, number, _) = in_time(select_all(waiting)).await;
     (number, leadership)
-}
-
-pub async fn stop<M: StateMachine>(node: Node<M>) {
-    node.stop().await.unwrap();
 }
 
 pub async fn stop_all<M: StateMachine>(nodes: Vec<Node<M>>) {

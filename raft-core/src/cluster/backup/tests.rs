@@ -1,12 +1,8 @@
 use std::fs;
 
-use tokio::net::TcpListener;
-
 use super::*;
-use crate::config::{Config, Start, SyncPolicy};
-use crate::node::Node;
-use crate::node::tests::{Group, deadline, retry_while_in_use};
-use crate::simulation::register::Register;
+use crate::config::{Start, SyncPolicy};
+use crate::node::tests::{Place, Register, deadline, stop};
 
 const FIRST: u64 = 4242;
 
@@ -21,8 +17,9 @@ fn restore_backup(backup: &Path, directory: &Path) -> Result<Restored, StartErro
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_under_load_contains_all_acknowledged_commands() {
     let folder = tempfile::tempdir().unwrap();
-    let group = Group::start_with(1, |config| config.sync = SyncPolicy::Never).await;
-    let node = group.node(0);
+    let mut place = Place::new("n0", Start::Alone);
+    place.config.sync = SyncPolicy::Never;
+    let node = place.start::<Register>().await;
     let load = async {
         for command in 0..2000_u64 {
             node.propose(&command, deadline()).await.unwrap();
@@ -54,32 +51,27 @@ async fn backup_under_load_contains_all_acknowledged_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_can_be_repeated_after_an_interruption() {
-    let mut group = Group::start(1).await;
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Register>().await;
     for command in 0..20 {
-        group.node(0).propose(&command, deadline()).await.unwrap();
+        node.propose(&command, deadline()).await.unwrap();
     }
-    let folder = tempfile::tempdir().unwrap();
-    let [backup, directory] = ["backup", "new"].map(|name| folder.path().join(name));
+    let new_place = Place::new("alone", Start::Existing);
+    let directory = new_place.config.data_directory.clone();
+    let backup = directory.with_file_name("backup");
     let file = File::create(&backup).unwrap();
-    let info = group
-        .node(0)
+    let info = node
         .backup(file, 1_700_000_000_000, deadline())
         .await
         .unwrap();
-    group.stop(0).await;
+    stop(node).await;
 
     fs::create_dir_all(directory.join("restore.partial")).unwrap();
     fs::write(directory.join("restore.partial/0.partial"), "half a st").unwrap();
     let made = restore_backup(&backup, &directory).unwrap();
     assert_eq!(made.backup, info);
     assert_ne!(made.cluster, info.cluster);
-    let start = async || {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let member = Member::new("alone", listener.local_addr().unwrap().to_string());
-        let config = Config::new(&directory, member, Start::Existing);
-        Node::start(config, listener, Register::default(), ()).await
-    };
-    let new = retry_while_in_use(start).await.unwrap();
+    let new = new_place.start::<Register>().await;
     assert_eq!(new.cluster_id(), made.cluster);
     assert_ne!(new.id(), info.node);
     new.read_barrier(deadline()).await.unwrap();

@@ -6,7 +6,7 @@ use super::*;
 use crate::error::DataFault;
 
 async fn start_with_a_command() -> Group {
-    let group = Group::start(3).await;
+    let group = Group::start().await;
     group.node(0).propose(&1, deadline()).await.unwrap();
     for number in 0..3 {
         group.read_commands(number).await;
@@ -60,7 +60,7 @@ async fn check_hashes_stops_only_the_node_that_differs() {
         let (id, other) = (group.node(wrong).id(), (wrong + 1) % 3);
         corrupt(group.node(wrong));
         // Nobody asks for this comparison.
-        let why = timeout(LONG, group.node(wrong).failed()).await.unwrap();
+        let why = in_time(group.node(wrong).failed()).await;
         assert!(why.contains("its state at log index"), "{why}");
         assert!(matches!(
             group.node(wrong).failure(),
@@ -71,7 +71,7 @@ async fn check_hashes_stops_only_the_node_that_differs() {
         assert_eq!(group.node(other).diverged_members(), [id]);
 
         group.stop(wrong).await;
-        let restarted = retry_while_in_use(async || group.restart(wrong).await).await;
+        let restarted = group.places[wrong].try_start::<Register>().await;
         let error = restarted.err().unwrap();
         assert!(matches!(error.data_fault(), Some(DataFault::Diverged(_))));
         assert!(
@@ -86,7 +86,7 @@ async fn check_hashes_stops_only_the_node_that_differs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_hashes_marks_no_node_without_a_majority() {
-    let mut group = Group::start(3).await;
+    let mut group = Group::start().await;
     group.node(0).propose(&1, deadline()).await.unwrap();
     let leader = group.leader().await;
     let (healthy, down) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -94,7 +94,7 @@ async fn check_hashes_marks_no_node_without_a_majority() {
     group.stop(down).await;
     corrupt(group.node(leader));
     compare(group.node(leader)).await;
-    let why = timeout(LONG, group.node(healthy).failed()).await.unwrap();
+    let why = in_time(group.node(healthy).failed()).await;
     assert!(why.contains("No majority has confirmed either"), "{why}");
     assert!(matches!(
         group.node(healthy).failure(),
@@ -103,10 +103,10 @@ async fn check_hashes_marks_no_node_without_a_majority() {
 
     group.stop(healthy).await;
     for number in [down, healthy] {
-        let restarted = retry_while_in_use(async || group.restart(number).await).await;
-        group.nodes[number] = Some(restarted.unwrap());
+        let restarted = group.start_node(number).await;
+        group.nodes[number] = Some(restarted);
     }
-    let why = timeout(LONG, group.node(leader).failed()).await.unwrap();
+    let why = in_time(group.node(leader).failed()).await;
     assert!(why.contains("that of a majority"), "{why}");
     assert_eq!(group.read_commands(healthy).await, [1]);
 }

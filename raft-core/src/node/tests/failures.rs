@@ -7,19 +7,16 @@ use super::*;
 use crate::cluster::bootstrap::{bootstrap_alone, check_start};
 use crate::error::DataFault;
 use crate::inspection::verify;
-
-async fn listen() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").await.unwrap()
-}
+use crate::types::Member;
 
 /// Opens a node at a new address, in a task of its own.
 async fn open(folder: &Path, name: &str, start: Start) -> Result<Node<Register>, StartError> {
+    let mut place = Place::new(name, start);
+    place.config.data_directory = folder.to_owned();
     retry_while_in_use(async || {
-        let listener = listen().await;
-        let member = Member::new(name, listener.local_addr()?.to_string());
-        let config = Config::new(folder, member, start.clone());
+        let (config, listener) = (place.config.clone(), place.listen());
         let opening = tokio::spawn(Node::open(config, listener, Register::default(), ()));
-        timeout(LONG, opening).await.unwrap().unwrap()
+        in_time(opening).await.unwrap()
     })
     .await
 }
@@ -41,19 +38,17 @@ async fn open_names_what_start_calls_configuration() {
         ),
     ];
     for (start, is_expected) in cases {
-        let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let config = |number: usize| {
-            Config::new(
-                folders[number].path(),
-                Member::new("a", "127.0.0.1:1"),
-                start.clone(),
-            )
-        };
-        let opened = Node::open(config(0), listen().await, Register::default(), ()).await;
+        let places = [(); 3].map(|()| {
+            let mut place = Place::new("a", start.clone());
+            place.config.member = Member::new("a", "127.0.0.1:1");
+            place
+        });
+        let config = |number: usize| places[number].config.clone();
+        let opened = places[0].open(Register::default()).await;
         for error in [opened.err().unwrap(), config(1).check().unwrap_err()] {
             assert!(is_expected(&error), "{error:?}");
         }
-        let started = Node::start(config(2), listen().await, Register::default(), ()).await;
+        let started = Node::start(config(2), places[2].listen(), Register::default(), ()).await;
         for error in [started.err().unwrap(), check_start(&config(1)).unwrap_err()] {
             assert!(matches!(error, StartError::Configuration(_)), "{error:?}");
         }
@@ -62,7 +57,7 @@ async fn open_names_what_start_calls_configuration() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wait_for_failure_and_open_report_a_removal() {
-    let mut group = Group::start(3).await;
+    let mut group = Group::start().await;
     let leader = group.leader().await;
     let gone = (leader + 1) % 3;
     let id = group.node(gone).id();
@@ -74,9 +69,7 @@ async fn wait_for_failure_and_open_report_a_removal() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
-    let failure = timeout(LONG, group.node(gone).wait_for_failure())
-        .await
-        .unwrap();
+    let failure = in_time(group.node(gone).wait_for_failure()).await;
     assert!(
         matches!(failure, NodeFailure::Removed { .. }),
         "{failure:?}"
@@ -84,10 +77,8 @@ async fn wait_for_failure_and_open_report_a_removal() {
     assert_eq!(group.node(gone).status().failure, Some(failure.to_string()));
 
     group.stop(gone).await;
-    let error = open(&group.folder(gone), "again", Start::Existing)
-        .await
-        .err()
-        .unwrap();
+    let folder = &group.places[gone].config.data_directory;
+    let error = open(folder, "again", Start::Existing).await.err().unwrap();
     assert!(
         matches!(error, StartError::Removed { node } if node == id),
         "{error:?}"
@@ -97,13 +88,12 @@ async fn wait_for_failure_and_open_report_a_removal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_reports_a_taken_name_and_a_second_cluster() {
-    let group = Group::start(1).await;
-    group.node(0).propose(&1, deadline()).await.unwrap();
-    let join = Start::Join(group.advertised.clone());
-    let error = open(&group.folder(1), "n0", join.clone())
-        .await
-        .err()
-        .unwrap();
+    let first = Place::new("n0", Start::Alone);
+    let node = first.start::<Register>().await;
+    node.propose(&1, deadline()).await.unwrap();
+    let join = Start::Join(vec![first.address()]);
+    let namesake = Place::new("n0", join.clone());
+    let error = namesake.try_start::<Register>().await.err().unwrap();
     assert!(
         matches!(
             error,
@@ -112,32 +102,34 @@ async fn open_reports_a_taken_name_and_a_second_cluster() {
         "{error:?}"
     );
 
-    let own = bootstrap_alone(group.folder(2), Member::new("n2", "127.0.0.1:1"))
+    let second = Place::new("n2", join);
+    let folder = second.config.data_directory.clone();
+    let own = bootstrap_alone(folder, Member::new("n2", "127.0.0.1:1"))
         .await
         .unwrap();
     // If the peer answers too late for the start, the running node finds it.
-    let found = match open(&group.folder(2), "n2", join).await {
+    let found = match second.try_start::<Register>().await {
         Err(
             StartError::SecondCluster(found)
             | StartError::Failed(NodeFailure::SecondCluster(found)),
         ) => found,
         Err(error) => panic!("{error:?}"),
-        Ok(node) => match timeout(LONG, node.wait_for_failure()).await.unwrap() {
+        Ok(node) => match in_time(node.wait_for_failure()).await {
             NodeFailure::SecondCluster(found) => found,
             failure => panic!("{failure:?}"),
         },
     };
     assert_eq!(
         (found.own_cluster, found.peer_cluster),
-        (own.cluster, group.node(0).cluster_id())
+        (own.cluster, node.cluster_id())
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_fault_tells_damage_from_other_storage_errors() {
-    let mut group = Group::start(1).await;
-    group.stop(0).await;
-    let folder = group.folder(0);
+    let place = Place::new("n0", Start::Alone);
+    stop(place.start::<Register>().await).await;
+    let folder = place.config.data_directory.clone();
     let assert_damaged = |error: StartError| {
         let Some(DataFault::Damaged(what)) = error.data_fault() else {
             panic!("{error:?}");
@@ -166,13 +158,12 @@ async fn data_fault_tells_damage_from_other_storage_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_finds_the_directory_in_use_while_a_task_has_the_log() {
-    let mut group = Group::start(1).await;
-    let log_of_a_slow_task = group.node(0).log.clone();
-    group.stop(0).await;
-    let refused = group.restart(0).await.err();
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Register>().await;
+    let log_of_a_slow_task = node.log.clone();
+    stop(node).await;
+    let refused = place.open(Register::default()).await.err();
     assert!(matches!(refused, Some(StartError::InUse(_))), "{refused:?}");
     drop(log_of_a_slow_task);
-    retry_while_in_use(async || group.restart(0).await)
-        .await
-        .unwrap();
+    place.start::<Register>().await;
 }

@@ -17,8 +17,9 @@ fn to_json<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Va
 
 #[tokio::test]
 async fn results_of_a_node_convert_to_json_and_back() {
-    let mut group = Group::start(1).await;
-    let node = group.node(0);
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Register>().await;
+    let folder = &place.config.data_directory;
     let (id, cluster) = (node.id().to_string(), node.cluster_id().to_string());
 
     let applied = node.propose(&7, deadline()).await.unwrap();
@@ -35,19 +36,19 @@ async fn results_of_a_node_convert_to_json_and_back() {
     let hash = comparison.hashes[&node.id()].unwrap().to_string();
     assert_eq!(to_json(&comparison)["hashes"][&id], hash);
 
-    let file = group.folder.path().join("backup");
+    let file = folder.with_file_name("backup");
     let out = std::fs::File::create(&file).unwrap();
     node.backup(out, 0, deadline()).await.unwrap();
     let restored = restore(
         &file,
-        &group.folder(1),
+        &folder.with_file_name("restored"),
         &Register::default(),
         |_, _, _, _| Ok(()),
     );
     assert_eq!(to_json(&restored.unwrap())["backup"]["cluster"], cluster);
 
-    group.stop(0).await;
-    let inspect = async || verify(&group.folder(0), &Register::default());
+    stop(node).await;
+    let inspect = async || verify(folder, &Register::default());
     let inspection = retry_while_in_use(inspect).await.unwrap();
     assert_eq!(to_json(&inspection)["cluster"], cluster);
 }

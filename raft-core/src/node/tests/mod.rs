@@ -3,138 +3,70 @@
 mod divergence;
 mod failures;
 mod json;
+#[path = "../../../tests/nodes/place.rs"]
+mod place;
+mod register;
 mod snapshots;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use futures::future::join_all;
-use tempfile::TempDir;
-use tokio::net::TcpSocket;
-use tokio::time::timeout;
 
+pub(crate) use self::place::{LONG, Place, deadline, retry_while_in_use, stop};
+use self::place::{in_time, wait_for};
+pub(crate) use self::register::Register;
 use super::*;
 use crate::config::Start;
-use crate::simulation::register::Register;
-use crate::types::Member;
-
-/// After this time, a test gives up. It promises no speed.
-pub(crate) const LONG: Duration = Duration::from_secs(120);
 
 /// So long that a busy machine causes no election. A node that stops or ends is still replaced at once.
 const ELECTION_TIMEOUT: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(8));
 
+/// Three nodes, which keep their numbers when some of them stop.
+#[derive(Default)]
 pub(crate) struct Group {
-    folder: TempDir,
-    listen: Vec<SocketAddr>,
-    /// They keep other tests from the ports of stopped nodes. They do not listen, so connections are refused.
-    _reservations: Vec<TcpSocket>,
-    /// The addresses that the nodes know of each other.
-    advertised: Vec<String>,
-    adjust: fn(&mut Config),
+    nodes: Vec<Option<Node<Register>>>,
+    pub places: Vec<Place>,
     padding_bytes: usize,
     restore_hangs: Arc<AtomicBool>,
-    nodes: Vec<Option<Node<Register>>>,
-}
-
-pub(crate) fn deadline() -> Instant {
-    Instant::now() + LONG
-}
-
-fn reserve_port() -> TcpSocket {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    // Only now, because otherwise the kernel might choose a port that is reserved already.
-    socket.set_reuseport(true).unwrap();
-    socket
-}
-
-fn listen_at(reserved: SocketAddr) -> TcpListener {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_reuseport(true).unwrap();
-    socket.bind(reserved).unwrap();
-    socket.listen(1_024).unwrap()
 }
 
 impl Group {
-    pub async fn start(size: usize) -> Self {
-        Self::start_with(size, |_| {}).await
+    async fn start() -> Self {
+        Self::start_with(|_| {}).await
     }
 
-    pub async fn start_with(size: usize, adjust: fn(&mut Config)) -> Self {
-        let (mut group, listeners) = Self::prepare(size, adjust);
-        group.start_all(listeners).await;
+    pub async fn start_with(adjust: fn(&mut Config)) -> Self {
+        let mut group = Self::prepare(adjust);
+        group.start_all().await;
         group
     }
 
-    fn prepare(size: usize, adjust: fn(&mut Config)) -> (Self, Vec<TcpListener>) {
-        let reservations: Vec<_> = (0..size).map(|_| reserve_port()).collect();
-        let listen: Vec<SocketAddr> = reservations
-            .iter()
-            .map(|socket| socket.local_addr().unwrap())
-            .collect();
-        let listeners = listen.iter().copied().map(listen_at).collect();
-        let group = Self {
-            folder: tempfile::tempdir().unwrap(),
-            advertised: listen.iter().map(ToString::to_string).collect(),
-            listen,
-            _reservations: reservations,
-            adjust,
-            padding_bytes: 0,
-            restore_hangs: Arc::default(),
-            nodes: Vec::new(),
-        };
-        (group, listeners)
-    }
-
-    async fn start_all(&mut self, listeners: Vec<TcpListener>) {
-        let starting = listeners.into_iter().enumerate();
-        let starting =
-            join_all(starting.map(|(number, listener)| self.start_node(number, listener)));
-        let started = timeout(LONG, starting)
-            .await
-            .expect("the group is bootstrapped in time");
-        self.nodes = started
-            .into_iter()
-            .map(|node| Some(node.unwrap()))
-            .collect();
-    }
-
-    async fn start_node(
-        &self,
-        number: usize,
-        listener: TcpListener,
-    ) -> Result<Node<Register>, StartError> {
-        let member = Member::new(format!("n{number}"), &self.advertised[number]);
-        let start = match self.advertised.len() {
-            1 => Start::Alone,
-            _ => Start::InitialPeers(self.advertised.clone()),
-        };
-        let mut config = Config::new(self.folder(number), member, start);
-        if self.advertised.len() > 1 {
-            config.election_timeout = ELECTION_TIMEOUT;
+    fn prepare(adjust: fn(&mut Config)) -> Self {
+        let mut places = Place::three();
+        for place in &mut places {
+            place.config.election_timeout = ELECTION_TIMEOUT;
+            adjust(&mut place.config);
         }
-        (self.adjust)(&mut config);
-        let machine = Register {
+        Self {
+            places,
+            ..Self::default()
+        }
+    }
+
+    async fn start_all(&mut self) {
+        let started = join_all((0..3).map(|number| self.start_node(number))).await;
+        self.nodes = started.into_iter().map(Some).collect();
+    }
+
+    async fn start_node(&self, number: usize) -> Node<Register> {
+        let machine = || Register {
             padding_bytes: self.padding_bytes,
             restore_hangs: self.restore_hangs.clone(),
             ..Register::default()
         };
-        Node::open(config, listener, machine, ()).await
-    }
-
-    pub async fn restart(&self, number: usize) -> Result<Node<Register>, StartError> {
-        let listener = listen_at(self.listen[number]);
-        let starting = self.start_node(number, listener);
-        timeout(LONG, starting)
-            .await
-            .expect("the node starts in time")
-    }
-
-    pub fn folder(&self, number: usize) -> PathBuf {
-        self.folder.path().join(format!("n{number}"))
+        let open = async || self.places[number].open(machine()).await;
+        retry_while_in_use(open).await.unwrap()
     }
 
     pub fn node(&self, number: usize) -> &Node<Register> {
@@ -142,7 +74,7 @@ impl Group {
     }
 
     pub async fn stop(&mut self, number: usize) {
-        self.nodes[number].take().unwrap().stop().await.unwrap();
+        stop(self.nodes[number].take().unwrap()).await;
     }
 
     async fn leader(&self) -> usize {
@@ -162,32 +94,9 @@ impl Group {
     }
 }
 
-pub(crate) async fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
-    let by = deadline();
-    while !holds() {
-        assert!(Instant::now() < by, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
-/// Repeats `work` until the tasks of a stopped node have released its directory.
-pub(crate) async fn retry_while_in_use<T>(
-    mut work: impl AsyncFnMut() -> Result<T, StartError>,
-) -> Result<T, StartError> {
-    let by = deadline();
-    loop {
-        match work().await {
-            Err(StartError::InUse(_)) if Instant::now() < by => {
-                tokio::time::sleep(Duration::from_millis(5)).await
-            }
-            other => return other,
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn propose_fails_if_the_leader_is_full() {
-    let mut group = Group::start_with(3, |config| config.max_in_flight_proposals = 4).await;
+    let mut group = Group::start_with(|config| config.max_in_flight_proposals = 4).await;
     let leader = group.leader().await;
     let follower = (leader + 1) % 3;
     group.node(follower).propose(&1, deadline()).await.unwrap();
@@ -209,7 +118,7 @@ async fn propose_fails_if_the_leader_is_full() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_is_gone_is_replaced_without_delay() {
     // If the followers only noticed the missing heartbeats, this test would give up before the election.
-    let mut group = Group::start_with(3, |config| {
+    let mut group = Group::start_with(|config| {
         config.election_timeout = (2 * LONG, 3 * LONG);
     })
     .await;

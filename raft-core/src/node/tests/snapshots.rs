@@ -16,7 +16,6 @@ const PADDING_BYTES: usize = 8 << 20;
 
 /// A proxy for one node's peer port.
 struct Proxy {
-    address: SocketAddr,
     /// One connection to the node is cut after this many bytes.
     cut_after: Arc<AtomicU64>,
     _task: JoinSet<()>,
@@ -25,10 +24,12 @@ struct Proxy {
 const NEVER: u64 = u64::MAX;
 
 impl Proxy {
-    /// Opens a connection to `node` for each caller, after `delay`.
-    async fn start(node: SocketAddr, delay: Duration) -> Self {
+    /// Takes the place of a node's address. Opens a connection to the node for each caller, after `delay`.
+    async fn start(places: &mut [Place], number: usize, delay: Duration) -> Self {
+        let node: SocketAddr = places[number].address().parse().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        places[number].config.member.peer_address = listener.local_addr().unwrap().to_string();
+        Place::make_initial_peers(places);
         let cut_after = Arc::new(AtomicU64::new(NEVER));
         let cut = cut_after.clone();
         let mut task = JoinSet::new();
@@ -46,7 +47,6 @@ impl Proxy {
             }
         });
         Self {
-            address,
             cut_after,
             _task: task,
         }
@@ -76,16 +76,15 @@ const ABSENT: usize = 2;
 
 impl Lagging {
     async fn prepare() -> Self {
-        let (mut group, listeners) = Group::prepare(3, |config| {
+        let mut group = Group::prepare(|config| {
             config.snapshot_after_entries = 500;
             config.keep_entries = 10;
             // The tests need thousands of entries, and no power is cut.
             config.sync = SyncPolicy::Never;
         });
-        let proxy = Proxy::start(group.listen[ABSENT], Duration::ZERO).await;
-        group.advertised[ABSENT] = proxy.address.to_string();
+        let proxy = Proxy::start(&mut group.places, ABSENT, Duration::ZERO).await;
         group.padding_bytes = PADDING_BYTES;
-        group.start_all(listeners).await;
+        group.start_all().await;
         group.read_commands(ABSENT).await;
         group.stop(ABSENT).await;
         let lagging = Self { group, proxy };
@@ -112,10 +111,6 @@ impl Lagging {
         }
     }
 
-    async fn start_absent(&self) -> Node<Register> {
-        self.group.restart(ABSENT).await.unwrap()
-    }
-
     /// Waits until the absent node has the leader's state. It must have needed only one snapshot.
     async fn assert_equals_leader(&self, absent: &Node<Register>) {
         absent.read_barrier(deadline()).await.unwrap();
@@ -128,8 +123,8 @@ impl Lagging {
     }
 
     fn snapshot_files(&self, number: usize) -> Vec<PathBuf> {
-        let folder = self.group.folder(number).join("snapshots");
-        let items = std::fs::read_dir(folder).unwrap();
+        let folder = &self.group.places[number].config.data_directory;
+        let items = std::fs::read_dir(folder.join("snapshots")).unwrap();
         items.map(|item| item.unwrap().path()).collect()
     }
 }
@@ -144,7 +139,7 @@ async fn interrupted_snapshot_transfer_begins_again() {
     let lagging = Lagging::prepare().await;
     let cut_after = &lagging.proxy.cut_after;
     cut_after.store(PADDING_BYTES as u64 / 2, Ordering::Relaxed);
-    let absent = lagging.start_absent().await;
+    let absent = lagging.group.start_node(ABSENT).await;
     lagging.assert_equals_leader(&absent).await;
     assert_eq!(cut_after.load(Ordering::Relaxed), NEVER, "cut");
     wait_for("only the whole snapshot is left", || {
@@ -159,7 +154,7 @@ async fn log_is_kept_during_a_slow_snapshot_transfer() {
     let lagging = Lagging::prepare().await;
     let restore_hangs = &lagging.group.restore_hangs;
     restore_hangs.store(true, Ordering::Relaxed);
-    let absent = lagging.start_absent().await;
+    let absent = lagging.group.start_node(ABSENT).await;
     let arrives = || !lagging.snapshot_files(ABSENT).is_empty();
     wait_for("a snapshot arrives", arrives).await;
     // Continuous load causes new snapshots. Without the transfer, the leader could then purge its log.
@@ -187,15 +182,16 @@ async fn damaged_snapshot_is_replaced_by_a_new_one() {
         .open(&lagging.snapshot_files(leader)[0])
         .unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"damage", PADDING_BYTES as u64 / 2).unwrap();
-    let absent = lagging.start_absent().await;
+    let absent = lagging.group.start_node(ABSENT).await;
     lagging.assert_equals_leader(&absent).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_taken_after_enough_bytes() {
+    let mut place = Place::new("n0", Start::Alone);
     // Each command has ten bytes.
-    let group = Group::start_with(1, |config| config.snapshot_after_bytes = 45).await;
-    let node = group.node(0);
+    place.config.snapshot_after_bytes = 45;
+    let node = place.start::<Register>().await;
     let mut last = 0;
     for _ in 0..5 {
         let proposed = node.propose(&u64::MAX, deadline()).await;
@@ -207,16 +203,15 @@ async fn snapshot_is_taken_after_enough_bytes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_succeeds_although_connecting_is_slow() {
-    let (mut group, listeners) = Group::prepare(3, |config| {
+    let mut group = Group::prepare(|config| {
         // Shorter than the time to connect.
         config.election_timeout = (Duration::from_millis(200), Duration::from_millis(400));
     });
     let mut proxies = Vec::new();
-    for node in &group.listen {
-        proxies.push(Proxy::start(*node, Duration::from_millis(600)).await);
+    let delay = Duration::from_millis(600);
+    for number in 0..3 {
+        proxies.push(Proxy::start(&mut group.places, number, delay).await);
     }
-    let addresses = proxies.iter().map(|proxy| proxy.address.to_string());
-    group.advertised = addresses.collect();
-    group.start_all(listeners).await;
+    group.start_all().await;
     group.node(0).propose(&1, deadline()).await.unwrap();
 }

@@ -9,7 +9,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, DBCompressionType, Opti
 
 use super::*;
 use crate::consensus::apply::Applier;
-use crate::simulation::register::Register;
+use crate::node::tests::Register;
 use crate::storage::durable_fs::files;
 use crate::storage::flip_bits;
 use crate::storage::snapshots::SnapshotStore;

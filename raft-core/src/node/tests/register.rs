@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::world::Place;
 use crate::machine::{EntryContext, MachineError, SnapshotWriter, StateMachine};
 
-/// Remembers every command with its place and stamp.
+/// Remembers every command with its index and ordinal, and its stamp.
 #[derive(Debug, Default)]
 pub(crate) struct Register {
-    pub seen: Vec<(Place, u64, u64)>,
+    pub seen: Vec<((u64, u32), u64, u64)>,
     /// Makes its snapshots larger, so that sending them takes a while.
     pub padding_bytes: usize,
     /// While this is `true`, `restore` does not return.
