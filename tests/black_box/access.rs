@@ -11,8 +11,8 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{
-    Acquire, Authority, Cluster, Http, NodeCertificate, holder, make_token, position, put, queue,
-    run_palisaded, until,
+    Acquire, Authority, Cluster, Http, NodeCertificate, SendAcquire, holder, make_token, position,
+    put, queue, run_palisaded, until,
 };
 use tokio::net::TcpStream;
 

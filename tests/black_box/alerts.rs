@@ -7,7 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use lock_api::path;
 use serde_json::{Value, json};
-use tests::{Acquire, Authority, Cluster, Scrape, eventually, free_in_a_row, run_to_end, until};
+use tests::{
+    Acquire, Authority, Cluster, Scrape, SendAcquire, eventually, free_in_a_row, run_to_end, until,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;

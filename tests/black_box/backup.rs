@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use hyper::Method;
 use lock_api::path;
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http, run_palisaded};
+use tests::{Acquire, Cluster, Http, SendAcquire, run_palisaded};
 
 pub async fn back_up(http: &Http, folder: &Path) -> PathBuf {
     let backup = http.open(Method::GET, path::BACKUP, None).await.unwrap();

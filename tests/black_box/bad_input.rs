@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 use tests::raw::{RawConnection, RawReply, get, post, post_json};
-use tests::{Acquire, Cluster, Scrape};
+use tests::{Acquire, Cluster, Scrape, SendAcquire};
 
 const INVALID: &str = "invalid_request";
 const JSON: &str = "content-type: application/json\r\n";

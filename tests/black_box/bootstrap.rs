@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-use tests::{Acquire, Cluster, run_palisaded, run_to_end, until};
+use tests::{Acquire, Cluster, SendAcquire, run_palisaded, run_to_end, until};
 
 use crate::backup::{back_up, restore};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http, eventually, holder, position};
+use tests::{Acquire, Cluster, Http, SendAcquire, eventually, holder, position};
 
 fn members(view: &Value) -> &Vec<Value> {
     view["members"].as_array().unwrap()

@@ -5,7 +5,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use tests::measure::is_alive;
-use tests::{Acquire, Authority, Cluster, Http, eventually, make_token, patiently, until};
+use tests::{
+    Acquire, Authority, Cluster, Http, SendAcquire, eventually, make_token, patiently, until,
+};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use tests::measure::is_alive;
-use tests::{Acquire, Http, eventually, free_in_a_row, palisaded, run_to_end, until};
+use tests::{Acquire, Http, SendAcquire, eventually, free_in_a_row, palisaded, run_to_end, until};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 

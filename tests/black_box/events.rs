@@ -1,7 +1,9 @@
 //! `GET /v1/events`: ordered and complete on any node.
 
 use serde_json::json;
-use tests::{Acquire, Cluster, EventStream, Scrape, SentEvent, new_secret, position, until};
+use tests::{
+    Acquire, Cluster, EventStream, Scrape, SendAcquire, SentEvent, new_secret, position, until,
+};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpSocket;
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use power_cut::{Cut, Fsync};
 use serde_json::{Value, json};
 use tests::raw::{RawConnection, post_json};
-use tests::{Acquire, Cluster, Granted, Http, others, until};
+use tests::{Acquire, Cluster, Granted, Http, SendAcquire, others, until};
 use tokio::task::JoinHandle;
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn paused_node_gets_the_requests_that_came_meanwhile() {
     let mut connection = RawConnection::open(cluster.http_address(paused))
         .await
         .unwrap();
-    let late = post_json(path::ACQUIRE, request.body().to_string().as_bytes());
+    let late = post_json(path::ACQUIRE, request.body.to_string().as_bytes());
     connection.send(&late).await.unwrap();
     let granted = request
         .granted_by_any(&cluster.clients(others(paused)))

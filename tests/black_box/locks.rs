@@ -8,8 +8,8 @@ use lock_api::path;
 use serde_json::{Value, json};
 use tests::raw::{RawConnection, post_json};
 use tests::{
-    Acquire, Cluster, Http, eventually, holder, new_secret, others, position, queue, secret_id,
-    until,
+    Acquire, Cluster, Http, SendAcquire, eventually, holder, new_secret, others, position, queue,
+    secret_id, until,
 };
 
 use crate::storage_faults::files;
@@ -286,7 +286,7 @@ async fn wait_without_ids_ends_with_its_connection() {
     let http = cluster.http(0);
     let held = Acquire::new("job").granted(&http).await;
     let named = Acquire::new("job").wait_ms(120_000);
-    let connection = send_and_hold(&cluster, 1, named.body()).await;
+    let connection = send_and_hold(&cluster, 1, &named.body).await;
     named.seen_queued(&http).await;
     drop(connection);
     // When the node has noticed that a later connection closed, it has also noticed that the connection above closed.
@@ -325,7 +325,7 @@ async fn clients_that_leave_a_dead_node_have_their_old_places() {
     let waiters = [(); DEAD].map(|()| Acquire::new("job").wait_ms(600_000));
     let mut connections = Vec::new();
     for waiter in &waiters {
-        connections.push(send_and_hold(&cluster, lost, waiter.body()).await);
+        connections.push(send_and_hold(&cluster, lost, &waiter.body).await);
     }
     wait_until_queued(&one, DEAD).await;
     let next = Acquire::new("job").wait_ms(600_000).queue_up(&one).await;

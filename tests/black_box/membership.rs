@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use faults::Rule;
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, run_palisaded, until};
+use tests::{Acquire, Cluster, SendAcquire, run_palisaded, until};
 
 #[tokio::test]
 async fn bad_membership_change_names_the_field() {

@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use lock_api::path;
-use tests::{Acquire, Cluster, Scrape, eventually, others, run_to_end, until};
+use tests::{Acquire, Cluster, Scrape, SendAcquire, eventually, others, run_to_end, until};
 
 const LOCK: &str = "a-name-that-nobody-else-may-see";
 const OWNER: &str = "an-owner-that-nobody-else-may-see";

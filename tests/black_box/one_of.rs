@@ -3,7 +3,7 @@
 
 use lock_api::path;
 use serde_json::json;
-use tests::{Acquire, Cluster, new_secret, queue, until};
+use tests::{Acquire, Cluster, SendAcquire, new_secret, queue, until};
 
 fn ids(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("id/{number}")).collect()

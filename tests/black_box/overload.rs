@@ -11,7 +11,7 @@ use lock_api::{TIMEOUT_HEADER, path};
 use serde_json::json;
 use tests::measure::memory_kib;
 use tests::raw::{RawConnection, post};
-use tests::{Acquire, Cluster, Granted, Http, Scrape, eventually, new_secret};
+use tests::{Acquire, Cluster, Granted, Http, Scrape, SendAcquire, eventually, new_secret};
 
 const SYNC_MS: u64 = 30;
 const IN_FLIGHT: [&str; 2] = ["--max-in-flight-proposals", "8"];

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tests::{Acquire, Authority, Cluster, NodeCertificate, Scrape, put, until};
+use tests::{Acquire, Authority, Cluster, NodeCertificate, Scrape, SendAcquire, put, until};
 use tokio::time::sleep;
 
 const HERE: &str = "IP:127.0.0.1";

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use itertools::Itertools;
 use serde_json::json;
 use tests::{
-    Acquire, Cluster, ClusterBuilder, Scrape, eventually, free_in_a_row, holder, make_token,
-    others, patiently, until,
+    Acquire, Cluster, ClusterBuilder, Scrape, SendAcquire, eventually, free_in_a_row, holder,
+    make_token, others, patiently, until,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;

@@ -14,7 +14,9 @@ use axum::routing::get;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tests::measure::{is_alive, memory_kib};
-use tests::{Acquire, Cluster, Http, eventually, holder, others, patiently, queue, until};
+use tests::{
+    Acquire, Cluster, Http, SendAcquire, eventually, holder, others, patiently, queue, until,
+};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 

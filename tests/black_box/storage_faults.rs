@@ -9,7 +9,10 @@ use std::sync::{Arc, Mutex};
 
 use power_cut::{Cut, Fsync};
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, ClusterBuilder, Granted, Load, others, run_palisaded, until};
+use tests::{
+    Acquire, Cluster, ClusterBuilder, Granted, SendAcquire, assert_kept, others, run_palisaded,
+    start_load, until,
+};
 
 /// Checks that this node shows every lock as it was granted.
 async fn assert_held(cluster: &Cluster, node: usize, granted: &[Granted]) {
@@ -138,7 +141,7 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     // With these low limits, the nodes take snapshots and purge their logs between any two power cuts.
     let arguments = ["--snapshot-after-entries", "100", "--keep-entries", "50"];
     let mut cluster = shims.cluster().arguments(arguments).start().await;
-    let load = Load::start(12, cluster.clients(0..3));
+    let load = start_load(12, cluster.clients(0..3));
     for grants in [20, 450, 170] {
         load.until_acknowledged(grants).await;
         cluster.kill9_all();
@@ -151,10 +154,10 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     }
     let written = load.finish().await;
     for http in cluster.each() {
-        written.assert_kept(&http).await;
+        assert_kept(&written, &http).await;
     }
-    let tokens: BTreeSet<_> = written.0.values().collect();
-    assert_eq!(tokens.len(), written.0.len(), "a token was given twice");
+    let tokens: BTreeSet<_> = written.iter().map(|grant| grant.token).collect();
+    assert_eq!(tokens.len(), written.len(), "a token was given twice");
 }
 
 #[tokio::test]
@@ -165,7 +168,7 @@ async fn node_stops_if_fsync_fails() {
         let through = cluster.http(others(victim)[0]);
         let shim = shims.of(&cluster, victim);
         shim.set_fsync(Fsync::FailAfter(0));
-        let load = Load::start(1, vec![through]);
+        let load = start_load(1, vec![through]);
         let reason = ["this node has failed and stops", "Input/output error"];
         cluster.wait_failure(victim, &reason).await;
         let written = load.finish().await;
@@ -173,7 +176,7 @@ async fn node_stops_if_fsync_fails() {
         let report = shim.apply().unwrap();
         assert!(report.failed_syncs > 0, "{report}");
         cluster.restart_and_wait(victim).await;
-        written.assert_kept(&cluster.http(victim)).await;
+        assert_kept(&written, &cluster.http(victim)).await;
     }
 }
 
@@ -250,7 +253,7 @@ mod real_time {
         let builder = Cluster::builder(3).unchecked();
         let mut cluster = builder.arguments(arguments).start().await;
         let follower = cluster.follower().await;
-        let load = Load::start(3, cluster.clients(others(follower)));
+        let load = start_load(3, cluster.clients(others(follower)));
         for _ in 0..3 {
             cluster.stop(follower);
             // The leader purges its log only after about 1,000 entries. An entry has up to three grants.
@@ -267,7 +270,7 @@ mod real_time {
             cluster.wait_node_ready(follower).await;
         }
         let written = load.finish().await;
-        written.assert_kept(&cluster.http(follower)).await;
+        assert_kept(&written, &cluster.http(follower)).await;
         let is_logged = async || cluster.log(follower).contains("snapshot installed");
         until("the follower logs its snapshot", is_logged).await;
         let log = cluster.log(follower);

@@ -2,7 +2,7 @@
 
 use lock_api::{TokenHash, path};
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http, queue, run_to_end, until};
+use tests::{Acquire, Cluster, Http, SendAcquire, queue, run_to_end, until};
 
 use super::backup::{back_up, restore};
 
@@ -176,7 +176,7 @@ async fn access_tokens_survive_the_death_of_all_nodes() {
     let stranger = Acquire::new("job");
     until("the new node requires a token", async || {
         let http = open.http(joined);
-        let reply = http.try_post(path::ACQUIRE, stranger.body()).await;
+        let reply = http.try_post(path::ACQUIRE, &stranger.body).await;
         let status = reply.map_or(503, |reply| reply.status);
         assert!([401, 503].contains(&status), "{status}");
         status == 401

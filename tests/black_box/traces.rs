@@ -16,8 +16,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use serde_json::{Value, json};
 use tests::{
-    Acquire, Authority, Cluster, Http, NodeCertificate, Reply, Scrape, eventually, free_in_a_row,
-    run_to_end, until,
+    Acquire, Authority, Cluster, Http, NodeCertificate, Reply, Scrape, SendAcquire, eventually,
+    free_in_a_row, run_to_end, until,
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;

@@ -32,7 +32,7 @@ mod metrics;
 mod ports;
 mod postgres;
 
-pub use acquire::{Acquire, Granted, holder, position, queue};
+pub use acquire::{Granted, SendAcquire, position, queue};
 pub use binaries::{
     ELECTION_TIMEOUT, bin_dir, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded,
     run_to_end, send_signal,
@@ -43,11 +43,11 @@ pub use cluster::{
 };
 pub use events::{EventStream, SentEvent};
 pub use http::{Http, Reply};
-pub use identity::{make_token, new_secret, secret_id};
+pub use identity::{make_token, secret_id};
 pub use link::Links;
-pub use load::{Load, Written};
+pub use load::{Nodes, assert_kept, start_load};
 pub use lock_load::http as raw;
 pub use metrics::Scrape;
 pub use ports::free_in_a_row;
 pub use postgres::Postgres;
-pub use test_support::{PATIENCE, eventually, patiently, skip, until};
+pub use test_support::{Acquire, PATIENCE, eventually, holder, new_secret, patiently, skip, until};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use lock_api::path;
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http};
+use tests::{Acquire, Cluster, Http, SendAcquire};
 
 const LOCKS_PER_REQUEST: usize = 1_000;
 const TTL_MS: u64 = 3_600_000;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use tests::{Acquire, Cluster};
+use tests::{Acquire, Cluster, SendAcquire};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

@@ -16,14 +16,14 @@ use power_cut::{Cut, Fsync};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::acquire::{Acquire, Granted};
+use crate::acquire::{Granted, SendAcquire};
 use crate::binaries::{palisade_command, palisaded, run_to_end};
 use crate::http::Http;
 use crate::link::Links;
 pub use node::NodeFiles;
 use node::{Node, Origin};
 pub use pool::PooledCluster;
-use test_support::{PATIENCE, eventually, until};
+use test_support::{Acquire, PATIENCE, eventually, until};
 
 type Customise = Arc<dyn Fn(&NodeFiles, &mut Command) + Send + Sync>;
 

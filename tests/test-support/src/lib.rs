@@ -1,4 +1,4 @@
-//! How tests wait for conditions, and how they say that they cannot run.
+//! How tests wait for conditions, say that they cannot run, and ask for locks.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -7,8 +7,14 @@
     reason = "this is how a test fails"
 )]
 
+mod acquire;
+mod load;
+
 use std::io::Write;
 use std::time::Duration;
+
+pub use acquire::{Acquire, holder, new_secret};
+pub use load::{Load, Writer};
 
 /// How long a test waits for a condition before it fails. It is not a promise of the product.
 pub const PATIENCE: Duration = Duration::from_secs(180);

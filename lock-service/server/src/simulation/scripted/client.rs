@@ -4,84 +4,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::path;
+use test_support::Writer;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{Value, json, millis, until};
+use super::{Acquire, Value, holder, json, millis, until};
 use crate::simulation::http::{HttpClient, Response};
 use crate::simulation::judge::{Hold, Mode};
-use crate::simulation::random;
 use crate::simulation::system_calls::now;
 use crate::simulation::world::{ADMIN_TOKEN, World};
-
-/// A request for a lock. It can be sent again and again.
-#[derive(Clone, Debug)]
-pub struct Acquire {
-    /// With `one_of`: the first lock of the list, and in a [`Grant`] the granted one.
-    pub lock: &'static str,
-    pub body: Value,
-    /// The number by which the judge knows the holder.
-    holder: usize,
-}
 
 #[derive(Clone, Debug)]
 pub struct Grant {
     pub request: Acquire,
+    pub lock: &'static str,
     pub token: u64,
     pub lease: Value,
 }
 
-impl Acquire {
-    /// A request with ids that does not wait. Its lease lasts longer than any script.
-    pub fn new(lock: &str) -> Self {
-        Self {
-            // Each script has a process of its own.
-            lock: lock.to_owned().leak(),
-            body: json!({
-                "lock": lock, "lease": random::hex(), "request_id": random::hex(), "ttl_ms": 600_000,
-            }),
-            holder: rand::random::<u32>() as usize,
-        }
-    }
-
-    /// Like [`Self::new`], but the request waits for longer than any script.
-    pub fn waiting(lock: &str) -> Self {
-        Self::new(lock).with("wait_ms", 600_000)
-    }
-
-    /// Changes one field of the body. `null` is as if it were missing.
-    pub fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
-        self.body[field] = value.into();
-        self
-    }
-
-    /// Asks for this request's lock or for `other`, whichever is free first.
-    pub fn or(self, other: &str) -> Self {
-        let list = json!([self.lock, other]);
-        self.with("lock", Value::Null).with("one_of", list)
-    }
-
-    fn granted_by(&self, grant: &Value) -> Self {
-        let lock = grant["locks"][0]["lock"].as_str().unwrap();
-        Self {
-            lock: lock.to_owned().leak(),
-            ..self.clone()
-        }
-    }
-
-    pub fn without_ids(self) -> Self {
-        self.with("lease", Value::Null)
-            .with("request_id", Value::Null)
-    }
-}
-
-/// Returns the only holder in the view of a lock.
-#[track_caller]
-pub fn holder(lock: &Value) -> &Value {
-    match lock["holders"].as_array().map(Vec::as_slice) {
-        Some([holder]) => holder,
-        _ => panic!("expected one holder: {lock}"),
-    }
+fn granted_lock(grant: &Value) -> &'static str {
+    // Each script has a process of its own.
+    grant["locks"][0]["lock"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+        .leak()
 }
 
 /// Has the administrator's access token, unless it gets another one. Clones share their connections.
@@ -90,6 +37,15 @@ pub struct Client {
     world: Arc<World>,
     http: HttpClient,
     nodes: Vec<usize>,
+}
+
+impl Writer for Client {
+    type Grant = Grant;
+    const PAUSE: Duration = millis(100);
+
+    async fn write(&self, request: Acquire) -> Grant {
+        self.granted(&request).await
+    }
 }
 
 impl Client {
@@ -151,7 +107,8 @@ impl Client {
         self.report_grant(request, &response);
         let mut grant = response.expect(200);
         Grant {
-            request: request.granted_by(&grant),
+            request: request.clone(),
+            lock: granted_lock(&grant),
             token: grant["token"].as_u64().unwrap(),
             lease: grant["lease"].take(),
         }
@@ -165,7 +122,7 @@ impl Client {
         {
             let lease_id = response.text("lease_id").to_owned();
             let hold = Hold {
-                lock: request.granted_by(&response.body).lock,
+                lock: granted_lock(&response.body),
                 mode: Mode::of(&request.body),
                 grant: Some((response.number("token"), lease_id)),
                 until: response.local_deadline(),
@@ -209,9 +166,9 @@ impl Client {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let before = self.waiters(request.lock).await.len();
+        let before = self.waiters(request.lock()).await.len();
         let waiting = tokio::spawn(wait(self.clone(), request.clone()));
-        let is_queued = async || self.waiters(request.lock).await.len() > before;
+        let is_queued = async || self.waiters(request.lock()).await.len() > before;
         until("the request is queued", is_queued).await;
         waiting
     }
@@ -258,7 +215,7 @@ impl Client {
 
     /// Asserts that the cluster shows this grant as the only holder of its lock.
     pub async fn assert_holds(&self, grant: &Grant) {
-        let lock = self.lock(grant.request.lock).await;
+        let lock = self.lock(grant.lock).await;
         assert_eq!(holder(&lock)["token"], grant.token, "{lock}");
     }
 

@@ -19,7 +19,6 @@
 mod client;
 mod cluster;
 mod disks;
-mod load;
 
 use std::time::Duration;
 
@@ -28,11 +27,11 @@ use property_tests::seeds;
 use tokio::time::timeout;
 
 pub use serde_json::{Value, json};
+pub use test_support::{Acquire, Load, holder};
 pub use tokio::time::sleep;
 
-pub use self::client::{Acquire, Client, Grant, holder};
+pub use self::client::{Client, Grant};
 pub use self::cluster::{Cluster, others};
-pub use self::load::Load;
 use super::campaign::{is_child, run_child, run_seeds};
 pub use super::http::Response;
 pub use super::network::Disturbance;

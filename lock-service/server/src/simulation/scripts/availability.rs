@@ -72,7 +72,7 @@ fn leader_that_has_just_lost_its_quorum_answers_unknown() {
                 client.assert_holds(grant).await;
             }
             for grant in [&released, &in_doubt] {
-                assert!(client.is_free(grant.request.lock).await);
+                assert!(client.is_free(grant.lock).await);
             }
         }
     });

@@ -83,7 +83,7 @@ fn waiters_for_one_of_two_locks_keep_their_order_when_all_nodes_die() {
         for waiter in [first, second, third] {
             client.release(&last).await;
             last = within(seconds(1), "a grant", waiter).await.unwrap();
-            assert_eq!(last.request.lock, "gpu-1");
+            assert_eq!(last.lock, "gpu-1");
         }
         client.release(&held[0]).await;
         assert!(client.is_free("gpu-0").await);
