@@ -14,8 +14,6 @@ use crate::network::SnapshotTransfers;
 use crate::types::TypeConfig;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Purging in batches keeps range deletions rare.
-const PURGE_BATCH: u64 = 1024;
 
 /// Checks once a second whether a snapshot or a purge is due, until raft has stopped.
 pub(crate) async fn limit_log(
@@ -52,7 +50,7 @@ pub(crate) async fn limit_log(
     }
 }
 
-/// Returns the last index to purge now, or `None` if fewer than [`PURGE_BATCH`] entries can be purged.
+/// Returns the last index to purge now, if any can be purged.
 fn purge_upto(
     snapshot: Option<u64>,
     purged: Option<u64>,
@@ -61,8 +59,7 @@ fn purge_upto(
 ) -> Option<u64> {
     let upto = snapshot?.checked_sub(keep_entries)?;
     let upto = oldest_sent.map_or(upto, |sent| upto.min(sent));
-    let first = purged.map_or(0, |purged| purged + 1);
-    (upto + 1 >= first + PURGE_BATCH).then_some(upto)
+    (Some(upto) > purged).then_some(upto)
 }
 
 #[cfg(test)]
@@ -76,9 +73,8 @@ mod tests {
             (None, None, 0, None, None),
             (Some(10_000), None, 10_001, None, None),
             (Some(10_000), None, 500, None, Some(9_500)),
-            (Some(10_000), Some(9_000), 500, None, None),
-            (Some(1_023), None, 0, None, Some(1_023)),
-            (Some(1_022), None, 0, None, None),
+            (Some(10_000), Some(9_499), 500, None, Some(9_500)),
+            (Some(10_000), Some(9_500), 500, None, None),
             (Some(10_000), None, 500, Some(5_000), Some(5_000)),
             (Some(10_000), Some(5_000), 500, Some(5_000), None),
             (Some(5_200), None, 500, Some(5_000), Some(4_700)),
