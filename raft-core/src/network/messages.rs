@@ -161,7 +161,132 @@ pub(crate) enum Reply {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use openraft::raft::{StreamAppendError, TransferLeaderError};
+    use openraft::{EntryPayload, Membership};
+    use serde::de::DeserializeOwned;
+
     use super::*;
+    use crate::types::{Entry, Member, Proposal};
+
+    const VOTE: &[u8] = &[2, 1, 5, 1];
+    const LOG_ID: &[u8] = &[2, 7];
+
+    fn vote() -> Vote {
+        Vote::new_committed(2, NodeId(5))
+    }
+
+    fn log_id() -> LogId {
+        LogId::new(2.into(), 7)
+    }
+
+    #[track_caller]
+    fn assert_bytes<T: Serialize + DeserializeOwned + std::fmt::Debug>(
+        message: T,
+        parts: &[&[u8]],
+    ) {
+        let bytes = parts.concat();
+        assert_eq!(postcard::to_allocvec(&message).unwrap(), bytes);
+        let read: T = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(format!("{read:?}"), format!("{message:?}"));
+    }
+
+    /// The log stores votes, log ids and entries with the same bytes.
+    #[test]
+    fn requests_have_the_bytes_of_released_builds() {
+        let id = ProposalId {
+            node: NodeId(5),
+            sequence: 3,
+        };
+        let members = BTreeMap::from([(NodeId(5), Member::new("n", "a"))]);
+        let membership = Membership::new(vec![BTreeSet::from([NodeId(5)])], members).unwrap();
+        let payloads = [
+            EntryPayload::Blank,
+            EntryPayload::Normal(Proposal::new(9, vec![(id, Bytes::from("c"))])),
+            EntryPayload::Membership(membership),
+        ];
+        let log_id = log_id();
+        let request = AppendEntriesRequest {
+            vote: vote(),
+            prev_log_id: Some(log_id),
+            entries: payloads.map(|payload| Entry { log_id, payload }).into(),
+            leader_commit: None,
+        };
+        let (blank, normal) = ([2, 7, 0], [2, 7, 1, 5, 3, 9, 1, b'c']);
+        let members = [2, 7, 2, 1, 1, 5, 1, 5, 1, b'n', 1, b'a', 0];
+        assert_bytes(
+            Request::Append {
+                session: 4,
+                request,
+            },
+            &[
+                &[0, 4],
+                VOTE,
+                &[1],
+                LOG_ID,
+                &[3],
+                &blank,
+                &normal,
+                &members,
+                &[0],
+            ],
+        );
+        let request = VoteRequest {
+            vote: Vote::new(2, NodeId(5)),
+            last_log_id: Some(log_id),
+            leadership_transfer: true,
+        };
+        assert_bytes(
+            Request::Vote(request.clone()),
+            &[&[1, 2, 1, 5, 0, 1], LOG_ID, &[1]],
+        );
+        assert_bytes(
+            Request::PreVote(request),
+            &[&[2, 2, 1, 5, 0, 1], LOG_ID, &[1]],
+        );
+        let request = TransferLeaderRequest::new(vote(), NodeId(6), Some(log_id));
+        assert_bytes(
+            Request::TransferLeader(request),
+            &[&[3], VOTE, &[6, 1], LOG_ID],
+        );
+        assert_bytes(Request::SnapshotEnd { vote: vote() }, &[&[6], VOTE]);
+        assert_bytes(
+            Request::Entry {
+                vote: vote(),
+                index: 7,
+            },
+            &[&[14], VOTE, &[7]],
+        );
+    }
+
+    #[test]
+    fn replies_have_the_bytes_of_released_builds() {
+        let (vote, log_id) = (vote(), log_id());
+        assert_bytes(Reply::Append(Ok(Some(log_id))), &[&[0, 0, 1], LOG_ID]);
+        let conflict = StreamAppendError::Conflict(log_id);
+        assert_bytes(Reply::Append(Err(conflict)), &[&[0, 1, 0], LOG_ID]);
+        let higher = StreamAppendError::HigherVote(vote);
+        assert_bytes(Reply::Append(Err(higher)), &[&[0, 1, 1], VOTE]);
+        let granted = VoteResponse::new(vote, None, true);
+        assert_bytes(Reply::Vote(granted), &[&[1], VOTE, &[1, 0]]);
+        assert_bytes(Reply::TransferLeader(Ok(())), &[&[2, 0]]);
+        let (expected, actual) = (vote, Vote::new(3, NodeId(6)));
+        let changed = TransferLeaderError::VoteChanged { expected, actual };
+        assert_bytes(
+            Reply::TransferLeader(Err(changed)),
+            &[&[2, 1, 0], VOTE, &[3, 1, 6, 0]],
+        );
+        let (expected, actual) = (Some(log_id), None);
+        let behind = TransferLeaderError::LogNotFlushed { expected, actual };
+        assert_bytes(
+            Reply::TransferLeader(Err(behind)),
+            &[&[2, 1, 1, 1], LOG_ID, &[0]],
+        );
+        assert_bytes(Reply::SnapshotInstalled { vote }, &[&[4], VOTE]);
+        let found = LeadersEntry::Found(log_id, [8; 32]);
+        assert_bytes(Reply::Entry(found), &[&[15, 0], LOG_ID, &[8; 32]]);
+    }
 
     #[test]
     fn messages_about_hashes_only_append_the_build() {

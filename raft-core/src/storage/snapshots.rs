@@ -273,6 +273,20 @@ impl SnapshotFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn header_has_the_bytes_of_released_builds() {
+        let bytes = [
+            1, 2, 7, 1, 1, 4, 1, 1, 5, 1, 5, 1, b'n', 1, b'a', 0, 0, 1, 3,
+        ];
+        let header: Header = postcard::from_bytes(&bytes).unwrap();
+        let members = &header.meta.last_membership;
+        assert_eq!(header.meta.last_log_id.unwrap().index, 7);
+        assert_eq!(members.log_id().unwrap().index, 4);
+        assert_eq!(members.nodes().next().unwrap().1.to_string(), "n@a");
+        assert_eq!(header.command_version, Some(3));
+        assert_eq!(postcard::to_allocvec(&header).unwrap(), bytes);
+    }
     use crate::types::LogId;
 
     fn meta(index: u64) -> SnapshotMeta {
