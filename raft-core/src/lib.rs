@@ -45,8 +45,11 @@ mod runtime;
 mod sessions;
 #[doc(hidden)]
 pub mod simulated_host;
-#[cfg(any(test, feature = "simulation"))]
+#[cfg(feature = "simulation")]
 pub mod simulation;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulator;
 mod status;
 mod storage;
 mod timing;

@@ -17,7 +17,7 @@ pub(crate) use self::build::Build;
 pub(crate) use self::encoding::encode_readable;
 pub(crate) use self::erased::{ErasedMachine, ErasedResponse, decode_command, for_each_command};
 pub use self::failure::MachineFailure;
-#[cfg(any(test, feature = "simulation"))]
+#[cfg(feature = "simulation")]
 pub(crate) use self::failure::catch_panic;
 pub(crate) use self::snapshot_errors::{freeze_machine, restore_machine};
 use crate::types::FIRST_COMMAND_VERSION;

@@ -1,13 +1,16 @@
 //! Lets a simulation run whole nodes in one thread. It replaces what a node needs from its machine: sockets, the thread
-//! that writes the log, and the threads for blocking work.
+//! that writes the log, the threads for blocking work, and random numbers. It is not a public API.
 //!
-//! This module exists for simulations of whole services, and is not a public API.
+//! So that a seed repeats a simulation, a node also reads only tokio's clock, writes `biased` in each `select!`, and
+//! never depends on the order of a hash map.
 
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinError;
 
@@ -26,6 +29,11 @@ pub trait SimulatedHost: Send + Sync {
 
     /// Waits until the disk can write and sync one batch of the log.
     fn wait_for_disk(&self) -> BoxFuture<'_, ()>;
+
+    /// The seed of one random choice.
+    fn seed(&self) -> u64 {
+        rand::random()
+    }
 }
 
 thread_local! {
@@ -43,6 +51,14 @@ pub fn run_on<T>(host: Arc<dyn SimulatedHost>, work: impl FnOnce() -> T) -> T {
 /// The host on which this code runs. `None` outside of a simulation.
 pub(crate) fn current() -> Option<Arc<dyn SimulatedHost>> {
     CURRENT.with_borrow(Clone::clone)
+}
+
+/// Makes a random choice.
+pub(crate) fn random<T>(choose: impl FnOnce(&mut StdRng) -> T) -> T {
+    choose(&mut match current() {
+        Some(host) => StdRng::seed_from_u64(host.seed()),
+        None => rand::make_rng(),
+    })
 }
 
 /// Runs the work in another thread. A simulated host has only one thread.

@@ -11,13 +11,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub use self::health::{Health, MemberHealth, Sickness};
 pub use self::view::{ClusterView, Report};
 use crate::membership::Membership;
-use crate::runtime::{Runtime, Tokio};
 use crate::timing::Timing;
 use crate::types::{Member, NodeId, TypeConfig};
 
-pub(crate) type Metrics<R = Tokio> = openraft::RaftMetrics<TypeConfig<R>>;
-pub(crate) type MetricsReceiver<R = Tokio> =
-    openraft::type_config::alias::WatchReceiverOf<TypeConfig<R>, Metrics<R>>;
+pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type MetricsReceiver =
+    openraft::type_config::alias::WatchReceiverOf<TypeConfig, Metrics>;
 
 /// A node's role in the group. Its encoding is part of the peer protocol: add variants only at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,14 +131,14 @@ pub struct Status {
 
 /// Returns the leader, as far as the node knows. Returns `None` on a leader that no quorum has answered recently,
 /// because the other nodes may have elected a new leader.
-pub(crate) fn leader<R: Runtime>(metrics: &Metrics<R>, timing: Timing) -> Option<NodeId> {
+pub(crate) fn leader(metrics: &Metrics, timing: Timing) -> Option<NodeId> {
     metrics
         .current_leader
         .filter(|_| !has_lost_quorum(metrics, timing.silence()))
 }
 
 /// Whether this is a leader that no quorum has answered for `max_silence`.
-pub(crate) fn has_lost_quorum<R: Runtime>(metrics: &Metrics<R>, max_silence: Duration) -> bool {
+pub(crate) fn has_lost_quorum(metrics: &Metrics, max_silence: Duration) -> bool {
     let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
     metrics.state.is_leader()
         && metrics
@@ -154,7 +153,7 @@ pub(crate) fn stored_index(metrics: &Metrics, node: NodeId) -> Option<u64> {
 }
 
 impl Status {
-    pub(crate) fn new<R: Runtime>(metrics: &Metrics<R>, timing: Timing) -> Self {
+    pub(crate) fn new(metrics: &Metrics, timing: Timing) -> Self {
         let committed = metrics.membership_config == metrics.committed_membership_config;
         let membership = Membership::new(&metrics.membership_config, committed);
         let lag_entries = |node: &NodeId| {

@@ -7,14 +7,15 @@ mod serialization;
 
 use std::fmt;
 use std::io;
-use std::marker::PhantomData;
 use std::str::FromStr;
 
 use bytes::{Buf, BufMut, Bytes};
 use derive_more::{Display, From};
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::Runtime;
+use crate::simulated_host::random;
 use crate::trace::LeaderStep;
 
 /// Identifies one node for the life of its data directory: 48 random bits.
@@ -37,7 +38,7 @@ impl NodeId {
     /// A new id, which is serialized exactly as it prints.
     pub(crate) fn random() -> Self {
         loop {
-            let id = Self(rand::random_range(1..1 << 48));
+            let id = Self(random(|source| source.random_range(1..1 << 48)));
             if !serialization::is_decimal(&id.to_string()) {
                 return id;
             }
@@ -166,7 +167,7 @@ impl Proposal {
     /// An entry without commands, at which every node hashes its state. Its stamp is random and means nothing, so that
     /// the checkpoints of two different histories differ.
     pub fn checkpoint() -> Self {
-        Self::new(rand::random(), Vec::new())
+        Self::new(random(RngExt::random), Vec::new())
     }
 
     pub fn is_checkpoint(&self) -> bool {
@@ -242,8 +243,8 @@ pub(crate) struct Callback<T> {
     pub call: Box<dyn FnOnce(T) + Send>,
 }
 
-impl<R: Runtime, T: openraft::OptionalSend + 'static>
-    openraft::raft::responder::Responder<TypeConfig<R>, T> for Callback<T>
+impl<T: openraft::OptionalSend + 'static> openraft::raft::responder::Responder<TypeConfig, T>
+    for Callback<T>
 {
     fn on_commit(&mut self, log_id: LogId) {
         for step in &mut self.traced {
@@ -257,12 +258,10 @@ impl<R: Runtime, T: openraft::OptionalSend + 'static>
 }
 
 /// Standard Raft: one leader per term, so that a log id is (term, index) as in the paper.
-///
-/// Only the runtime varies. All other types are the same in production and simulation.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
-pub(crate) struct TypeConfig<R = Tokio>(PhantomData<R>);
+pub(crate) struct TypeConfig;
 
-impl<R: Runtime> openraft::RaftTypeConfig for TypeConfig<R> {
+impl openraft::RaftTypeConfig for TypeConfig {
     type D = Proposal;
     // openraft carries no responses: `apply` delivers them itself, through `consensus::pending`.
     type R = ();
@@ -274,7 +273,7 @@ impl<R: Runtime> openraft::RaftTypeConfig for TypeConfig<R> {
     type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = R::Async;
+    type AsyncRuntime = Runtime;
     type Responder<T>
         = Callback<T>
     where

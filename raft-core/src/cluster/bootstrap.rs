@@ -21,6 +21,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::{BoxFuture, join_all};
 use openraft::Raft;
 use parking_lot::Mutex;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -37,6 +38,7 @@ use crate::network::{
     Acceptor, BootstrapHandler, CallError, Channel, Dialer, LogThrottle, Reply, Request,
     serve_bootstrap,
 };
+use crate::simulated_host::random;
 use crate::storage::data_directory::{Bootstrap, DataDirectory, Identity, InitialMember, Joined};
 use crate::types::{ClusterId, Member, NodeId, TypeConfig};
 
@@ -143,6 +145,7 @@ impl BootstrapState {
         if identity.cluster().is_none() {
             let mut agreed = self.agreed.subscribe();
             tokio::select! {
+                biased;
                 found = self.find_cluster() => found?,
                 () = serve_bootstrap(acceptor, identity.node, self.clone()) => {}
                 // A peer has proposed the bootstrap.
@@ -167,6 +170,7 @@ impl BootstrapState {
         acceptor: &Acceptor,
     ) -> Result<(), StartError> {
         let found = tokio::select! {
+            biased;
             found = self.find_second_cluster() => found,
             // Answer questions meanwhile, so that peers that start at the same time find each other.
             () = serve_bootstrap(acceptor, self.me.node, self.clone()) => None,
@@ -547,7 +551,7 @@ impl BootstrapHandler for BootstrapState {
 
 fn with_random_cluster_id(members: Vec<InitialMember>) -> Bootstrap {
     Bootstrap {
-        cluster: ClusterId(rand::random()),
+        cluster: ClusterId(random(RngExt::random)),
         members,
     }
 }

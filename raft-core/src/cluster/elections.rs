@@ -15,11 +15,13 @@ use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
+use rand::RngExt;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::leader_probe::{Probe, probe};
 use super::membership_coordinator::MembershipCoordinator;
+use crate::simulated_host::random;
 use crate::timing::Timing;
 use crate::types::{LogId, NodeId, TypeConfig, Vote};
 
@@ -145,7 +147,7 @@ impl MembershipCoordinator {
 
     fn random_patience(&self) -> Duration {
         let (shortest, longest) = self.timing().election_timeout;
-        rand::random_range(shortest..=longest)
+        random(|source| source.random_range(shortest..=longest))
     }
 
     /// This node's place among the voters that do not lead, and whether it is the only voter. `None` if it leads, or

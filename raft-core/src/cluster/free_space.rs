@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
 use crate::metrics::{FREE_SPACE_BYTES, FREE_SPACE_FLOOR_BYTES};
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::blocking;
 use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl MembershipCoordinator {
 }
 
 async fn free_bytes(directory: PathBuf) -> Option<u64> {
-    let found = Tokio::blocking(move || Ok(rustix::fs::statvfs(&directory)?)).await;
+    let found = blocking(move || Ok(rustix::fs::statvfs(&directory)?)).await;
     found
         .map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize))
         .inspect_err(|error| tracing::warn!(%error, "cannot read how much disk space is free"))

@@ -14,7 +14,6 @@ use super::membership_rules::{CAUGHT_UP_ENTRIES, LeaderView};
 use crate::error::ProposeError;
 use crate::machine::Priority;
 use crate::membership::MembershipError;
-use crate::runtime::Tokio;
 use crate::status::{Metrics, stored_index};
 use crate::trace::Trace;
 use crate::types::NodeId;
@@ -113,7 +112,6 @@ impl MembershipCoordinator {
             return Ok(());
         };
         let deadline = deadline.min(Instant::now() + self.timing().allow(LAST_COMMIT_TIMEOUT));
-        let deadline = Tokio::instant(deadline.into());
         let proposed = self.router.propose(
             Priority::Critical,
             command.into(),

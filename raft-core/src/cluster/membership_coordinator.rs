@@ -25,7 +25,7 @@ use crate::membership::{
     ForwardedRequest, Membership, MembershipChange, MembershipError, MembershipReply,
     MembershipRequest, MembershipVersion,
 };
-use crate::network::{CallError, Dialer, PeerLinks, Reply, Request};
+use crate::network::{CallError, Dialer, Reply, Request};
 use crate::status::{ClusterView, Status, leader, stored_index};
 use crate::timing::Timing;
 use crate::types::{LogId, NodeId, NodeIdentity, TypeConfig};
@@ -38,7 +38,7 @@ const LEAVING_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct MembershipCoordinator {
     pub raft: Raft<TypeConfig, Applier>,
-    pub router: Arc<ProposalRouter<Arc<PeerLinks>>>,
+    pub router: Arc<ProposalRouter>,
     pub dialer: Dialer,
     pub identity: NodeIdentity,
     pub machine: Arc<dyn ErasedMachine>,

@@ -19,7 +19,7 @@ use crate::consensus::reads::confirm_read_index;
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
 use crate::network::{Caller, Received, Replies, Reply, Request};
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::blocking;
 use crate::storage::log::LogStore;
 use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotStore};
 use crate::trace::{LeaderStep, Trace, Tracer};
@@ -78,8 +78,9 @@ impl PeerRequests {
             }
         };
         let ended = tokio::select! {
-            ended = reader => ended,
+            biased;
             ended = writer => ended,
+            ended = reader => ended,
         };
         let has_appended = connection.appends.is_some();
         drop(connection);
@@ -240,15 +241,15 @@ impl Connection {
             (Request::SnapshotBegin { bytes }, _) => {
                 tracing::info!(bytes, "receiving a snapshot");
                 let store = self.node.snapshots.clone();
-                Tokio::blocking(move || store.receive(bytes)).await?
+                blocking(move || store.receive(bytes)).await?
             }
             (Request::SnapshotChunk { bytes }, Some(mut partial)) => {
                 let append = move || partial.append(&bytes).map(|()| partial);
-                Tokio::blocking(append).await?
+                blocking(append).await?
             }
             (Request::SnapshotEnd { vote }, Some(partial)) => {
                 let verify = move || Ok((partial.verify()?, partial));
-                let (meta, partial) = Tokio::blocking(verify).await?;
+                let (meta, partial) = blocking(verify).await?;
                 self.check_leader(vote, meta.last_log_id.into_iter())
                     .map_err(io::Error::other)?;
                 let snapshot = openraft::Snapshot {

@@ -1,7 +1,9 @@
 //! Logs what operators look for first: elections, a lost and a regained majority, and members that come and go.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::status::Metrics;
 use crate::types::NodeId;

@@ -6,7 +6,6 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use ::metrics::histogram;
 use futures::{Stream, StreamExt};
@@ -17,14 +16,15 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use openraft::{EntryPayload, Raft};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::consensus::pending::{Applied, Pending};
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
 use crate::machine::{ErasedMachine, MachineFailure, SnapshotWriter, for_each_command};
 use crate::metrics::APPLY_SECONDS;
-use crate::runtime::{InstantOf, Runtime, Tokio};
-use crate::storage::log::{SyncLog, check_follows};
+use crate::runtime::blocking;
+use crate::storage::log::{LogStore, check_follows};
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
 use crate::timing::SharedTiming;
 use crate::types::{
@@ -34,20 +34,20 @@ use crate::types::{
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AppliedProgress<R: Runtime = Tokio> {
+pub(crate) struct AppliedProgress {
     pub last: Option<LogId>,
     /// The time at which the last entry was applied. The proposer uses this time to detect stalls.
-    pub at: InstantOf<R>,
+    pub at: Instant,
     /// How often the pause between two entries was too long to count as cluster time.
     pub stalls: u64,
     /// The highest version of commands that may be proposed: see `cluster::command_version`.
     pub command_version: u32,
 }
 
-pub(crate) type AppliedReceiver<R = Tokio> = WatchReceiverOf<TypeConfig<R>, AppliedProgress<R>>;
-type AppliedSender<R> = WatchSenderOf<TypeConfig<R>, AppliedProgress<R>>;
+pub(crate) type AppliedReceiver = WatchReceiverOf<TypeConfig, AppliedProgress>;
+type AppliedSender = WatchSenderOf<TypeConfig, AppliedProgress>;
 
-impl<R: Runtime> AppliedProgress<R> {
+impl AppliedProgress {
     pub fn index(&self) -> Option<u64> {
         self.last.map(|last| last.index)
     }
@@ -57,32 +57,32 @@ impl<R: Runtime> AppliedProgress<R> {
     }
 }
 
-pub(crate) struct Applier<R: Runtime = Tokio> {
+pub(crate) struct Applier {
     machine: Arc<dyn ErasedMachine>,
     pending: Arc<Pending>,
     /// In a mutex because openraft requires state machines to be `Sync`.
-    publisher: Mutex<AppliedSender<R>>,
-    pub applied: AppliedReceiver<R>,
+    publisher: Mutex<AppliedSender>,
+    pub applied: AppliedReceiver,
     membership: StoredMembership,
     command_version: u32,
     /// Why this applier has stopped, if the machine is the cause. openraft keeps only a text.
     pub failure: Arc<OnceLock<MachineFailure>>,
     snapshots: SnapshotStore,
     /// The log is synced before a snapshot file gets its final name.
-    log: Arc<dyn SyncLog>,
+    log: LogStore,
     /// Bytes of commands applied since the state was last frozen.
     pub applied_bytes: Arc<AtomicU64>,
     pub hashes: Arc<StateHashes>,
     pub timing: SharedTiming,
 }
 
-impl<R: Runtime> Applier<R> {
+impl Applier {
     /// Loads the newest snapshot, if any, into `machine`. Blocking.
     pub fn open(
         machine: Arc<dyn ErasedMachine>,
         pending: Arc<Pending>,
         snapshots: SnapshotStore,
-        log: impl SyncLog,
+        log: LogStore,
     ) -> io::Result<Self> {
         let mut last = None;
         let mut membership = StoredMembership::default();
@@ -95,9 +95,9 @@ impl<R: Runtime> Applier<R> {
             let replace = machine.clone().restore(&mut file.body()?)?;
             drop(replace());
         }
-        let (publisher, applied) = TypeConfig::<R>::watch_channel(AppliedProgress {
+        let (publisher, applied) = TypeConfig::watch_channel(AppliedProgress {
             last,
-            at: TypeConfig::<R>::now(),
+            at: Instant::now(),
             stalls: 0,
             command_version,
         });
@@ -111,7 +111,7 @@ impl<R: Runtime> Applier<R> {
             failure: Arc::default(),
             timing: SharedTiming::default(),
             snapshots,
-            log: Arc::new(log),
+            log,
             applied_bytes: Arc::default(),
             hashes: Arc::default(),
         })
@@ -154,7 +154,7 @@ impl<R: Runtime> Applier<R> {
     }
 
     fn publish_progress(&mut self, last: Option<LogId>) {
-        let at = TypeConfig::<R>::now();
+        let at = Instant::now();
         self.publisher.get_mut().send_if_modified(|applied| {
             let stalled = at - applied.at > self.timing.get().commit_gap();
             *applied = AppliedProgress {
@@ -168,7 +168,7 @@ impl<R: Runtime> Applier<R> {
     }
 }
 
-impl<R: Runtime> Drop for Applier<R> {
+impl Drop for Applier {
     fn drop(&mut self) {
         self.pending.fail_all_unknown();
     }
@@ -182,11 +182,11 @@ fn note_machine_failure(failure: &OnceLock<MachineFailure>, error: &io::Error) {
 }
 
 /// Passes a snapshot from the leader to openraft. Fails if the node has stopped.
-pub(crate) async fn install_snapshot<R: Runtime>(
-    raft: &Raft<TypeConfig<R>, Applier<R>>,
+pub(crate) async fn install_snapshot(
+    raft: &Raft<TypeConfig, Applier>,
     vote: Vote,
     snapshot: Snapshot,
-) -> io::Result<SnapshotResponse<TypeConfig<R>>> {
+) -> io::Result<SnapshotResponse<TypeConfig>> {
     // openraft 0.10.0-alpha.37 panics if it gets a snapshot while it still writes entries that the snapshot covers. It
     // forgets the ids of these entries at once, but applies the entries later. So send an empty append first: openraft
     // answers it only after all earlier entries are written.
@@ -209,11 +209,11 @@ pub(crate) struct Builder {
     meta: SnapshotMeta,
     command_version: u32,
     snapshots: SnapshotStore,
-    log: Arc<dyn SyncLog>,
+    log: LogStore,
     failure: Arc<OnceLock<MachineFailure>>,
 }
 
-impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
@@ -224,12 +224,12 @@ impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for Builder {
             .ok_or_else(|| io::Error::other("this frozen state was built already"))?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let version = self.command_version;
-        let partial = R::blocking(move || snapshots.build(&meta, version, writer))
+        let partial = blocking(move || snapshots.build(&meta, version, writer))
             .await
             .inspect_err(|error| note_machine_failure(&self.failure, error))?;
         self.log.sync().await?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
-        let file = R::blocking(move || snapshots.adopt(partial, &meta)).await?;
+        let file = blocking(move || snapshots.adopt(partial, &meta)).await?;
         tracing::info!(snapshot = %self.meta, "snapshot built");
         Ok(Snapshot {
             meta: self.meta.clone(),
@@ -238,7 +238,7 @@ impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for Builder {
     }
 }
 
-impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
+impl RaftStateMachine<TypeConfig> for Applier {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
 
@@ -248,7 +248,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<TypeConfig<R>>>> + Unpin + Send,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
@@ -304,21 +304,21 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
         let received = match snapshot {
             SnapshotData::Received(received) => received,
             // Only tests pass a complete file of another node.
-            SnapshotData::Whole(file) => R::blocking(move || snapshots.copy(&file)).await?,
+            SnapshotData::Whole(file) => blocking(move || snapshots.copy(&file)).await?,
         };
         let source = received.file()?;
-        let command_version = R::blocking(move || source.command_version()).await?;
+        let command_version = blocking(move || source.command_version()).await?;
         self.check_version(command_version)?;
         let (machine, source) = (self.machine.clone(), received.file()?);
-        let replace = R::blocking(move || machine.restore(&mut source.body()?))
+        let replace = blocking(move || machine.restore(&mut source.body()?))
             .await
             .inspect_err(|error| note_machine_failure(&self.failure, error))?;
         self.log.sync().await?;
         let (snapshots, adopted) = (self.snapshots.clone(), meta.clone());
-        R::blocking(move || snapshots.adopt(received, &adopted)).await?;
+        blocking(move || snapshots.adopt(received, &adopted)).await?;
         let replaced = replace();
         // Dropping a large state takes time.
-        R::blocking(move || {
+        blocking(move || {
             drop(replaced);
             Ok(())
         })

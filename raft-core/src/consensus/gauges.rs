@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::metrics::{Counter, counter, gauge};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::announcements::Announcements;
 use super::proposal_router::ProposalRouter;
 use crate::metrics as names;
-use crate::network::PeerLinks;
 use crate::status::leader;
 use crate::storage::log::Backlog;
 use crate::types::NodeId;
@@ -22,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The name and the id of a peer, which are labels of its metrics.
 type Peer = (String, NodeId);
 
-type Router = ProposalRouter<Arc<PeerLinks>>;
+type Router = ProposalRouter;
 
 #[derive(Default)]
 struct PreviousUpdate {

@@ -15,17 +15,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
-use openraft::{Instant, Raft};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
 use crate::machine::{ErasedMachine, MachineFailure, Stamper};
-use crate::runtime::{InstantOf, Runtime, Tokio, timeout_at};
 use crate::status::has_lost_quorum;
 use crate::storage::log::Backlog;
 use crate::timing::SharedTiming;
@@ -65,25 +65,25 @@ pub(crate) struct QueuedProposal {
 }
 
 /// An entry that was passed to openraft.
-struct Submitted<R: Runtime> {
+struct Submitted {
     /// Closes when the entry is no longer in flight.
     in_flight: oneshot::Receiver<()>,
     commands: usize,
-    at: InstantOf<R>,
+    at: Instant,
 }
 
-pub(crate) struct Proposer<R: Runtime = Tokio> {
-    pub raft: Raft<TypeConfig<R>, Applier<R>>,
+pub(crate) struct Proposer {
+    pub raft: Raft<TypeConfig, Applier>,
     pub queue: mpsc::Receiver<QueuedProposal>,
     pub log: Arc<Backlog>,
     pub timing: SharedTiming,
-    pub applied: AppliedReceiver<R>,
+    pub applied: AppliedReceiver,
     pub stamper: Box<dyn Stamper>,
     /// The term in which this node is the leader. Set when the node has applied the first entry of this term.
     pub leading_term: Option<u64>,
     /// The newest term in which this node was elected, and the time at which this node began to wait for the first
     /// entry of that term.
-    pub election: Option<(u64, InstantOf<R>)>,
+    pub election: Option<(u64, Instant)>,
     /// The value of `AppliedProgress::stalls` when the stamper was last rebased.
     pub stalls: u64,
     pub machine: Arc<dyn ErasedMachine>,
@@ -93,9 +93,9 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub failure: Arc<OnceLock<MachineFailure>>,
 }
 
-impl<R: Runtime> Proposer<R> {
+impl Proposer {
     pub async fn run(mut self) {
-        let mut previous: Option<Submitted<R>> = None;
+        let mut previous: Option<Submitted> = None;
         let mut next = self.queue.recv().await;
         while let Some(first) = next {
             let term = first.term;
@@ -108,7 +108,7 @@ impl<R: Runtime> Proposer<R> {
                 previous = Some(Submitted {
                     in_flight,
                     commands: batch.len(),
-                    at: InstantOf::<R>::now(),
+                    at: Instant::now(),
                 });
                 if !self.submit(term, batch, done).await {
                     return;
@@ -127,7 +127,7 @@ impl<R: Runtime> Proposer<R> {
     async fn collect_batch(
         &mut self,
         batch: &mut Vec<QueuedProposal>,
-        previous: Option<Submitted<R>>,
+        previous: Option<Submitted>,
     ) -> Option<QueuedProposal> {
         let mut callers = 0;
         if let Some(Submitted {
@@ -141,15 +141,15 @@ impl<R: Runtime> Proposer<R> {
             if in_flight.try_recv() == Err(TryRecvError::Empty) {
                 let longest = (2 * self.log.last_sync()).clamp(MIN_BATCH_DELAY, MAX_BATCH_DELAY);
                 let spaced = at + self.timing.get().entry_spacing();
-                let limit = spaced.max(InstantOf::<R>::now() + longest);
-                match timeout_at::<R, _>(limit, in_flight).await {
-                    Some(_) => callers += 1 + self.queue.len(),
-                    None => callers = 0,
+                let limit = spaced.max(Instant::now() + longest);
+                match timeout_at(limit, in_flight).await {
+                    Ok(_) => callers += 1 + self.queue.len(),
+                    Err(_) => callers = 0,
                 }
             }
         }
         // Collect commands until all expected callers have proposed again, or no further command arrives.
-        let (mut idle_yields, until) = (0, InstantOf::<R>::now() + MAX_CALLER_WAIT);
+        let (mut idle_yields, until) = (0, Instant::now() + MAX_CALLER_WAIT);
         loop {
             let length = batch.len();
             let next = self.fill_batch(batch);
@@ -159,7 +159,7 @@ impl<R: Runtime> Proposer<R> {
                 idle_yields + 1
             };
             let all_are_back = idle_yields > 0 && batch.len() >= callers;
-            let is_over = idle_yields > MAX_IDLE_YIELDS || InstantOf::<R>::now() > until;
+            let is_over = idle_yields > MAX_IDLE_YIELDS || Instant::now() > until;
             if next.is_some() || all_are_back || is_over {
                 return next;
             }
@@ -225,7 +225,7 @@ impl<R: Runtime> Proposer<R> {
             .with_leader(term)
             .responder(Callback {
                 traced,
-                call: Box::new(move |result: ClientWriteResult<TypeConfig<R>>| {
+                call: Box::new(move |result: ClientWriteResult<TypeConfig>| {
                     if result.is_ok() {
                         opened_term.fetch_max(term, Ordering::Relaxed);
                     }
@@ -285,7 +285,7 @@ impl<R: Runtime> Proposer<R> {
             return true;
         }
         // This node was just elected. Wait until it has applied the first entry of its term.
-        let now = InstantOf::<R>::now();
+        let now = Instant::now();
         let known = self.election.filter(|(of, _)| *of == term);
         let (_, since) = *self.election.insert(known.unwrap_or((term, now)));
         while self.applied.borrow_and_update().term() < term {
@@ -294,8 +294,8 @@ impl<R: Runtime> Proposer<R> {
             if !self.is_leader(term) || since.elapsed() > limit {
                 return false;
             }
-            let check = InstantOf::<R>::now() + LEADERSHIP_CHECK_INTERVAL;
-            if let Some(Err(_)) = timeout_at::<R, _>(check, self.applied.changed()).await {
+            let check = Instant::now() + LEADERSHIP_CHECK_INTERVAL;
+            if let Ok(Err(_)) = timeout_at(check, self.applied.changed()).await {
                 // Raft has stopped. Nothing will be applied.
                 return false;
             }

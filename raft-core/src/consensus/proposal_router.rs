@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::type_config::TypeConfigExt;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{Instrument, info_span};
 
 use super::admission::{Admission, Permit};
@@ -19,34 +18,33 @@ use super::leader_proposer::QueuedProposal;
 use super::pending::{Applied, Pending, PendingSubmission, SubmissionResult};
 use crate::error::ProposeError;
 use crate::machine::{ErasedResponse, Priority};
-use crate::network::{Forward, ForwardedProposal};
-use crate::runtime::{InstantOf, Runtime, Tokio, timeout_at};
+use crate::network::{ForwardedProposal, PeerLinks};
 use crate::status::{Metrics, MetricsReceiver};
 use crate::trace::{LeaderStep, Trace};
-use crate::types::{NodeId, TypeConfig};
+use crate::types::NodeId;
 
 /// Pause before a rejected proposal is tried again. It doubles with each submission, up to the maximum.
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(5);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) struct ProposalRouter<P, R: Runtime = Tokio> {
-    pub metrics: MetricsReceiver<R>,
-    pub applied: AppliedReceiver<R>,
+pub(crate) struct ProposalRouter {
+    pub metrics: MetricsReceiver,
+    pub applied: AppliedReceiver,
     pub admission: Arc<Admission>,
     pub pending: Arc<Pending>,
     /// The queue of the proposer task, used when this node is the leader.
     pub queue: mpsc::Sender<QueuedProposal>,
     /// The connections to the other nodes, used when another node is the leader.
-    pub peers: P,
+    pub peers: Arc<PeerLinks>,
 }
 
-impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
+impl ProposalRouter {
     /// Proposes an encoded command and waits until this node has applied it.
     pub async fn propose(
         &self,
         priority: Priority,
         command: Bytes,
-        deadline: InstantOf<R>,
+        deadline: Instant,
         trace: Trace,
     ) -> Result<Applied<ErasedResponse>, ProposeError> {
         let Some(permit) = self.admission.admit(priority, command.len()) else {
@@ -107,16 +105,16 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
     }
 }
 
-struct Submissions<'a, P, R: Runtime> {
-    router: &'a ProposalRouter<P, R>,
+struct Submissions<'a> {
+    router: &'a ProposalRouter,
     priority: Priority,
     command: Bytes,
     permit: Arc<Permit>,
-    deadline: InstantOf<R>,
+    deadline: Instant,
     trace: Trace,
 }
 
-impl<P: Forward, R: Runtime> Submissions<'_, P, R> {
+impl Submissions<'_> {
     async fn run(self) -> Result<Applied<ErasedResponse>, ProposeError> {
         let mut pause = MIN_RETRY_PAUSE;
         loop {
@@ -131,12 +129,12 @@ impl<P: Forward, R: Runtime> Submissions<'_, P, R> {
             if !is_not_proposed || self.router.queue.is_closed() {
                 return result;
             }
-            if InstantOf::<R>::now() + pause >= self.deadline {
+            if Instant::now() + pause >= self.deadline {
                 return Err(ProposeError::NotProposed);
             }
             // A new leader or term ends the pause early.
-            let until = InstantOf::<R>::now() + pause;
-            let _ = timeout_at::<R, _>(until, self.wait_for_leader_change(leader, term)).await;
+            let until = Instant::now() + pause;
+            let _ = timeout_at(until, self.wait_for_leader_change(leader, term)).await;
             pause = (pause * 2).min(MAX_RETRY_PAUSE);
         }
     }
@@ -165,32 +163,31 @@ impl<P: Forward, R: Runtime> Submissions<'_, P, R> {
         let forward = router
             .peers
             .forward(leader, proposal, self.trace.context, permit);
-        match timeout_at::<R, _>(self.deadline, forward).await {
-            Some(Some(rejection)) => self.wait_for_result(pending, rejection).await,
-            Some(None) | None => Err(ProposeError::NotProposed),
+        match timeout_at(self.deadline, forward).await {
+            Ok(Some(rejection)) => self.wait_for_result(pending, rejection).await,
+            Ok(None) | Err(_) => Err(ProposeError::NotProposed),
         }
     }
 
     /// Waits until a leader is known, but not beyond the deadline. Returns the leader and its term.
     async fn wait_for_leader(&self) -> Option<(NodeId, u64)> {
-        let leader_of = |now: &Metrics<R>| Some((now.current_leader?, now.current_term));
+        let leader_of = |now: &Metrics| Some((now.current_leader?, now.current_term));
         if let Some(leader) = leader_of(&self.router.metrics.borrow_watched()) {
             return Some(leader);
         }
         let _report = self.trace.report("wait for a leader");
         let mut metrics = self.router.metrics.clone();
         let elected = metrics.wait_until(|now| now.current_leader.is_some());
-        let elected = timeout_at::<R, _>(self.deadline, elected)
+        let elected = timeout_at(self.deadline, elected)
             .instrument(info_span!("wait for a leader"))
-            .await?;
-        leader_of(&elected.ok()?)
+            .await;
+        leader_of(&elected.ok()?.ok()?)
     }
 
     /// Waits until this leader no longer leads in this term, as far as this node knows.
     async fn wait_for_leader_change(&self, leader: NodeId, term: u64) {
         let mut metrics = self.router.metrics.clone();
-        let leads =
-            |now: &Metrics<R>| (now.current_leader, now.current_term) == (Some(leader), term);
+        let leads = |now: &Metrics| (now.current_leader, now.current_term) == (Some(leader), term);
         if metrics.wait_until(|now| !leads(now)).await.is_err() {
             // Raft has stopped on this node.
             std::future::pending().await
@@ -207,7 +204,7 @@ impl<P: Forward, R: Runtime> Submissions<'_, P, R> {
             biased;
             result = &mut submission.result => result.unwrap_or(Err(ProposeError::Unknown)),
             rejection = rejection => Err(rejection),
-            () = TypeConfig::<R>::sleep_until(self.deadline) => Err(ProposeError::Unknown),
+            () = sleep_until(self.deadline) => Err(ProposeError::Unknown),
         }
     }
 }

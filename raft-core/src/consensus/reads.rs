@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 
 use super::apply::Applier;
 use crate::network::{PeerLinks, Reply, Request};
-use crate::runtime::Runtime;
 use crate::timing::Timing;
 use crate::types::TypeConfig;
 
@@ -70,9 +69,9 @@ pub(crate) async fn confirm_read_index(
 }
 
 /// On the leader, confirms with a quorum that this node is still the leader, and returns the read index.
-pub(crate) async fn read_index<R: Runtime>(
-    raft: &Raft<TypeConfig<R>, Applier<R>>,
-) -> Result<u64, RaftError<TypeConfig<R>, LinearizableReadError<TypeConfig<R>>>> {
+pub(crate) async fn read_index(
+    raft: &Raft<TypeConfig, Applier>,
+) -> Result<u64, RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> {
     raft.get_read_linearizer(ReadPolicy::ReadIndex)
         .await
         .map(|linearizer| linearizer.read_log_id().index())

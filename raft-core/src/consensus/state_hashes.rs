@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::machine::SnapshotWriter;
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::blocking;
 use crate::types::StateHash;
 
 /// How many hashes a node remembers for members that are behind.
@@ -44,7 +44,7 @@ impl StateHashes {
             let Some((index, state)) = self.frozen.lock().take() else {
                 continue;
             };
-            match Tokio::blocking(move || hash(state)).await {
+            match blocking(move || hash(state)).await {
                 Ok(hash) => self.hashes.send_modify(|hashes| {
                     hashes.insert(index, hash);
                     if hashes.len() > KEPT_HASHES {

@@ -1,5 +1,4 @@
-//! Pipelines the appends to one follower: decides which requests are sent, and which replies openraft sees. Used by the
-//! real and the simulated network.
+//! Pipelines the appends to one follower: decides which requests are sent, and which replies openraft sees.
 //!
 //! A reply tells the leader that the follower still accepted it after the request was sent. Linearizable reads rely on
 //! this. So openraft must never take a reply for the reply to a later request: see [`Unanswered`].
@@ -14,25 +13,23 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use parking_lot::Mutex;
 
-use crate::runtime::Runtime;
 use crate::types::{LogId, TypeConfig};
 
 /// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, an
 /// entry would wait for the reply to the append that announces the previous commit.
 const APPEND_WINDOW: usize = 8;
 
-type AppendReply<R> = Result<StreamAppendResult<TypeConfig<R>>, RPCError<TypeConfig<R>>>;
+type AppendReply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends openraft's requests, and returns the replies for openraft. `send` begins to send one request. Its first future
 /// ends when the next request may be sent, and returns the future of the reply.
-pub(crate) fn pipeline_appends<R, Sending, Replying>(
-    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>> + Send + 'static,
-    send: impl FnMut(AppendEntriesRequest<TypeConfig<R>>) -> Sending + Send + 'static,
-) -> BoxStream<'static, AppendReply<R>>
+pub(crate) fn pipeline_appends<Sending, Replying>(
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
+    send: impl FnMut(AppendEntriesRequest<TypeConfig>) -> Sending + Send + 'static,
+) -> BoxStream<'static, AppendReply>
 where
-    R: Runtime,
     Sending: Future<Output = Replying> + Send + 'static,
-    Replying: Future<Output = AppendReply<R>> + Send + 'static,
+    Replying: Future<Output = AppendReply> + Send + 'static,
 {
     let unanswered = Unanswered::default();
     // This comes first, because openraft also remembers a request that is never sent.
@@ -65,7 +62,7 @@ where
 struct Unanswered(Arc<Mutex<VecDeque<Option<LogId>>>>);
 
 impl Unanswered {
-    fn add<R: Runtime>(&self, request: &AppendEntriesRequest<TypeConfig<R>>) {
+    fn add(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let last_entry = request.entries.last().map(|entry| entry.log_id);
         self.0.lock().push_back(last_entry.or(request.prev_log_id));
     }
@@ -80,9 +77,9 @@ impl Unanswered {
 
 /// Ends the stream before a request whose commit index is from a later term than the request itself. Such a request
 /// must not be sent, but openraft 0.10.0-alpha.37 can create it as the last request of a term.
-fn stop_before_late_commit<R: Runtime>(
-    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>>,
-) -> impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>> {
+fn stop_before_late_commit(
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>>,
+) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
     requests.take_while(|request| {
         let committed = request.leader_commit;
         let committed_in = committed.map(|committed| committed.leader_id.term);
@@ -91,9 +88,9 @@ fn stop_before_late_commit<R: Runtime>(
 }
 
 /// Ends the stream after a conflict, a higher vote or an error, because the requests after it no longer apply.
-fn stop_after_refusal<R: Runtime>(
-    replies: impl Stream<Item = AppendReply<R>> + Send + 'static,
-) -> BoxStream<'static, AppendReply<R>> {
+fn stop_after_refusal(
+    replies: impl Stream<Item = AppendReply> + Send + 'static,
+) -> BoxStream<'static, AppendReply> {
     let replies = stream::unfold(Some(replies.boxed()), |replies| async {
         let mut replies = replies?;
         let reply = replies.next().await?;
@@ -112,7 +109,6 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::runtime::Tokio;
     use crate::types::{NodeId, Vote};
 
     const TERM: u64 = 2;
@@ -137,8 +133,8 @@ mod tests {
 
     /// A pipeline to a follower whose replies the test gives.
     struct Pipeline {
-        replies: BoxStream<'static, AppendReply<Tokio>>,
-        sent: Arc<Mutex<VecDeque<oneshot::Sender<AppendReply<Tokio>>>>>,
+        replies: BoxStream<'static, AppendReply>,
+        sent: Arc<Mutex<VecDeque<oneshot::Sender<AppendReply>>>>,
     }
 
     impl Pipeline {
@@ -155,7 +151,7 @@ mod tests {
         }
 
         /// Answers the oldest request, and returns what openraft then sees.
-        fn answer(&mut self, reply: AppendReply<Tokio>) -> Option<AppendReply<Tokio>> {
+        fn answer(&mut self, reply: AppendReply) -> Option<AppendReply> {
             self.sent.lock().pop_front().unwrap().send(reply).unwrap();
             self.replies.next().now_or_never().flatten()
         }
@@ -214,7 +210,7 @@ mod tests {
             ..request(5, 5)
         };
         let requests = [None, Some(1), Some(2), Some(3), None].map(request);
-        let sent = stop_before_late_commit::<Tokio>(stream::iter(requests));
+        let sent = stop_before_late_commit(stream::iter(requests));
         assert_eq!(sent.count().await, 3);
     }
 }

@@ -6,18 +6,18 @@
 //! A *spare connection* is a connection that one node opens so that the other node can send requests on it. This helps
 //! if a firewall lets connections through in only one direction: see `spare_connections`.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core_shared::host_names::HostNames;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::channel::{Channel, Stream, WriteHalf};
@@ -221,7 +221,7 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
     done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-type Waiting = HashMap<u64, oneshot::Sender<Reply>>;
+type Waiting = BTreeMap<u64, oneshot::Sender<Reply>>;
 
 #[derive(Default)]
 struct Calls {
@@ -298,7 +298,7 @@ impl Connection {
             mut read, write, ..
         } = stream;
         let calls = Arc::new(Mutex::new(Calls {
-            waiting: Some(HashMap::new()),
+            waiting: Some(BTreeMap::new()),
             ..Calls::default()
         }));
         let (frames, queue) = mpsc::channel(WRITE_QUEUE);
@@ -317,6 +317,7 @@ impl Connection {
                 }
             };
             let ended: io::Result<()> = tokio::select! {
+                biased;
                 ended = reader => ended,
                 ended = write_frames(write, queue) => ended,
             };

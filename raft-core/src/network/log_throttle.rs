@@ -1,9 +1,10 @@
 //! Limits how often the same event is logged.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The same text is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@
 //!
 //! Two members can talk as long as one of them can open connections to the other: see `spare_connections`.
 
-pub(crate) mod append_stream;
+mod append_stream;
 mod certificate_files;
 mod channel;
 mod connection;
@@ -38,7 +38,7 @@ pub(crate) use frame::Received;
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use lost_entries::LostEntries;
 pub(crate) use messages::{ForwardedProposal, LeadersEntry, Reply, Request};
-pub(crate) use peer_links::{AddressResolver, Forward, PeerLink, PeerLinks};
+pub(crate) use peer_links::{AddressResolver, PeerLink, PeerLinks};
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{
     Acceptor, BootstrapHandler, Caller, Listener, Replies, serve_bootstrap, serve_peers,

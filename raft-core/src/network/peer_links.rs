@@ -5,7 +5,6 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -21,51 +20,6 @@ use crate::types::{Member, NodeId};
 
 /// More than fits into one packet, even on networks with jumbo frames.
 const LARGE_REQUEST_BYTES: usize = 10_000;
-
-/// Forwards proposals to the leader, over the real or the simulated network.
-pub(crate) trait Forward: Sync {
-    /// Sends a proposal to `leader`. Drops `held` when the proposal has left this node's memory.
-    ///
-    /// If the result is `None`, or the outer future is dropped, the proposal was certainly not sent. The inner future
-    /// completes only if the leader rejects the proposal, which is then in no log and never will be. Otherwise this
-    /// node learns the outcome when it applies the entry.
-    fn forward(
-        &self,
-        leader: NodeId,
-        proposal: ForwardedProposal,
-        trace: Option<TraceContext>,
-        held: Arc<dyn Send + Sync>,
-    ) -> BoxFuture<'_, Option<BoxFuture<'static, ProposeError>>>;
-}
-
-impl Forward for Arc<PeerLinks> {
-    fn forward(
-        &self,
-        leader: NodeId,
-        proposal: ForwardedProposal,
-        trace: Option<TraceContext>,
-        held: Arc<dyn Send + Sync>,
-    ) -> BoxFuture<'_, Option<BoxFuture<'static, ProposeError>>> {
-        Box::pin(async move {
-            let connection = self.link_to(leader)?.connection().await.ok()?;
-            let request = Request::Propose(proposal);
-            let sent = connection.send_proposal(&request, trace, held);
-            let mut answer = sent.await.ok()?;
-            let rejected: BoxFuture<'static, ProposeError> = Box::pin(async move {
-                // Keeps the connection open for the answer.
-                let _connection = connection;
-                match answer.wait().await {
-                    Some(Reply::NotProposed) => ProposeError::NotProposed,
-                    Some(Reply::Overloaded) => ProposeError::Overloaded,
-                    Some(Reply::DiskFull) => ProposeError::DiskFull,
-                    // The connection was lost, or the answer makes no sense.
-                    Some(_) | None => std::future::pending().await,
-                }
-            });
-            Some(rejected)
-        })
-    }
-}
 
 /// A connection to one member. It is opened when it is first needed, and opened again after it is lost.
 pub(crate) struct PeerLink {
@@ -154,6 +108,35 @@ impl PeerLinks {
     pub fn link_to(&self, node: NodeId) -> Option<Arc<PeerLink>> {
         let address = self.addresses.address_of(node)?;
         Some(self.shared_link(node, &address))
+    }
+
+    /// Sends a proposal to `leader`. Drops `held` when the proposal has left this node's memory.
+    ///
+    /// If the result is `None`, or the outer future is dropped, the proposal was certainly not sent. The inner future
+    /// completes only if the leader rejects the proposal, which is then in no log and never will be. Otherwise this
+    /// node learns the outcome when it applies the entry.
+    pub async fn forward(
+        &self,
+        leader: NodeId,
+        proposal: ForwardedProposal,
+        trace: Option<TraceContext>,
+        held: Arc<dyn Send + Sync>,
+    ) -> Option<impl Future<Output = ProposeError> + use<>> {
+        let connection = self.link_to(leader)?.connection().await.ok()?;
+        let request = Request::Propose(proposal);
+        let sent = connection.send_proposal(&request, trace, held);
+        let mut answer = sent.await.ok()?;
+        Some(async move {
+            // Keeps the connection open for the answer.
+            let _connection = connection;
+            match answer.wait().await {
+                Some(Reply::NotProposed) => ProposeError::NotProposed,
+                Some(Reply::Overloaded) => ProposeError::Overloaded,
+                Some(Reply::DiskFull) => ProposeError::DiskFull,
+                // The connection was lost, or the answer makes no sense.
+                Some(_) | None => std::future::pending().await,
+            }
+        })
     }
 
     /// Asks a member for its progress. `None` if it does not answer within `limit`.

@@ -23,7 +23,7 @@ use super::peer_links::{PeerLink, PeerLinks};
 use super::silence::Silence;
 use super::snapshot_transfers::SnapshotTransfers;
 use crate::metrics::SnapshotProgress;
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::blocking;
 use crate::storage::snapshots::{SnapshotData, SnapshotFile};
 use crate::types::{Member, NodeId, TypeConfig, Vote};
 
@@ -210,6 +210,7 @@ impl RaftNetworkV2<C> for Network {
         let connection = self.connection().await?;
         tracing::info!(%peer, index = last, "sending a snapshot");
         let sent = tokio::select! {
+            biased;
             closed = cancel => return Err(closed.into()),
             sent = send_snapshot(&connection, peer, vote, file, &transfers) => sent,
         };
@@ -262,7 +263,7 @@ async fn send_snapshot(
     let mut offset = 0;
     while offset < total {
         let source = file.clone();
-        let chunk = Tokio::blocking(move || {
+        let chunk = blocking(move || {
             let mut buffer = vec![0; CHUNK_BYTES];
             let read = source.read_at(&mut buffer, offset)?;
             buffer.truncate(read);
@@ -285,7 +286,7 @@ async fn send_snapshot(
         }
         Ok(other) => {
             // Check the file. Without this check, a damaged file would be sent and rejected forever.
-            if let Err(error) = Tokio::blocking(move || file.verify()).await {
+            if let Err(error) = blocking(move || file.verify()).await {
                 tracing::error!("{error}; a new one is taken. Check this node's disk");
                 transfers.report_damage();
             }

@@ -306,8 +306,9 @@ async fn serve_bootstrap_questions(
         }
     };
     tokio::select! {
-        ended = reader => ended,
+        biased;
         ended = writer => ended,
+        ended = reader => ended,
     }
 }
 

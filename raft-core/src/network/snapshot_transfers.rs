@@ -5,9 +5,10 @@
 //! again.
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// How long the log is kept after a transfer. After this time, either openraft is sending entries to the follower and
 /// keeps them itself, or a failed transfer has been restarted.

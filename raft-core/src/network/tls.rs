@@ -28,7 +28,7 @@ use super::log_throttle::LogThrottle;
 use super::peer_verifier::PeerVerifier;
 use crate::config::{MutualTls, Pem};
 use crate::metrics::CERTIFICATE_EXPIRY;
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::blocking;
 
 /// How often the files are read again, in addition to the reading for each new connection.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ impl Tls {
     /// The configuration for a new connection, after reloading changed files.
     pub(super) async fn current_configs(self: &Arc<Self>) -> io::Result<TlsConfigs> {
         let tls = self.clone();
-        Tokio::blocking(move || Ok(tls.reload_if_changed())).await
+        blocking(move || Ok(tls.reload_if_changed())).await
     }
 
     /// Reloads changed files regularly, so that the metrics and the log show which certificates the next connection

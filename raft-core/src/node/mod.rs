@@ -46,8 +46,8 @@ use crate::membership::{
     MembershipVersion,
 };
 use crate::metrics::count_outcome;
-use crate::network::{Listener, PeerLinks};
-use crate::runtime::{Runtime, Tokio};
+use crate::network::Listener;
+use crate::runtime::blocking;
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::log::LogStore;
@@ -84,7 +84,7 @@ impl<M: StateMachine> Deref for Node<M> {
 /// that uses this crate would compile openraft again.
 pub struct RaftNode {
     pub(crate) raft: Raft<TypeConfig, Applier>,
-    router: Arc<ProposalRouter<Arc<PeerLinks>>>,
+    router: Arc<ProposalRouter>,
     tracer: Option<Arc<dyn Tracer>>,
     reads: mpsc::Sender<Ask>,
     log: LogStore,
@@ -269,7 +269,7 @@ impl RaftNode {
         limit: Duration,
         deadline: std::time::Instant,
     ) -> BoxFuture<'_, ClusterView> {
-        let time_left = deadline.saturating_duration_since(std::time::Instant::now());
+        let time_left = deadline.saturating_duration_since(Instant::now().into_std());
         let limit = self.timing.get().allow_round_trip(limit).min(time_left);
         Box::pin(self.coordinator.health.fresh_view(limit, || self.status()))
     }
@@ -411,9 +411,8 @@ impl RaftNode {
                 self.coordinator
                     .require_version(version, deadline.into())
                     .await?;
-                let deadline = Tokio::instant(deadline);
                 self.router
-                    .propose(priority, command, deadline, trace)
+                    .propose(priority, command, deadline.into(), trace)
                     .await
             };
             let result = proposed.await;
@@ -571,7 +570,7 @@ impl RaftNode {
                 .collect(),
             taken_unix_ms,
         };
-        let info = Tokio::blocking(move || {
+        let info = blocking(move || {
             backup::write(out, &info, state)?;
             Ok(info)
         })

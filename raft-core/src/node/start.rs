@@ -9,6 +9,7 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::storage::RaftStateMachine;
+use rand::RngExt;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -43,7 +44,7 @@ use crate::network::{
     Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
     Silence, SnapshotTransfers, SpareKeeper, serve_peers,
 };
-use crate::runtime::Tokio;
+use crate::simulated_host::random;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::diverged_builds;
 use crate::storage::log::{LogStore, with_remedy};
@@ -106,6 +107,7 @@ impl RaftNode {
             }
         };
         tokio::select! {
+            biased;
             joined = joined => joined,
             why = self.wait_for_failure() => Err(StartError::Failed(why)),
         }
@@ -151,7 +153,7 @@ async fn start_parts(
     let mut cluster = bootstrap.run(&acceptor).await?;
 
     // Open what the node has stored, and make sure that no second cluster or process uses the same identity.
-    let pending = Arc::new(Pending::new(node, rand::random()));
+    let pending = Arc::new(Pending::new(node, random(RngExt::random)));
     let storage = open_storage(&config, directory_lock, machine.clone(), pending.clone()).await?;
     let (log, snapshots, mut applier) = storage;
     let timing = SharedTiming::new(Timing::new(
@@ -386,12 +388,14 @@ async fn open_storage(
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;
         log.hold_until_dropped(directory_lock);
-        let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone())
-            .map_err(|error| match MachineFailure::of(&error) {
-                Some(failure @ MachineFailure::Restore(_)) => {
-                    StartError::Failed(NodeFailure::Machine(failure.clone()))
+        let applier =
+            Applier::open(machine, pending, snapshots.clone(), log.clone()).map_err(|error| {
+                match MachineFailure::of(&error) {
+                    Some(failure @ MachineFailure::Restore(_)) => {
+                        StartError::Failed(NodeFailure::Machine(failure.clone()))
+                    }
+                    _ => with_remedy(error).into(),
                 }
-                _ => with_remedy(error).into(),
             })?;
         let applied = applier.applied.borrow_watched().index();
         log.check_covered_by(applied).map_err(with_remedy)?;

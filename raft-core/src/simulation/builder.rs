@@ -178,7 +178,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
     pub fn run(&self) -> Result<Summary, Box<Failure>> {
         let mut summary = Summary::default();
         for (&seed, &scenario) in iproduct!(&self.seeds, &self.scenarios) {
-            let world = World::new(seed);
+            let world = Arc::<World>::default();
             let violation = self.run_once(seed, scenario, &world, summary.runs == 0);
             let mut state = world.state();
             if let Some(violation) = violation {
@@ -213,7 +213,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         world.state().old_version = old.as_ref().map(|old| old.command_version());
         let inside = world.clone();
         run_with_limit(world, self.time_limit, move || {
-            simulate(seed, &inside, builds, async |cluster| {
+            simulate(seed, &inside, builds, async move |cluster| {
                 scenario.play(cluster, Length::Short).await;
             })
         });

@@ -1,27 +1,28 @@
 //! The three nodes of a run, and what a scenario can do to them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::type_config::TypeConfigExt;
-use openraft::type_config::alias::JoinHandleOf;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
 
-use super::clients::{Clients, PROPOSE_LIMIT};
-use super::memory_log::MemoryLog;
-use super::network::{Hosts, Wire};
-use super::process::Process;
+use super::answers::Answers;
+use super::process::{Process, after, serve};
 use super::replica::NewReplica;
 use super::violation::{Cause, Violation};
-use super::virtual_time::{C, Simulated};
-use super::world::{Endpoint, World, nodes};
-use crate::runtime::timeout_at;
-use crate::types::{Member, NodeId};
+use super::witness::Witness;
+use super::world::World;
+use crate::consensus::pending::Applied;
+use crate::error::{ProposeError, ReadError};
+use crate::node::Node;
+use crate::simulator::clock::{TICK, note};
+use crate::simulator::hosts::{NODES, NodeHost, Program, Simulator, Wanted, peer_address};
+use crate::types::NodeId;
 
-/// The longest allowed outage. In 28,000 crashes of all nodes, the longest outage was 2 s.
+pub(super) const PROPOSE_LIMIT: Duration = Duration::from_secs(2);
+/// The longest time without an acknowledged command, if a majority of the nodes works.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(5);
 
 /// The builds of the machine in a run.
@@ -33,98 +34,89 @@ pub(super) struct Builds {
 
 pub(super) struct Cluster {
     pub world: Arc<World>,
-    pub clients: Arc<Clients>,
+    pub simulator: Arc<Simulator>,
+    pub answers: Mutex<Answers>,
     builds: Builds,
     /// The nodes that start with the new build.
-    upgraded: BTreeSet<NodeId>,
-    hosts: Hosts,
+    upgraded: Mutex<BTreeSet<usize>>,
     folder: PathBuf,
-    lives: BTreeMap<NodeId, u64>,
-    /// The disks of nodes that do not run.
-    disks: BTreeMap<NodeId, MemoryLog>,
-    entries_lost: usize,
-}
-
-impl Drop for Cluster {
-    /// Each host refers to the others, so they would never be freed.
-    fn drop(&mut self) {
-        self.hosts.lock().clear();
-    }
+    /// The last process of each node that has got through its start.
+    processes: Mutex<BTreeMap<usize, Process>>,
 }
 
 impl Cluster {
-    pub fn new(world: Arc<World>, builds: Builds, folder: &Path) -> Self {
-        Self {
-            clients: Clients::new(world.clone()),
+    pub fn new(world: Arc<World>, builds: Builds, folder: PathBuf) -> Arc<Self> {
+        Arc::new(Self {
             world,
+            simulator: Arc::default(),
+            answers: Mutex::default(),
             builds,
-            upgraded: BTreeSet::new(),
-            hosts: Hosts::default(),
-            folder: folder.to_owned(),
-            lives: BTreeMap::new(),
-            disks: nodes().map(|node| (node, MemoryLog::default())).into(),
-            entries_lost: 0,
-        }
+            upgraded: Mutex::default(),
+            folder,
+            processes: Mutex::default(),
+        })
     }
 
-    pub async fn initialize(&mut self) {
-        for node in nodes() {
-            self.restart(node).await;
-        }
-        let members = nodes().map(|node| (node, Member::default()));
-        let first = self.process(NodeId(1));
-        let begun = first.raft.initialize(BTreeMap::from(members)).await;
-        begun.unwrap();
-    }
-
-    /// Lets everything recover, and checks the states of all nodes.
-    pub async fn finish(&mut self, clients: Vec<JoinHandleOf<C, ()>>) {
-        self.heal().await;
-        self.clients.stop(clients).await;
-        self.settle().await;
-        self.check();
-        for node in nodes() {
-            self.crash(node).await;
-        }
-    }
-
-    pub fn process(&self, node: NodeId) -> Arc<Process> {
-        self.clients.process_of(node).unwrap()
-    }
-
-    pub async fn restart(&mut self, node: NodeId) {
-        let Some(disk) = self.disks.remove(&node) else {
-            return;
-        };
-        let life = self.lives.entry(node).or_insert(0);
-        *life += 1;
-        let endpoint = Endpoint { node, life: *life };
-        let folder = self.folder.join(node.to_string());
+    pub fn program(self: Arc<Self>, host: Arc<NodeHost>) -> Program {
+        let node = host.node;
         let new_replica = match &self.builds.old {
-            Some(old) if !self.upgraded.contains(&node) => old,
+            Some(old) if !self.upgraded.lock().contains(&node) => old,
             _ => &self.builds.new,
         };
-        let replica = match new_replica(node) {
-            Ok(replica) => replica,
-            Err(wrong) => self.world.fail(wrong).await,
+        let replica = new_replica(NodeId(node as u64 + 1));
+        if self.processes.lock().contains_key(&node) {
+            self.world.state().crashes += 1;
+        }
+        let main = async move {
+            let (world, folder) = (self.world.clone(), self.folder.clone());
+            let started = |process| drop(self.processes.lock().insert(node, process));
+            match replica {
+                Ok(replica) => serve(world, host, folder, replica, started).await,
+                Err(wrong) => world.record(wrong),
+            }
         };
-        let wire = Wire {
-            world: self.world.clone(),
-            hosts: self.hosts.clone(),
-            from: endpoint,
-        };
-        let process = Process::start(wire, replica, disk, &folder).await;
-        self.clients.processes.lock().insert(node, process);
+        Program {
+            peer_address: peer_address(node),
+            main: Box::pin(main),
+            around_turn: Box::new(|turn| turn()),
+        }
     }
 
-    pub async fn crash(&mut self, node: NodeId) {
-        let Some(process) = self.clients.processes.lock().remove(&node) else {
-            return;
-        };
-        let (disk, lost) = process.crash().await;
-        self.disks.insert(node, disk);
-        self.entries_lost += lost;
-        self.world.state().crashes += 1;
+    /// `None` while the node is down or starts.
+    pub fn try_process(&self, node: usize) -> Option<Process> {
+        let process = self.processes.lock().get(&node).cloned();
+        process.filter(|process| process.node().is_some())
+    }
+
+    /// Waits until the node has started.
+    pub async fn process(&self, node: usize) -> Process {
+        eventually(|| self.try_process(node)).await
+    }
+
+    pub async fn kill(&self, node: usize) {
+        self.simulator.host(node).wanted = Wanted::Killed;
+        sleep(TICK).await;
+    }
+
+    /// Starts the nodes, and waits until each has applied the membership with which the first has begun the cluster.
+    pub async fn begin(&self) {
+        self.start_all().await;
+        for node in NODES {
+            let process = self.process(node).await;
+            let applied =
+                process.run(async |node| node.wait_applied(1, after(LONGEST_OUTAGE)).await);
+            let applied = applied.await.unwrap_or(Err(ReadError::Behind));
+            self.world.or_fail("the bootstrap", applied).await;
+        }
+    }
+
+    async fn start_all(&self) {
+        for node in NODES {
+            self.simulator.host(node).wanted = Wanted::Running;
+        }
+        for node in NODES {
+            self.process(node).await;
+        }
     }
 
     pub fn has_old_build(&self) -> bool {
@@ -132,216 +124,154 @@ impl Cluster {
     }
 
     /// Restarts a node with the build that it does not have.
-    pub async fn change_build(&mut self, node: NodeId) {
-        self.crash(node).await;
-        let change = if self.upgraded.remove(&node) {
-            "goes back to the old build"
+    pub async fn change_build(&self, node: usize) {
+        self.kill(node).await;
+        if self.upgraded.lock().remove(&node) {
+            note(format_args!("n{node} goes back to the old build"));
         } else {
-            self.upgraded.insert(node);
-            "is upgraded"
-        };
-        self.world.note(format_args!("n{} {change}", node.0));
-        self.restart(node).await;
+            self.upgraded.lock().insert(node);
+            note(format_args!("n{node} is upgraded"));
+        }
+        self.start_all().await;
     }
 
     /// Allows the commands of the new build.
     pub fn raise_version(&self) {
-        self.world.note("the version of commands rises");
+        note("the version of commands rises");
         let mut state = self.world.state();
         state.old_version = None;
         state.applied_before_raise = Some(state.applied.len());
     }
 
-    pub async fn take_snapshot(&self, node: NodeId) {
-        if let Some(process) = self.clients.process_of(node)
-            && let Err(fatal) = process.raft.trigger().snapshot().await
+    pub async fn take_snapshot(&self, node: usize) {
+        let process = self.process(node).await;
+        let triggered = process.run(async |node| node.trigger_snapshot().await);
+        if let Some(Err(why)) = triggered.await {
+            self.world.violation(format!("n{node}: {why}"));
+        }
+    }
+
+    /// Waits until a node considers itself the leader, and returns that node.
+    pub async fn leader(&self) -> usize {
+        eventually(|| self.simulator.leader()).await
+    }
+
+    /// Proposes the next command at a node, and records what its client is told.
+    pub async fn propose(
+        &self,
+        node: usize,
+        limit: Duration,
+    ) -> Result<Applied<u64>, ProposeError> {
+        let process = self.try_process(node).ok_or(ProposeError::NotProposed)?;
+        let command = self.answers.lock().next();
+        let result = process.propose(command, limit).await;
+        note(format_args!("n{node} answers {command}: {result:?}"));
+        if let Ok(applied) = &result
+            && applied.response != command
         {
-            self.world.violation(format!("n{}: {fatal}", node.0));
+            let wrong = format!("command {command} was answered as {applied:?}");
+            self.world.violation(wrong);
         }
-    }
-
-    pub async fn heal(&mut self) {
-        self.world.note("everything heals");
-        self.world.reconnect();
-        for node in nodes() {
-            self.restart(node).await;
-            self.process(node)
-                .disk_hangs
-                .store(false, Ordering::Relaxed);
-        }
-    }
-
-    /// Waits until a running node considers itself the leader, and returns that node.
-    pub async fn leader(&self) -> NodeId {
-        let leads = |node: &NodeId| {
-            let process = self.clients.process_of(*node);
-            process.is_some_and(|process| process.raft.is_leader())
-        };
-        loop {
-            if let Some(leader) = nodes().into_iter().find(leads) {
-                return leader;
-            }
-            C::sleep(Duration::from_millis(20)).await;
-        }
+        self.answers.lock().add(command, &result);
+        result
     }
 
     /// Proposes commands at `node` until one is acknowledged, and returns its index.
-    pub async fn commit_at(&self, node: NodeId) -> u64 {
+    pub async fn commit_at(&self, node: usize) -> u64 {
         loop {
-            let command = self.clients.outcomes().next();
-            let proposed = self.process(node).propose(command, PROPOSE_LIMIT).await;
-            self.clients.outcomes().add(command, &proposed);
-            if let Ok(applied) = proposed {
-                return applied.index;
+            match self.propose(node, PROPOSE_LIMIT).await {
+                Ok(applied) => return applied.index,
+                Err(_) => sleep(10 * TICK).await,
             }
         }
     }
 
     /// Waits until this many more proposals were acknowledged.
     pub async fn wait_for_acknowledged(&self, more: usize) {
-        let count = || self.clients.outcomes().acknowledged.len();
+        let count = || self.answers.lock().acknowledged.len();
         let until = count() + more;
-        while count() < until {
-            C::sleep(Duration::from_millis(10)).await;
-        }
+        eventually(|| (count() >= until).then_some(())).await;
     }
 
     /// Records a violation unless a proposal is acknowledged within [`LONGEST_OUTAGE`].
     pub async fn check_service(&self) {
-        let until = C::now() + LONGEST_OUTAGE;
-        let acknowledged = timeout_at::<Simulated, _>(until, self.wait_for_acknowledged(1)).await;
-        if acknowledged.is_none() {
+        let acknowledged = timeout(LONGEST_OUTAGE, self.wait_for_acknowledged(1));
+        if acknowledged.await.is_err() {
             let late = format!("nothing was acknowledged for {LONGEST_OUTAGE:?}");
             self.world.violation(late);
         }
     }
 
-    /// Makes the disk of a node hang, or makes a hanging disk work again.
-    fn toggle_disk(&self, node: NodeId) {
-        if let Some(process) = self.clients.process_of(node) {
-            let hangs = !process.disk_hangs.load(Ordering::Relaxed);
-            self.world
-                .note(format_args!("the disk of n{} hangs: {hangs}", node.0));
-            process.disk_hangs.store(hangs, Ordering::Relaxed);
-        }
-    }
-
-    /// Drops all messages in one direction between the leader and one or both followers.
-    pub async fn cut_one_way(&self) {
-        let leader = self.leader().await;
-        let others = nodes().into_iter().filter(|node| *node != leader);
-        let count = self.world.number(1..3) as usize;
-        let is_to_leader = self.world.chance(0.5);
-        for other in others.take(count) {
-            if is_to_leader {
-                self.world.cut(other, leader);
-            } else {
-                self.world.cut(leader, other);
-            }
-        }
-    }
-
-    /// Causes a random fault or a snapshot on `node`, or lets the nodes recover.
-    pub async fn random_fault(&mut self, node: NodeId) {
-        let other = NodeId(self.world.number(1..4));
-        let down = self.disks.len();
-        match self.world.number(0..10) {
-            0 | 1 => self.world.isolate(node, &nodes()),
-            2 if node != other => self.world.cut(node, other),
-            // Usually at most two nodes are down, rarely all three.
-            3 | 4 if down < 2 || self.world.chance(0.2) => self.crash(node).await,
-            5 => self.toggle_disk(node),
-            6 => self.take_snapshot(node).await,
-            7 => {
-                for node in nodes() {
-                    self.restart(node).await;
-                }
-            }
-            _ => self.heal().await,
-        }
-    }
-
     /// Lets the leader transfer its leadership to a follower.
     pub async fn hand_over(&self) {
-        let leader = self.process(self.leader().await);
-        let command = leader.machine.read().replica.before_handover();
-        match command {
-            Ok(Some(command)) => {
-                let number = self.clients.outcomes().next();
-                let proposed = leader.propose_command(number, command, PROPOSE_LIMIT).await;
-                self.clients.outcomes().add(number, &proposed);
+        let leader = self.process(self.leader().await).await;
+        let transfer = leader.run(async |node| {
+            let deadline = after(LONGEST_OUTAGE);
+            node.transfer_leadership(None, deadline).await.map(drop)
+        });
+        let result = transfer.await;
+        note(format_args!("the leader hands over: {result:?}"));
+    }
+
+    /// Waits until all nodes have applied the same entries, and checks their states. No client may be running.
+    pub async fn check(&self) {
+        self.start_all().await;
+        let last = self.commit_at(NODES[0]).await;
+        // Proposals that nobody waits for may still arrive.
+        let nodes = eventually(|| {
+            let nodes = NODES.map(|node| self.try_process(node)?.node());
+            let nodes: Vec<_> = nodes.into_iter().collect::<Option<_>>()?;
+            let newest = *self.world.state().applied.last_key_value()?.0;
+            let place = |node: &Node<Witness>| node.read(|it| Some(it.seen.last()?.0));
+            (newest.0 >= last && nodes.iter().all(|it| place(it) == Some(newest))).then_some(nodes)
+        });
+        let nodes = nodes.await;
+        nodes[0].read(|first| {
+            for other in &nodes[1..] {
+                other.read(|other| self.compare(first, other));
             }
+            self.answers.lock().check(&self.world, &first.seen);
+        });
+    }
+
+    fn compare(&self, one: &Witness, other: &Witness) {
+        let nodes = format!("n{} and n{}", one.node, other.node);
+        if one.seen != other.seen {
+            let wrong = format!("{nodes} have applied different commands");
+            self.world.violation(wrong);
+        }
+        match other.replica.difference(&*one.replica) {
             Ok(None) => {}
-            Err(wrong) => return self.world.record(wrong),
-        }
-        let next = NodeId(1 + (leader.endpoint.node.0 + self.world.number(0..2)) % 3);
-        self.world.note(format_args!(
-            "{} hands over to n{}",
-            leader.endpoint, next.0
-        ));
-        let triggered = leader.raft.trigger().transfer_leader(next).await;
-        self.world.or_fail("a handover", triggered).await;
-    }
-
-    /// Waits until every node has applied everything.
-    pub async fn settle(&self) {
-        let last = loop {
-            // Proposals that nobody waits for may still arrive.
-            C::sleep(PROPOSE_LIMIT).await;
-            let command = self.clients.outcomes().next();
-            let first = self.process(NodeId(1));
-            let proposed = first.propose(command, PROPOSE_LIMIT).await;
-            self.clients.outcomes().add(command, &proposed);
-            if let Ok(applied) = proposed {
-                break applied.index;
-            }
-        };
-        for node in nodes() {
-            let mut applied = self.process(node).router.applied.clone();
-            let reached = applied.wait_until(move |applied| applied.index() >= Some(last));
-            if reached.await.is_err() {
-                self.world.violation(format!("n{} has stopped", node.0));
-            }
-        }
-    }
-
-    /// Checks that all nodes hold the same state, and that it agrees with what the clients were told.
-    fn check(&self) {
-        let [first, others @ ..] = nodes().map(|node| self.process(node));
-        let first = first.machine.read();
-        for other in others {
-            let (node, other) = (other.endpoint.node.0, other.machine.read());
-            if other.seen != first.seen {
+            Ok(Some(how)) => {
+                let message = format!("{nodes} hold different states: {how}");
                 self.world
-                    .violation(format!("n{node} and n1 have applied different commands"));
+                    .record(Violation::new(Cause::NodesDiffer, message));
             }
-            match other.replica.difference(&*first.replica) {
-                Ok(None) => {}
-                Ok(Some(how)) => {
-                    let message = format!("n{node} and n1 hold different states: {how}");
-                    self.world
-                        .record(Violation::new(Cause::NodesDiffer, message));
-                }
-                Err(wrong) => self.world.record(wrong),
-            }
+            Err(wrong) => self.world.record(wrong),
         }
-        self.clients.check(&first.seen);
     }
 
     pub fn summary(&self) -> String {
-        let outcomes = self.clients.outcomes();
-        let state = self.world.state();
+        let (answers, state) = (self.answers.lock(), self.world.state());
         format!(
-            "{} acknowledged, {} unknown, {} refused; {} leaders, {} crashes that lost {} entries, \
-             {} snapshots restored; {} lines of trace",
-            outcomes.acknowledged.len(),
-            outcomes.unknown.len(),
-            outcomes.refused.len(),
+            "{} acknowledged, {} unknown, {} refused; {} leaders, {} crashes, {} snapshots restored; {} lines of trace",
+            answers.acknowledged.len(),
+            answers.unknown.len(),
+            answers.refused.len(),
             state.leaders.len(),
             state.crashes,
-            self.entries_lost,
             state.snapshots_installed,
             state.trace.len(),
         )
+    }
+}
+
+/// Calls `find` in each tick, until it returns `Some`.
+async fn eventually<T>(find: impl Fn() -> Option<T>) -> T {
+    loop {
+        match find() {
+            Some(found) => return found,
+            None => sleep(TICK).await,
+        }
     }
 }

@@ -1,77 +1,75 @@
 //! Scenarios that test the library itself. They say nothing about a state machine.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::type_config::TypeConfigExt;
+use tokio::time::{sleep, timeout};
 
-use super::clients::PROPOSE_LIMIT;
-use super::cluster::Cluster;
-use super::virtual_time::C;
-use super::world::nodes;
+use super::cluster::{Cluster, PROPOSE_LIMIT};
 use crate::consensus::reads::read_index;
-use crate::types::NodeId;
+use crate::simulator::clock::note;
+use crate::simulator::faults::{both_ways, links_to_peers, reversed};
+use crate::simulator::hosts::{Disk, NODES};
+use crate::simulator::network::Disturbance;
 
 /// A leader stops before it has applied its first entry, while a proposal waits for it.
-pub(super) async fn stop_a_leader_that_has_applied_nothing(cluster: &mut Cluster) {
-    let first = cluster.leader().await;
-    for node in nodes() {
-        let process = cluster.process(node);
-        process.disk_hangs.store(true, Ordering::Relaxed);
-    }
-    cluster.crash(first).await;
+pub(super) async fn stop_a_leader_that_has_applied_nothing(cluster: &Cluster) {
+    cluster.kill(cluster.leader().await).await;
     let next = cluster.leader().await;
-    let process = cluster.process(next);
-    let proposal = C::spawn(async move { process.propose(1, PROPOSE_LIMIT).await });
-    C::sleep(PROPOSE_LIMIT / 10).await;
-    cluster.crash(next).await;
-    let result = proposal.await.unwrap();
-    cluster.world.note(format_args!("answered {result:?}"));
-    C::sleep(PROPOSE_LIMIT).await;
+    for node in NODES {
+        cluster.simulator.host(node).disk = Disk::Hangs;
+    }
+    let kill = async {
+        sleep(PROPOSE_LIMIT / 10).await;
+        cluster.kill(next).await;
+    };
+    let (result, ()) = tokio::join!(cluster.propose(next, PROPOSE_LIMIT), kill);
+    note(format_args!("answered {result:?}"));
+    sleep(PROPOSE_LIMIT).await;
 }
 
 /// Makes a proposal on a leader that has long been partitioned from the other nodes.
-pub(super) async fn propose_to_a_leader_that_is_cut_off(cluster: &mut Cluster) {
+pub(super) async fn propose_to_a_leader_that_is_cut_off(cluster: &Cluster) {
     let leader = cluster.leader().await;
-    cluster.world.isolate(leader, &nodes());
-    C::sleep(PROPOSE_LIMIT).await;
-    cluster.world.note("here it comes");
-    let result = cluster.process(leader).propose(1, PROPOSE_LIMIT).await;
-    cluster.world.note(format_args!("answered {result:?}"));
+    let links = both_ways(links_to_peers(leader));
+    let _cut = cluster.simulator.hold_back(&links);
+    sleep(PROPOSE_LIMIT).await;
+    note("here it comes");
+    let result = cluster.propose(leader, PROPOSE_LIMIT).await;
+    note(format_args!("answered {result:?}"));
 }
 
 /// Cuts a leader off while acknowledgements are on their way to it. They arrive after the next leader has committed a
 /// command, and while a read waits at the old leader. The read must not miss that command.
-pub(super) async fn read_at_a_replaced_leader(cluster: &mut Cluster) {
-    let world = cluster.world.clone();
-    let step = Duration::from_millis(20);
+pub(super) async fn read_at_a_replaced_leader(cluster: &Cluster) {
+    let (simulator, step) = (&cluster.simulator, Duration::from_millis(20));
     for _ in 0..5 {
-        cluster.commit_at(NodeId(1)).await;
-        let old = cluster.process(cluster.leader().await);
-        let leader = old.endpoint.node;
-        let followers: Vec<NodeId> = nodes().into_iter().filter(|node| *node != leader).collect();
-        let links = followers.iter().map(|follower| (*follower, leader));
-        world.state().held_replies.extend(links);
-        // The followers store this command. Its late commit makes the old leader send appends without entries.
-        let command = cluster.clients.outcomes().next();
-        let proposed = old.propose(command, step).await;
-        cluster.clients.outcomes().add(command, &proposed);
-        world.isolate(leader, &nodes());
-        let committed = cluster.commit_at(followers[0]).await;
-        let read = C::spawn(async move { read_index(&old.raft).await });
-        for follower in followers {
-            C::sleep(step).await;
-            world.state().held_replies.remove(&(follower, leader));
+        for node in NODES {
+            cluster.commit_at(node).await;
         }
-        if let Ok(index) = read.await.unwrap()
+        let leader = cluster.leader().await;
+        let outwards = links_to_peers(leader);
+        let inwards = reversed(&outwards);
+        let replies = simulator.hold_back(&inwards);
+        let network = &simulator.network;
+        let _requests = network.disturb_all(&inwards, Disturbance::HoldsBackRequests);
+        // The followers store this command. Its late commit makes the old leader send appends without entries.
+        let _unknown = cluster.propose(leader, step).await;
+        let _outwards = simulator.hold_back(&outwards);
+        let committed = cluster.commit_at((leader + 1) % NODES.len()).await;
+        let old = cluster.process(leader).await;
+        let read = old.run(async |node| timeout(PROPOSE_LIMIT, read_index(&node.raft)).await);
+        let deliver = async {
+            for link in replies {
+                sleep(step).await;
+                drop(link);
+            }
+        };
+        if let (Some(Ok(Ok(index))), ()) = tokio::join!(read, deliver)
             && index < committed
         {
-            world.violation(format!(
-                "a read at {index} misses the command at {committed}"
-            ));
+            let stale = format!("a read at {index} misses the command at {committed}");
+            cluster.world.violation(stale);
         }
-        cluster.heal().await;
-        cluster.settle().await;
     }
-    cluster.finish(Vec::new()).await;
+    cluster.check().await;
 }

@@ -36,9 +36,9 @@
 //!
 //! # How it works
 //!
-//! A *run* is one seed in one [`Scenario`]. The nodes run in one thread, on virtual time, with the production code for
-//! Raft, proposals, applying and snapshots. The network, the log and the bootstrap are simulated. The seed determines
-//! all delays, losses, faults and commands, so it repeats the run with the same build.
+//! A *run* is one seed in one [`Scenario`]. The nodes run in one thread, on virtual time. They are the production
+//! code, from their start on. Sockets and the timing of disks are simulated, and the files are in a temporary folder.
+//! The seed determines all delays, faults and commands, so it repeats the run with the same build.
 //!
 //! Then the log of the run is applied to further machines, whose responses and states must be equal: to two machines
 //! at once, to one a second later, and to machines that are restored from their snapshots again and again.
@@ -58,10 +58,8 @@ mod library_scenarios;
 mod runner;
 mod scenario;
 
-mod clients;
+mod answers;
 mod cluster;
-mod memory_log;
-mod network;
 mod process;
 mod witness;
 mod world;
@@ -74,7 +72,6 @@ mod upgrade;
 
 mod random;
 mod violation;
-mod virtual_time;
 
 pub use builder::Simulation;
 pub use outcome::{Failure, Summary};

@@ -43,7 +43,7 @@ pub struct Failure {
     pub entry: Option<EntryContext>,
     /// The last commands with their responses, or the end of the trace. Oldest first.
     pub last_steps: Vec<String>,
-    /// Every message, fault and applied command of the run, with its virtual time in seconds. It is not printed.
+    /// Every fault, election and applied command of the run, with its virtual time in seconds. It is not printed.
     pub trace: Vec<String>,
 }
 

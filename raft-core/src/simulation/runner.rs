@@ -1,22 +1,17 @@
 //! Runs one scenario with one seed, in a thread of its own.
-//!
-//! The functions here are generic, and what they call in the cluster is `async`. So openraft is compiled for virtual
-//! time only in programs that run a simulation, and not in every build that has the feature.
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
-use openraft::type_config::TypeConfigExt;
-use openraft_rt_sim::SimRuntime;
+use tokio::time::timeout;
 
 use super::cluster::{Builds, Cluster};
 use super::violation::{Cause, Violation, catch, check};
-use super::virtual_time::{C, Simulated};
 use super::world::World;
-use crate::runtime::timeout_at;
+use crate::simulator::clock::trace_with;
+use crate::simulator::random;
 
 /// The limit of virtual time. No correct run needs this much.
 const MAX_VIRTUAL_TIME: Duration = Duration::from_secs(600);
@@ -33,7 +28,6 @@ pub(super) fn run_with_limit<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Violation> + Send + 'static,
 ) -> Option<T> {
     let (done, finished) = sync_channel(1);
-    // An assertion in openraft panics, and so does the runtime's check for tasks that spin or deadlock.
     let guarded = move || {
         done.send(catch(Cause::Cluster, "the simulation", work))
             .is_ok()
@@ -49,34 +43,35 @@ pub(super) fn run_with_limit<T: Send + 'static>(
     result.flatten().map_err(|wrong| world.record(wrong)).ok()
 }
 
-/// Runs a scenario until its end or the first violation. Returns numbers about the run, for people.
+/// Runs a scenario until its end or the first violation. Returns numbers about the run, for people. This thread
+/// must be new.
 pub(super) fn simulate(
     seed: u64,
     world: &Arc<World>,
     builds: Builds,
-    scenario: impl AsyncFnOnce(&mut Cluster),
+    scenario: impl AsyncFnOnce(&Cluster) + 'static,
 ) -> Result<String, Violation> {
-    let what = "creating a folder for snapshots";
+    let what = "creating a folder for the nodes";
     let folder = check(Cause::Cluster, what, tempfile::tempdir)?;
-    let mut cluster = Cluster::new(world.clone(), builds, folder.path());
-    let mut runtime = SimRuntime::with_seed(seed);
-    let done = runtime.block_on(async {
-        let until = C::now() + MAX_VIRTUAL_TIME;
+    random::set_seed(seed);
+    let tracing = world.clone();
+    trace_with(move |line| tracing.state().trace.push(line));
+    let cluster = Cluster::new(world.clone(), builds, folder.path().to_owned());
+    let shared = cluster.clone();
+    let clients = async move {
         let whole_run = async {
-            cluster.initialize().await;
-            scenario(&mut cluster).await;
+            shared.begin().await;
+            scenario(&shared).await;
         };
-        tokio::select! {
-            biased;
-            () = world.wait_for_violation() => Some(()),
-            done = timeout_at::<Simulated, _>(until, whole_run) => done,
+        if timeout(MAX_VIRTUAL_TIME, whole_run).await.is_err() {
+            let late = format!("not done after {MAX_VIRTUAL_TIME:?} of virtual time");
+            shared.world.violation(late);
         }
-    });
-    if done.is_none() {
-        world.violation(format!(
-            "not done after {MAX_VIRTUAL_TIME:?} of virtual time"
-        ));
-    }
-    drop(runtime);
+    };
+    cluster.simulator.run(
+        clients,
+        |host| cluster.clone().program(host),
+        || !world.state().violations.is_empty(),
+    );
     Ok(cluster.summary())
 }

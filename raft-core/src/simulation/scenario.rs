@@ -1,20 +1,26 @@
 //! The scenarios for state machines. Each causes load and faults, lets the nodes recover, and checks their states.
 
-use openraft::type_config::TypeConfigExt;
+use std::cell::Cell;
+use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::virtual_time::C;
-use super::world::nodes;
-use crate::types::NodeId;
+use futures::future::join_all;
+use strum::IntoEnumIterator;
+use tokio::time::sleep;
 
+use super::cluster::{Cluster, PROPOSE_LIMIT};
+use crate::simulator::faults::{Fault, links_to_peers, reversed};
+use crate::simulator::hosts::NODES;
+use crate::simulator::random;
+
+const CLIENTS: usize = 4;
 /// The maximum number of new leaders while messages are lost in one direction.
 const MAX_LEADER_CHANGES: usize = 3;
 
-/// The faults of a run. In every scenario, four clients propose commands, and some messages are slow or lost.
+/// The faults of a run. In every scenario, four clients propose commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Scenario {
-    /// Partitions, power cuts, disks that hang and snapshots, on any node.
+    /// Partitions, slow links, pauses, power cuts, disks that hang and snapshots, on any node.
     RandomFaults,
     /// All nodes lose power, again and again. They start from their snapshots and logs.
     AllNodesCrash,
@@ -44,37 +50,52 @@ impl Scenario {
         Self::Handovers,
     ];
 
-    pub(super) async fn play(self, cluster: &mut Cluster, length: Length) {
+    pub(super) async fn play(self, cluster: &Cluster, length: Length) {
         let rounds = |short, long| match length {
             Length::Short => short,
             Length::Long => long,
         };
-        let clients = cluster.clients.start().await;
-        if cluster.has_old_build() {
-            upgrade(cluster).await;
-        }
-        match self {
-            Self::RandomFaults => inject_random_faults(cluster, rounds(12, 20)).await,
-            Self::AllNodesCrash => crash_all(cluster, rounds(6, 20)).await,
-            Self::OneWayCuts => cut_one_way(cluster, rounds(1, 10)).await,
-            Self::TroubledFollowers => trouble_followers(cluster, rounds(3, 30)).await,
-            Self::Handovers => hand_over(cluster, rounds(4, 20)).await,
-        }
-        cluster.finish(clients).await;
+        let is_over = Cell::new(false);
+        let faults = async {
+            if cluster.has_old_build() {
+                upgrade(cluster).await;
+            }
+            match self {
+                Self::RandomFaults => inject_random_faults(cluster, rounds(5, 15)).await,
+                Self::AllNodesCrash => crash_all(cluster, rounds(4, 20)).await,
+                Self::OneWayCuts => cut_one_way(cluster, rounds(1, 10)).await,
+                Self::TroubledFollowers => trouble_followers(cluster, rounds(2, 15)).await,
+                Self::Handovers => hand_over(cluster, rounds(4, 20)).await,
+            }
+            is_over.set(true);
+        };
+        let clients = join_all((0..CLIENTS).map(|_| run_client(cluster, &is_over)));
+        tokio::join!(faults, clients);
+        cluster.check().await;
+    }
+}
+
+/// Proposes commands one after the other, each at a random node. After a failure, uses the next node instead.
+async fn run_client(cluster: &Cluster, is_over: &Cell<bool>) {
+    let mut next = None;
+    while !is_over.get() {
+        sleep(random::millis(1..30)).await;
+        let node = next.unwrap_or_else(|| random::one_of(&NODES));
+        let result = cluster.propose(node, PROPOSE_LIMIT).await;
+        next = result.is_err().then_some((node + 1) % NODES.len());
     }
 }
 
 /// Upgrades one node at a time, with faults in between. The first node also goes back once.
-async fn upgrade(cluster: &mut Cluster) {
-    let mut order = nodes();
-    order.rotate_left(cluster.world.number(0..3) as usize);
+async fn upgrade(cluster: &Cluster) {
+    let mut order = NODES;
+    order.rotate_left(random::one_of(&NODES));
     let [first, second, last] = order;
     for (step, node) in [first, first, first, second, last].into_iter().enumerate() {
-        inject_random_faults(cluster, 2).await;
-        cluster.heal().await;
+        inject_any_fault(cluster, random::one_of(&NODES)).await;
         cluster.wait_for_acknowledged(10).await;
         // Each build reads a snapshot of the other at least once.
-        if step < 2 || cluster.world.chance(0.5) {
+        if step < 2 || random::chance(0.5) {
             cluster.take_snapshot(node).await;
         }
         cluster.wait_for_acknowledged(10).await;
@@ -83,64 +104,89 @@ async fn upgrade(cluster: &mut Cluster) {
     cluster.raise_version();
 }
 
-async fn inject_random_faults(cluster: &mut Cluster, rounds: usize) {
+async fn inject_any_fault(cluster: &Cluster, node: usize) {
+    // These clients have no connections.
+    let faults: Vec<Fault> = Fault::iter()
+        .filter(|fault| *fault != Fault::HoldClientLinks)
+        .collect();
+    let (fault, duration) = (random::one_of(&faults), random::millis(50..1_500));
+    cluster.simulator.inject(fault, node, duration).await;
+}
+
+async fn inject_random_faults(cluster: &Cluster, rounds: usize) {
     for _ in 0..rounds {
-        C::sleep(cluster.world.millis(50..1_200)).await;
-        let node = NodeId(cluster.world.number(1..4));
-        cluster.random_fault(node).await;
+        cluster.wait_for_acknowledged(30).await;
+        if random::chance(0.3) {
+            cluster.take_snapshot(random::one_of(&NODES)).await;
+        }
+        let inject = async || {
+            sleep(random::millis(0..300)).await;
+            inject_any_fault(cluster, random::one_of(&NODES)).await;
+        };
+        tokio::join!(inject(), inject());
     }
 }
 
 /// After each restart, the nodes must soon serve clients again.
-async fn crash_all(cluster: &mut Cluster, rounds: usize) {
+async fn crash_all(cluster: &Cluster, rounds: usize) {
     for _ in 0..rounds {
-        C::sleep(cluster.world.millis(0..1_000)).await;
-        for node in nodes() {
-            cluster.crash(node).await;
-        }
-        for node in nodes() {
-            C::sleep(cluster.world.millis(0..300)).await;
-            cluster.restart(node).await;
-        }
+        sleep(random::millis(0..1_000)).await;
+        let cut_power = |node| {
+            let down = random::millis(2..300);
+            cluster.simulator.inject(Fault::PowerCut, node, down)
+        };
+        join_all(NODES.map(cut_power)).await;
         cluster.check_service().await;
     }
 }
 
 /// Clients must still be served soon, and the leader must not keep changing.
-async fn cut_one_way(cluster: &mut Cluster, rounds: usize) {
+async fn cut_one_way(cluster: &Cluster, rounds: usize) {
     for _ in 0..rounds {
         cluster.wait_for_acknowledged(20).await;
-        cluster.cut_one_way().await;
+        let mut links = links_to_peers(cluster.leader().await);
+        links.truncate(random::one_of(&[1, 2]));
+        let links = random::one_of(&[reversed(&links), links]);
+        let _cut = cluster.simulator.hold_back(&links);
         let terms_before = cluster.world.state().leaders.len();
-        for _ in 0..20 {
+        for _ in 0..10 {
             cluster.check_service().await;
-            C::sleep(cluster.world.millis(0..500)).await;
+            sleep(random::millis(0..500)).await;
         }
         let changes = cluster.world.state().leaders.len() - terms_before;
         if changes > MAX_LEADER_CHANGES {
             let unsettled = format!("{changes} changes of leadership in one cut");
             return cluster.world.violation(unsettled);
         }
-        cluster.heal().await;
     }
 }
 
-async fn trouble_followers(cluster: &mut Cluster, rounds: usize) {
+async fn trouble_followers(cluster: &Cluster, rounds: usize) {
+    // A node purges its log once a second.
+    let until_purged = Duration::from_millis(1_500);
+    let faults = [Fault::Kill, Fault::Pause, Fault::PowerCut, Fault::Isolate];
     for _ in 0..rounds {
+        cluster.wait_for_acknowledged(20).await;
         let leader = cluster.leader().await;
-        let follower = NodeId(1 + (leader.0 + cluster.world.number(0..2)) % 3);
-        for _ in 0..10 {
-            C::sleep(cluster.world.millis(1..400)).await;
-            cluster.random_fault(follower).await;
-        }
-        cluster.heal().await;
+        let follower = (leader + random::one_of(&[1, 2])) % NODES.len();
+        let simulator = &cluster.simulator;
+        let snapshot = async {
+            sleep(until_purged / 4).await;
+            cluster.take_snapshot(leader).await;
+        };
+        tokio::join!(
+            simulator.inject(random::one_of(&faults), follower, until_purged),
+            snapshot
+        );
+        sleep(random::millis(0..300)).await;
+        inject_any_fault(cluster, follower).await;
     }
 }
 
-async fn hand_over(cluster: &mut Cluster, rounds: usize) {
+async fn hand_over(cluster: &Cluster, rounds: usize) {
     for _ in 0..rounds {
         cluster.wait_for_acknowledged(20).await;
         cluster.hand_over().await;
-        C::sleep(cluster.world.millis(0..500)).await;
+        sleep(random::millis(0..500)).await;
     }
 }

@@ -53,7 +53,7 @@ pub struct Run {
 fn run<S: Subject>(
     seed: u64,
     subject: S,
-    scenario: impl AsyncFnOnce(&mut Cluster) + Send + 'static,
+    scenario: impl AsyncFnOnce(&Cluster) + Send + 'static,
 ) -> Run {
     let subject = Arc::new(Mutex::new(subject));
     let (client, judge) = (subject.clone(), subject.clone());
@@ -69,7 +69,7 @@ fn run<S: Subject>(
         })),
         proposes_own_commands: false,
     };
-    let world = World::new(seed);
+    let world = Arc::<World>::default();
     let inside = world.clone();
     let summary = run_with_limit(&world, MAX_REAL_TIME, move || {
         let new = driver.into_replicas();

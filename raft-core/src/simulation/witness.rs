@@ -2,34 +2,77 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use openraft::Instant;
-use openraft::type_config::TypeConfigExt;
-use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::machines::write;
-use super::replica::Replica;
+use super::replica::{Command, Replica};
 use super::violation::Violation;
-use super::virtual_time::{C, Simulated};
-use super::world::{Endpoint, Place, World};
-use crate::machine::{EntryContext, MachineError, SnapshotWriter, Stamper, StateMachine};
-use crate::runtime::InstantOf;
+use super::world::{Place, World};
+use crate::machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
+use crate::simulator::clock::note;
 
-/// The number of a command of `after_election`, which no client has proposed.
-pub(super) const AFTER_ELECTION: u64 = 0;
+/// The number of a command of `after_election` or `before_handover`, which no client has proposed.
+pub(super) const OWN_COMMAND: u64 = 0;
 
 pub(super) struct Witness {
     /// The place, the stamp and the number of each applied command.
     pub seen: Vec<(Place, u64, u64)>,
     pub replica: Box<dyn Replica>,
-    pub world: Arc<World>,
-    pub at: Endpoint,
+    pub node: usize,
+    world: Arc<World>,
+    applied_stamp: Arc<AtomicU64>,
+}
+
+/// A command of the machine under test, with a unique number.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Numbered {
+    number: u64,
+    bytes: Bytes,
+    priority: Priority,
+}
+
+impl Command {
+    pub fn numbered(self, number: u64) -> Numbered {
+        Numbered {
+            number,
+            bytes: self.bytes.into(),
+            priority: self.priority,
+        }
+    }
+}
+
+impl Witness {
+    pub fn with_clock(world: Arc<World>, node: usize, replica: Box<dyn Replica>) -> (Self, Clock) {
+        let clock = Clock {
+            node,
+            last: 0,
+            base: (0, Instant::now()),
+            applied_stamp: Arc::default(),
+        };
+        let witness = Self {
+            seen: Vec::new(),
+            replica,
+            node,
+            world,
+            applied_stamp: clock.applied_stamp.clone(),
+        };
+        (witness, clock)
+    }
+
+    fn own_command(&self, command: Result<Option<Command>, Violation>) -> Option<Numbered> {
+        let command = command.map_err(|wrong| stop(&self.world, self.node, wrong));
+        let command = command.ok()?.filter(|it| self.world.allows(it.version))?;
+        Some(command.numbered(OWN_COMMAND))
+    }
 }
 
 /// Ends the run, and returns an error that stops the node.
-fn stop(world: &World, at: Endpoint, violation: Violation) -> io::Error {
-    let message = format!("{at}: {}", violation.message);
+fn stop(world: &World, at: usize, violation: Violation) -> io::Error {
+    let message = format!("n{at}: {}", violation.message);
     world.record(Violation {
         message: message.clone(),
         ..violation
@@ -38,44 +81,40 @@ fn stop(world: &World, at: Endpoint, violation: Violation) -> io::Error {
 }
 
 impl StateMachine for Witness {
-    /// A unique number, and the encoded command of the machine under test.
-    type Command = (u64, Bytes);
+    type Command = Numbered;
     type Response = u64;
 
-    fn apply(
-        &mut self,
-        entry: EntryContext,
-        (number, command): Self::Command,
-    ) -> Result<u64, MachineError> {
-        let place = (entry.index, entry.ordinal);
-        let is_new = self.seen.last().is_none_or(|last| last.0 < place);
-        self.seen.push((place, entry.stamp, number));
-        // The tasks of a crashed process may continue for a moment. That has no effect.
-        if self.world.is_running(self.at) {
-            self.world.record_applied(self.at, entry, number, &command);
-            if !is_new {
-                let again = format!("{} applies {place:?} again", self.at);
-                self.world.violation(again);
-            }
+    fn apply(&mut self, entry: EntryContext, command: Numbered) -> Result<u64, MachineError> {
+        let (place, node) = ((entry.index, entry.ordinal), self.node);
+        let Numbered { number, bytes, .. } = command;
+        self.world.record_applied(node, entry, number, &bytes);
+        if self.seen.last().is_some_and(|last| last.0 >= place) {
+            let again = format!("n{node} applies {place:?} again");
+            self.world.violation(again);
         }
-        let applied = self.replica.apply(entry, &command);
-        applied.map_err(|wrong| MachineError(stop(&self.world, self.at, wrong).to_string()))?;
+        self.seen.push((place, entry.stamp, number));
+        self.applied_stamp.store(entry.stamp, Ordering::Relaxed);
+        let applied = self.replica.apply(entry, &bytes);
+        applied.map_err(|wrong| MachineError(stop(&self.world, node, wrong).to_string()))?;
         Ok(number)
     }
 
-    fn after_election(&self) -> Option<Self::Command> {
-        let command = self
-            .replica
-            .after_election()
-            .map_err(|wrong| stop(&self.world, self.at, wrong));
-        let command = command.ok()?.filter(|it| self.world.allows(it.version))?;
-        Some((AFTER_ELECTION, command.bytes.into()))
+    fn priority(command: &Numbered) -> Priority {
+        command.priority
+    }
+
+    fn after_election(&self) -> Option<Numbered> {
+        self.own_command(self.replica.after_election())
+    }
+
+    fn before_handover(&self) -> Option<Numbered> {
+        self.own_command(self.replica.before_handover())
     }
 
     fn freeze(&self) -> SnapshotWriter {
-        self.world.note(format_args!("{} freezes", self.at));
+        note(format_args!("n{} freezes", self.node));
         let (seen, frozen) = (self.seen.clone(), self.replica.freeze());
-        let (world, at) = (self.world.clone(), self.at);
+        let (world, at) = (self.world.clone(), self.node);
         Box::new(move |out| {
             let seen = postcard::to_allocvec(&seen).map_err(io::Error::other)?;
             out.write_all(&seen)?;
@@ -89,55 +128,46 @@ impl StateMachine for Witness {
         snapshot.read_to_end(&mut bytes)?;
         let (seen, state): (Vec<(Place, u64, u64)>, &[u8]) =
             postcard::take_from_bytes(&bytes).map_err(io::Error::other)?;
-        self.world
-            .note(format_args!("{} restores {} commands", self.at, seen.len()));
+        note(format_args!(
+            "n{} restores {} commands",
+            self.node,
+            seen.len()
+        ));
+        let stamp = seen.last().map_or(0, |last| last.1);
+        self.applied_stamp.store(stamp, Ordering::Relaxed);
         self.world.state().snapshots_installed += 1;
         let replica = self.replica.restore(state);
         Ok(Self {
             seen,
-            replica: replica.map_err(|wrong| stop(&self.world, self.at, wrong))?,
+            replica: replica.map_err(|wrong| stop(&self.world, self.node, wrong))?,
             world: self.world.clone(),
-            at: self.at,
+            node: self.node,
+            applied_stamp: self.applied_stamp.clone(),
         })
     }
 }
 
 /// Stamps with microseconds, which rise from entry to entry.
 pub(super) struct Clock {
+    node: usize,
     last: u64,
     /// The stamp and the time of the last rebase.
-    base: (u64, InstantOf<Simulated>),
-    machine: Arc<RwLock<Witness>>,
-}
-
-impl Clock {
-    pub fn new(machine: Arc<RwLock<Witness>>) -> Self {
-        Self {
-            last: 0,
-            base: (0, C::now()),
-            machine,
-        }
-    }
-
-    fn note(&self, what: &str) {
-        let Witness { world, at, .. } = &*self.machine.read();
-        world.note(format_args!("{at} {what} {}", self.last));
-    }
+    base: (u64, Instant),
+    applied_stamp: Arc<AtomicU64>,
 }
 
 impl Stamper for Clock {
     fn rebase(&mut self) {
-        let applied = self.machine.read().seen.last().map_or(0, |seen| seen.1);
-        self.last = self.last.max(applied);
-        self.base = (self.last, C::now());
-        self.note("rebases to");
+        self.last = self.last.max(self.applied_stamp.load(Ordering::Relaxed));
+        self.base = (self.last, Instant::now());
+        note(format_args!("n{} rebases to {}", self.node, self.last));
     }
 
     fn stamp(&mut self) -> u64 {
         let (base, since) = self.base;
         let now = base + since.elapsed().as_micros() as u64;
         self.last = now.max(self.last + 1);
-        self.note("stamps");
+        note(format_args!("n{} stamps {}", self.node, self.last));
         self.last
     }
 }

@@ -1,9 +1,10 @@
 //! Knows for how long the disk has been busy with its oldest write. A histogram cannot show a write that never ends.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The writes and syncs that have begun and not ended. Clones share them.
 #[derive(Clone, Debug, Default)]

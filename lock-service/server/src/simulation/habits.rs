@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::random;
+use raft_core::simulator::random;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {

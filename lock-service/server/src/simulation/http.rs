@@ -10,19 +10,30 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use raft_core::simulator::clock::{note, now};
+use raft_core::simulator::network::{Host, SocketState};
+use raft_core::simulator::random;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::network::{Host, Port, SocketState, until_closed};
 use super::queue_order::Position;
-use super::random;
-use super::system_calls::now;
-use super::world::{NODES, World, note};
+use super::world::{HTTP_PORT, NODES, World};
 
 /// How long a client waits for the answer to a request that does not wait for a lock.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a proxy keeps a connection to a node after its client has left.
 pub const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node takes a client that has closed its connection this soon for one that still reads.
+const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
+
+/// Waits until the nodes can know that a client has closed these connections. Before that, nothing is promised about the
+/// order of their requests and the next one, unless these have ids.
+pub async fn until_closed(connections: Vec<SocketState>) {
+    let looks_open = |it: &SocketState| it.is_open_at_peer() || it.age() < HALF_CLOSE_TIME;
+    while connections.iter().any(looks_open) {
+        sleep(Duration::from_millis(5)).await;
+    }
+}
 
 #[derive(Debug)]
 pub struct Response {
@@ -230,9 +241,9 @@ impl HttpClient {
         {
             return Ok(connection);
         }
-        let network = &self.world.network;
+        let network = &self.world.simulator.network;
         let socket = network
-            .connect(Host::Clients, Host::Node(self.node), Port::Http)
+            .connect(Host::Clients, Host::Node(self.node), HTTP_PORT)
             .await?;
         let state = socket.state();
         let (connection, driver) = handshake(TokioIo::new(socket)).await?;

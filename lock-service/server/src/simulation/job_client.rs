@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::simulator::clock::now;
+use raft_core::simulator::random::{self, chance};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::habits::Habits;
 use super::http::{HttpClient, Response};
 use super::judge::{Hold, Mode};
-use super::random::{self, chance};
 use super::runs::Fact;
-use super::system_calls::now;
 use super::world::{NODES, RareState, World};
 
 pub const LOCK: &str = "job";

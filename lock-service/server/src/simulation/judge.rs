@@ -12,11 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use raft_core::simulator::clock::now;
 use serde_json::Value;
 
 use super::queue_order::{Position, QueueOrder, Request};
 use super::runs::{self, Fact};
-use super::system_calls::now;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
@@ -259,7 +259,7 @@ impl Judge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::system_calls::{advance_clock, take_over_thread};
+    use raft_core::simulator::clock::advance_clock;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -275,7 +275,6 @@ mod tests {
     /// Returns the promise that is broken if `steps` follow an exclusive hold of client 0, with fencing token 5.
     fn broken_promise(steps: impl FnOnce(&mut Judge) + Send + 'static) -> Option<String> {
         let run = move || {
-            take_over_thread(1);
             let mut judge = Judge::default();
             judge.knowledge.tokens.insert("a", 5);
             judge.begin_hold(0, hold(5, Mode::Exclusive));

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::LeaseSecret;
+use raft_core::simulator::clock::{note, now};
+use raft_core::simulator::hosts::Wanted;
+use raft_core::simulator::random::{self, chance};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -12,9 +15,7 @@ use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, HttpClient, PROXY_TIMEOUT, Response};
 use super::judge::{Hold, Mode};
 use super::queue_order::Request;
-use super::random::{self, chance};
-use super::system_calls::now;
-use super::world::{NODES, RareState, Wanted, World, note};
+use super::world::{NODES, RareState, World};
 
 pub const LOCKS: [&str; 2] = ["a", "b"];
 /// A client stops repeating a request after this time, plus the time that the request may wait.
@@ -162,7 +163,7 @@ impl LockClient {
 
     /// Takes the ids for a repeat from an error, if it has them.
     fn read_problem(&self, acquire: &mut Acquire, problem: &Response) {
-        let is_stopping = self.world.node(self.http.node).wanted == Wanted::Stopped;
+        let is_stopping = self.world.host(self.http.node).wanted == Wanted::Stopped;
         if acquire.ids().is_none() && !problem.text("lease").is_empty() {
             acquire.body["lease"] = problem.body["lease"].clone();
             acquire.body["request_id"] = problem.body["request_id"].clone();

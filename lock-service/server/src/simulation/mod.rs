@@ -1,4 +1,4 @@
-//! Runs whole nodes and their clients in one thread, on virtual time: under random faults, or as a script says. The same
+//! Runs whole nodes and their clients on the simulator of `raft-core`: under random faults, or as a script says. The same
 //! seed gives the same run, to the last byte.
 //!
 //! The nodes are the production code, from their settings and their start on: HTTP and Redis protocol, routes, access
@@ -15,10 +15,9 @@
 //! redis_client, job_client,
 //! reader, settings
 //! http, redis, habits                  what the clients share
-//! node                                 `palisaded` on a simulated machine
+//! node                                 `palisaded` on a simulated host
 //! world, judge, queue_order, runs      what all share; the promises
-//! network, process                     connections; a runtime that can be paused and killed
-//! random, system_calls                 randomness and time
+//! system_calls                         the simulator's time, and seeded randomness, for all code
 //! ```
 
 mod campaign;
@@ -28,11 +27,8 @@ mod http;
 mod job_client;
 mod judge;
 mod lock_client;
-mod network;
 mod node;
-mod process;
 mod queue_order;
-mod random;
 mod reader;
 mod redis;
 mod redis_client;

@@ -1,132 +1,79 @@
-//! Runs `palisaded serve` on a simulated machine. Sockets, signals and the timing of the disk are simulated. The log is
-//! a real RocksDB in the current folder.
+//! Runs `palisaded serve` on a simulated host. Its files are in the current folder.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::future::BoxFuture;
-use metrics_exporter_prometheus::PrometheusRecorder;
-use raft_core::simulated_host::{SimulatedHost, Socket, run_on};
-use raft_core::{Config, Node, StartError, SyncPolicy};
+use raft_core::simulator::clock::note;
+use raft_core::simulator::hosts::{NodeHost, Program};
+use raft_core::simulator::network::{Host, Port, SocketListener, SocketState};
+use raft_core::{Config, Node, StartError};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{Dispatch, Level};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use super::network::{Host, Port, SocketListener};
-use super::process::{Process, TICK};
-use super::random;
-use super::world::{Disk, Wanted, World, note};
+use super::world::{HTTP_PORT, REDIS_PORT, World};
 use crate::cluster_clock::ClusterClock;
 use crate::connections::client_connections::{Accepted, Activity, Listener};
+use crate::connections::tcp_state::ConnectionState;
 use crate::replica::machine::LockMachine;
-use crate::start::server::{self, Ports, Protection, ServeError};
+use crate::start::server::{self, Ports, Protection};
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::traces::SpanRecorder;
 
-/// Starts, pauses and ends the process of one node, as the faults want it.
-pub struct Supervisor {
-    world: Arc<World>,
-    node: usize,
-    running: Option<Running>,
-    log: Dispatch,
-}
-
-struct Running {
-    process: Process<Result<(), ServeError>>,
-    machine: Arc<Machine>,
-    metrics: PrometheusRecorder,
-    sigterm: CancellationToken,
-}
-
-impl Supervisor {
-    pub fn new(world: Arc<World>, node: usize) -> Self {
-        let levels = Targets::new()
-            .with_default(Level::INFO)
-            .with_target("openraft", Level::ERROR);
-        let log = Log {
-            world: world.clone(),
-            node,
-        };
-        let subscriber = tracing_subscriber::fmt()
-            .without_time()
-            .with_ansi(false)
-            .with_writer(move || log.clone())
-            .finish();
-        Self {
-            world,
-            node,
-            running: None,
-            log: subscriber.with(levels).into(),
-        }
-    }
-
-    pub fn run_tick(&mut self) {
-        let wanted = self.world.node(self.node).wanted;
-        match (wanted, &self.running) {
-            (Wanted::Running, None) => self.running = Some(self.start()),
-            (Wanted::Stopped, Some(running)) => running.sigterm.cancel(),
-            (Wanted::Killed, Some(_)) => self.end(),
-            (Wanted::Paused, _) => return,
-            _ => {}
-        }
-        let Some(running) = &mut self.running else {
-            return;
-        };
-        let tick = || run_on(running.machine.clone(), || running.process.run_tick());
-        let measured = || metrics::with_local_recorder(&running.metrics, tick);
-        if let Some(result) = tracing::dispatcher::with_default(&self.log, measured) {
-            note(format_args!("n{} exits: {result:?}", self.node));
-            self.end();
+/// The process of one node, with the settings that the world has for it.
+pub fn program(world: Arc<World>, host: Arc<NodeHost>) -> Program {
+    let node = host.node;
+    world.node(node).log.clear();
+    let settings = world.node(node).settings.clone();
+    let peer_address = settings.listen_peer.unwrap();
+    let mut config = settings.resolve().unwrap();
+    // Variables of the environment must not add a collector.
+    config.traces = None;
+    let shutdown = host.sigterm.clone().cancelled_owned();
+    let ports = Machine {
+        world: world.clone(),
+        host,
+    };
+    let (http, log) = (ports.listen(HTTP_PORT), logger(world.clone(), node));
+    let (exposition, metrics) = Exposition::new().unwrap();
+    let serve = async move {
+        let (protection, spans) = (Protection::open(&config)?, SpanRecorder::default());
+        Box::pin(server::serve(
+            config, http, ports, protection, exposition, &spans, shutdown,
+        ))
+        .await
+    };
+    Program {
+        peer_address,
+        main: Box::pin(async move {
+            let result = serve.await;
+            note(format_args!("n{node} exits: {result:?}"));
             if let Err(error) = result {
-                self.world.record_failure(self.node, error.to_string());
+                world.record_failure(node, error.to_string());
             }
-        }
+        }),
+        around_turn: Box::new(move |turn| {
+            tracing::dispatcher::with_default(&log, || {
+                metrics::with_local_recorder(&metrics, turn)
+            });
+        }),
     }
+}
 
-    fn start(&self) -> Running {
-        note(format_args!("n{} starts", self.node));
-        let settings = {
-            let mut state = self.world.node(self.node);
-            state.has_process = true;
-            state.log.clear();
-            state.settings.clone()
-        };
-        let mut config = settings.resolve().unwrap();
-        // The disk is simulated, and variables of the environment must not add a collector.
-        config.node.sync = SyncPolicy::Never;
-        config.traces = None;
-        let listen = |port| self.world.network.listen(Host::Node(self.node), port);
-        let http = listen(Port::Http);
-        let machine = Arc::new(Machine {
-            world: self.world.clone(),
-            node: self.node,
-            peers: listen(Port::Peer),
-        });
-        let (exposition, metrics) = Exposition::new().unwrap();
-        let sigterm = CancellationToken::new();
-        let (ports, shutdown) = (machine.clone(), sigterm.clone().cancelled_owned());
-        let main = async move {
-            let (protection, spans) = (Protection::open(&config)?, SpanRecorder::default());
-            Box::pin(server::serve(
-                config, http, ports, protection, exposition, &spans, shutdown,
-            ))
-            .await
-        };
-        Running {
-            process: Process::start(main),
-            machine,
-            metrics,
-            sigterm,
-        }
-    }
-
-    fn end(&mut self) {
-        self.running = None;
-        self.world.node(self.node).has_process = false;
-    }
+fn logger(world: Arc<World>, node: usize) -> Dispatch {
+    let levels = Targets::new()
+        .with_default(Level::INFO)
+        .with_target("openraft", Level::ERROR);
+    let log = Log { world, node };
+    let subscriber = tracing_subscriber::fmt()
+        .without_time()
+        .with_ansi(false)
+        .with_writer(move || log.clone())
+        .finish();
+    subscriber.with(levels).into()
 }
 
 /// Adds the lines that a node logs to its state, and to the trace.
@@ -151,16 +98,21 @@ impl Write for Log {
 
 struct Machine {
     world: Arc<World>,
-    node: usize,
-    peers: SocketListener,
+    host: Arc<NodeHost>,
 }
 
-impl Ports for Arc<Machine> {
+impl Machine {
+    fn listen(&self, port: Port) -> SocketListener {
+        let network = &self.world.simulator.network;
+        network.listen(Host::Node(self.host.node), port)
+    }
+}
+
+impl Ports for Machine {
     type Clients = SocketListener;
 
     fn listen_redis(&mut self) -> io::Result<Option<SocketListener>> {
-        let network = &self.world.network;
-        Ok(Some(network.listen(Host::Node(self.node), Port::Redis)))
+        Ok(Some(self.listen(REDIS_PORT)))
     }
 
     /// A script ends the process of a node that does not stop.
@@ -172,39 +124,19 @@ impl Ports for Arc<Machine> {
         locks: LockMachine,
         clock: ClusterClock,
     ) -> Result<Arc<Node<LockMachine>>, StartError> {
-        let node = Arc::new(Node::start_simulated(config, self.clone(), locks, clock).await?);
-        self.world.node(self.node).raft = Arc::downgrade(&node);
+        let node = self.host.open(config, locks, clock).await?;
+        self.world.node(self.host.node).raft = Arc::downgrade(&node);
         Ok(node)
     }
 }
 
-impl SimulatedHost for Machine {
-    fn connect(&self, address: &str) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
-        let to = self.world.node_at(address);
-        Box::pin(async move {
-            let to = Host::Node(to.ok_or(ErrorKind::ConnectionRefused)?);
-            let network = &self.world.network;
-            let socket = network.connect(Host::Node(self.node), to, Port::Peer);
-            Ok(Box::new(socket.await?) as Box<dyn Socket>)
-        })
+impl ConnectionState for SocketState {
+    fn age(&self) -> Duration {
+        self.age()
     }
 
-    fn accept(&self) -> BoxFuture<'_, Box<dyn Socket>> {
-        Box::pin(async { Box::new(self.peers.accept().await) as Box<dyn Socket> })
-    }
-
-    fn wait_for_disk(&self) -> BoxFuture<'_, ()> {
-        let disk = || self.world.node(self.node).disk;
-        Box::pin(async move {
-            let sync = match disk() {
-                Disk::Slow(sync) => sync,
-                Disk::Fast | Disk::Hangs => random::millis(1..4),
-            };
-            sleep(sync).await;
-            while disk() == Disk::Hangs {
-                sleep(TICK).await;
-            }
-        })
+    fn is_open(&self) -> bool {
+        self.is_open()
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use raft_core::simulator::random;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::http::HttpClient;
 use super::lock_client::LOCKS;
-use super::random;
 use super::world::{ADMIN_TOKEN, RareState, World};
 
 pub async fn read_fences(world: Arc<World>, node: usize) {

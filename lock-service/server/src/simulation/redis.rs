@@ -2,10 +2,11 @@
 
 use std::io;
 
+use raft_core::simulator::clock::note;
+use raft_core::simulator::network::{Host, Socket, SocketState};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-use super::network::{Host, Port, Socket, SocketState};
-use super::world::{ADMIN_TOKEN, World, note};
+use super::world::{ADMIN_TOKEN, REDIS_PORT, World};
 
 /// Acquires a lock with a value and a TTL, or with `''` for ever. Returns 1 if the lock was free, and 2 if it had this
 /// value already. Spring's locks do this, with one value for all threads of a process.
@@ -26,8 +27,9 @@ pub struct RedisConnection {
 impl RedisConnection {
     pub async fn open(world: &World, client: &str, node: usize) -> io::Result<Self> {
         let socket = world
+            .simulator
             .network
-            .connect(Host::Clients, Host::Node(node), Port::Redis);
+            .connect(Host::Clients, Host::Node(node), REDIS_PORT);
         let mut connection = Self {
             socket: BufReader::new(socket.await?),
             name: format!("{client} at n{node}"),

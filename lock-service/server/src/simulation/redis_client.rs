@@ -8,16 +8,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::simulator::clock::{note, now};
+use raft_core::simulator::network::SocketState;
+use raft_core::simulator::random::{self, chance};
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::ANSWER_TIMEOUT;
+use super::http::until_closed;
 use super::judge::{Hold, Mode};
-use super::network::{SocketState, until_closed};
-use super::random::{self, chance};
 use super::redis::{OBTAIN, RELEASE, RedisConnection};
-use super::system_calls::now;
-use super::world::{NODES, RareState, World, note};
+use super::world::{NODES, RareState, World};
 
 pub const LOCK: &str = "r";
 const TTL: Duration = Duration::from_secs(4);

@@ -5,22 +5,23 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::simulator::clock::{note, now};
+use raft_core::simulator::faults::Fault;
+use raft_core::simulator::network::{FAR_MS, NEAR_MS};
+use raft_core::simulator::random;
 use rand::seq::IteratorRandom;
 use serde_json::json;
 use strum::IntoEnumIterator;
 use tokio::time::{sleep, timeout};
 
-use super::faults::{Fault, Nemesis};
+use super::faults::{Faults, Intervention, Nemesis};
 use super::habits::Habits;
 use super::job_client::{self, JobClient};
 use super::lock_client::{LOCKS, LockClient};
-use super::network::{FAR_MS, NEAR_MS};
-use super::random;
 use super::reader::read_fences;
 use super::redis_client::{self, RedisClient};
 use super::session_client::{self, SessionClient};
-use super::system_calls::now;
-use super::world::{NODES, World, initial_settings, note};
+use super::world::{NODES, World, initial_settings};
 use crate::settings::config::ServeArgs;
 
 /// The numbers of the clients of each kind.
@@ -39,10 +40,11 @@ const TIME_LIMIT: Duration = Duration::from_secs(300);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Without `faults`, the seed chooses them.
-pub async fn search(world: Arc<World>, faults: Option<Vec<Fault>>) {
+pub async fn search(world: Arc<World>, faults: Option<Faults>) {
     let faults = faults.unwrap_or_else(choose_faults);
     // Long ways keep short-lived states alive for longer.
     world
+        .simulator
         .network
         .set_latency(random::one_of(&[NEAR_MS, FAR_MS]));
     for node in NODES {
@@ -62,15 +64,16 @@ pub async fn search(world: Arc<World>, faults: Option<Vec<Fault>>) {
 }
 
 /// Each run has only a few kinds of faults, so that these meet each other often ("swarm testing").
-fn choose_faults() -> Vec<Fault> {
-    let mut faults = Fault::iter()
-        .filter(|fault| !fault.is_administrative())
-        .sample(&mut rand::rng(), rand::random_range(1..5));
-    faults.extend(Fault::iter().filter(|fault| fault.is_administrative() && random::chance(0.5)));
-    faults
+fn choose_faults() -> Faults {
+    Faults {
+        of_hosts: Fault::iter().sample(&mut rand::rng(), rand::random_range(1..5)),
+        interventions: Intervention::iter()
+            .filter(|_| random::chance(0.5))
+            .collect(),
+    }
 }
 
-async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
+async fn drive(world: &Arc<World>, faults: Faults) {
     let habits = Habits::random();
     // If the faults hit only one node, the clients of the other nodes are promised more.
     let targets = random::one_of(&[NODES.to_vec(), vec![random::one_of(&NODES)]]);
@@ -93,27 +96,25 @@ async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
 
     let end = now() + Duration::from_secs(random::one_of(&SECONDS_OF_FAULTS));
     let longest_rest_ms = random::one_of(&[1_000, 5_000]);
-    let inject_in_turn = async |nemesis: &mut Nemesis, faults: &[Fault]| {
-        while now() < end && world.judge().hold_count < MAX_HOLDS && !faults.is_empty() {
-            sleep(random::millis(0..longest_rest_ms)).await;
-            nemesis.inject(random::one_of(faults)).await;
+    let rest = async || {
+        let goes_on = now() < end && world.judge().hold_count < MAX_HOLDS;
+        sleep(random::millis(0..longest_rest_ms)).await;
+        goes_on
+    };
+    let nemesis = Nemesis::new(world.clone(), targets);
+    let inject = async |is_chosen: bool| {
+        while is_chosen && !faults.of_hosts.is_empty() && rest().await {
+            nemesis.inject(random::one_of(&faults.of_hosts)).await;
+        }
+    };
+    let intervene = async {
+        while !faults.interventions.is_empty() && rest().await {
+            let intervention = random::one_of(&faults.interventions);
+            administrator.intervene(intervention).await;
         }
     };
     // The administrator works beside one or two other faults.
-    let (administrative, others): (Vec<_>, Vec<_>) = faults
-        .into_iter()
-        .partition(|fault| fault.is_administrative());
-    let second = if random::chance(0.4) {
-        &others[..]
-    } else {
-        &[]
-    };
-    let [mut one, mut other] = [(); 2].map(|()| Nemesis::new(world.clone(), targets.clone()));
-    tokio::join!(
-        inject_in_turn(&mut administrator, &administrative),
-        inject_in_turn(&mut one, &others),
-        inject_in_turn(&mut other, second)
-    );
+    tokio::join!(intervene, inject(true), inject(random::chance(0.4)));
 
     sleep(SETTLE_TIME).await;
     if habits.is_quiet {

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::simulator::clock::{note, now};
+use raft_core::simulator::random::{self, chance};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, HttpClient, PROXY_TIMEOUT, Response};
 use super::judge::{Hold, Mode};
-use super::random::{self, chance};
-use super::system_calls::now;
-use super::world::{ADMIN_TOKEN, NODES, RareState, World, note};
+use super::world::{ADMIN_TOKEN, NODES, RareState, World};
 
 const POOL: &str = "pool";
 pub const LOCKS: [&str; 3] = ["s", "t", POOL];

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use raft_core::simulator::random;
 use serde_json::{Value, json};
 
 use super::http::HttpClient;
-use super::random;
 use super::world::{ADMIN_TOKEN, NODES, World};
 
 /// Each field, after the part of the cluster that has it. The values that they get limit no run.

@@ -1,4 +1,4 @@
-//! Gives the simulation's thread virtual time and seeded randomness.
+//! Gives all code in the simulation's thread the simulator's time, and seeded randomness.
 //!
 //! This test program defines two functions of the C library itself. So the replacements reach all code: `Instant::now`,
 //! `rand`, the order of hash maps, and the choices of `tokio::select!`. Other threads get the kernel's answers.
@@ -12,6 +12,7 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
 use std::time::Duration;
 
+use raft_core::simulator::{clock, random};
 use sha2::{Digest, Sha256};
 
 /// What all clocks show when a simulation begins: a day in 2027.
@@ -19,7 +20,6 @@ const FIRST_MOMENT: Duration = Duration::from_secs(1_800_000_000);
 
 // These values have no destructors, so they can be read while a thread ends.
 thread_local! {
-    static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
     static DATE_SET_BACK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The seed, and how many blocks of random bytes were made from it.
     static RANDOM: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
@@ -27,17 +27,8 @@ thread_local! {
 
 /// Stops the clocks of this thread, and seeds its randomness. The thread must not have used randomness yet.
 pub fn take_over_thread(seed: u64) {
-    NOW.set(Some(Duration::ZERO));
+    random::set_seed(seed);
     RANDOM.set(Some((seed, 0)));
-}
-
-/// The virtual time since the start.
-pub fn now() -> Duration {
-    NOW.get().unwrap_or_default()
-}
-
-pub fn advance_clock(by: Duration) {
-    NOW.set(Some(now() + by));
 }
 
 /// Sets the wall clocks of all machines back.
@@ -53,7 +44,7 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
         libc::CLOCK_REALTIME => FIRST_MOMENT - DATE_SET_BACK.get(),
         _ => FIRST_MOMENT,
     };
-    let Some(now) = NOW.get().map(|now| first_moment + now) else {
+    let Some(now) = RANDOM.get().map(|_| first_moment + clock::now()) else {
         // SAFETY: the kernel writes one `timespec`, which the caller permits.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     };

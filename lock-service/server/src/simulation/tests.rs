@@ -4,7 +4,7 @@ use futures::StreamExt;
 use property_tests::{cases, seed};
 
 use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds};
-use super::faults::Fault;
+use super::faults::Faults;
 use super::search::search;
 
 /// The test that runs the random search.
@@ -17,13 +17,17 @@ const CAMPAIGN: u64 = 20;
 const FURTHER_SEEDS: u64 = 100;
 
 /// The faults that the environment names. Without a name, or with `any`, each seed chooses its own.
-fn chosen_faults() -> Option<Vec<Fault>> {
+fn chosen_faults() -> Option<Faults> {
     let names = env::var(FAULTS).ok().filter(|names| names != "any")?;
-    let parse = |name: &str| {
-        name.parse()
-            .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
-    };
-    Some(names.split(',').map(parse).collect())
+    let mut faults = Faults::default();
+    for name in names.split(',') {
+        match (name.parse(), name.parse()) {
+            (Ok(fault), _) => faults.of_hosts.push(fault),
+            (_, Ok(intervention)) => faults.interventions.push(intervention),
+            _ => panic!("{FAULTS}: {name} is no `Fault` and no `Intervention`"),
+        }
+    }
+    Some(faults)
 }
 
 #[tokio::test]

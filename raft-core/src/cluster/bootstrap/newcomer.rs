@@ -35,6 +35,7 @@ impl BootstrapState {
         }
         self.is_newcomer.store(true, Ordering::SeqCst);
         let found = tokio::select! {
+            biased;
             found = self.find_new_cluster() => found,
             // Answer questions meanwhile, so that peers that start at the same time need not wait.
             () = serve_bootstrap(acceptor, self.me.node, self.clone()) => None,

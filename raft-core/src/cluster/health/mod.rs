@@ -16,14 +16,14 @@ mod step_down;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use self::checks::{Checks, INTERVAL};
 use self::peers::Peers;
@@ -99,7 +99,7 @@ impl HealthWatch {
     pub fn view(&self, status: Status) -> ClusterView {
         let (now, max_age) = (Instant::now(), self.timing.get().report_lifetime());
         let reports = self.findings.lock().peers.reports(now, max_age);
-        ClusterView::new(status, reports, now)
+        ClusterView::new(status, reports, now.into_std())
     }
 
     /// Like [`Self::view`], but asks all members first. Those that do not answer within `limit` are left out.
@@ -108,7 +108,8 @@ impl HealthWatch {
         let questions = self.others().into_iter();
         join_all(questions.map(|node| timeout(limit, self.ask(node)))).await;
         let mut view = self.view(status());
-        view.reports.retain(|_, report| report.at >= began);
+        view.reports
+            .retain(|_, report| report.at >= began.into_std());
         view
     }
 
@@ -158,6 +159,7 @@ impl HealthWatch {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
+                biased;
                 Some(node) = questions.next() => {
                     asked.remove(&node);
                 }

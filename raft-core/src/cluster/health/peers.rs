@@ -1,7 +1,9 @@
 //! Remembers the answers of the other members: who is reachable, and how slow. This module does no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::status::{Health, NodeProgress, Report};
 use crate::timing::Delay;
@@ -33,7 +35,10 @@ impl Peers {
         let mut round_trips = before.map(|peer| peer.round_trips).unwrap_or_default();
         round_trips.push_front(at - asked_at);
         round_trips.truncate(SAMPLES);
-        let report = Report { progress, at };
+        let report = Report {
+            progress,
+            at: at.into_std(),
+        };
         self.0.insert(
             node,
             Peer {
@@ -46,7 +51,7 @@ impl Peers {
     /// Records that a question has failed. A later question may have been answered meanwhile.
     pub fn record_failure(&mut self, node: NodeId, asked_at: Instant) {
         self.0
-            .retain(|id, peer| *id != node || peer.report.at > asked_at);
+            .retain(|id, peer| *id != node || peer.report.at > asked_at.into_std());
     }
 
     pub fn keep_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
@@ -57,7 +62,7 @@ impl Peers {
     pub fn reports(&self, now: Instant, max_age: Duration) -> BTreeMap<NodeId, Report> {
         self.0
             .iter()
-            .filter(|(_, peer)| now - peer.report.at <= max_age)
+            .filter(|(_, peer)| now.into_std() - peer.report.at <= max_age)
             .map(|(node, peer)| (*node, peer.report.clone()))
             .collect()
     }

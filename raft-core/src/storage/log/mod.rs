@@ -42,19 +42,19 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::future::BoxFuture;
 use openraft::LogIdOptionExt;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use parking_lot::RwLock;
 use rocksdb::DB;
+use tokio::time::Instant;
 
 use crate::config::SyncPolicy;
 use crate::error::corrupt_data;
-use crate::runtime::{Runtime, Tokio};
+use crate::runtime::blocking;
 use crate::storage::codec;
 use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 pub(crate) use recovery::{Examined, check_snapshot, examine, with_remedy};
@@ -96,12 +96,6 @@ struct Shared {
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     writer: Writer,
-}
-
-/// A log that can be synced before a snapshot file gets its final name.
-pub(crate) trait SyncLog: Send + Sync + 'static {
-    /// Makes all appended entries durable.
-    fn sync(&self) -> BoxFuture<'_, io::Result<()>>;
 }
 
 impl LogStore {
@@ -174,6 +168,11 @@ impl LogStore {
         self.writer.backlog.clone()
     }
 
+    /// Makes all appended entries durable.
+    pub async fn sync(&self) -> io::Result<()> {
+        self.run_job(Job::Sync).await
+    }
+
     /// Syncs the log, updates the mark and ends the writer thread. Later writes fail. RocksDB is
     /// closed when the last clone and the last reader are dropped.
     pub async fn close(&self) -> io::Result<()> {
@@ -182,7 +181,7 @@ impl LogStore {
 
     /// Sends a job to the writer thread and waits until it is done.
     async fn run_job(&self, job: Job) -> io::Result<()> {
-        let (done, wait) = TypeConfig::<Tokio>::oneshot();
+        let (done, wait) = TypeConfig::oneshot();
         self.writer.send(job, IOFlushed::signal(done)).await?;
         wait.await
             .unwrap_or_else(|_| Err(io::Error::other("the log's writer thread has ended")))
@@ -205,12 +204,6 @@ impl LogStore {
     }
 }
 
-impl SyncLog for LogStore {
-    fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.run_job(Job::Sync))
-    }
-}
-
 impl Shared {
     /// Returns consecutive entries from `start` on: at least one entry, and at most about [`MAX_READ_BYTES`]. Returns
     /// no entries if `start` is not before `end`, or if the log has no entry at `start`.
@@ -229,8 +222,7 @@ impl Shared {
                 (end_on_disk, state.removals)
             };
             let shared = self.clone();
-            let read =
-                Tokio::blocking(move || read_from_disk(&shared.db, start, end_on_disk)).await;
+            let read = blocking(move || read_from_disk(&shared.db, start, end_on_disk)).await;
             if self.state.read().removals == removals {
                 return read;
             }

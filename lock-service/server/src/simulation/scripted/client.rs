@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::path;
+use raft_core::simulator::clock::now;
 use test_support::Writer;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -11,7 +12,6 @@ use tokio::time::sleep;
 use super::{Acquire, Value, holder, json, millis, until};
 use crate::simulation::http::{HttpClient, Response};
 use crate::simulation::judge::{Hold, Mode};
-use crate::simulation::system_calls::now;
 use crate::simulation::world::{ADMIN_TOKEN, World};
 
 #[derive(Clone, Debug)]

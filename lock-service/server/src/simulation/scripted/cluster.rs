@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use lock_api::path;
+use raft_core::simulator::clock::TICK;
+use raft_core::simulator::clock::note;
+use raft_core::simulator::faults::{links_to_peers, reversed};
+use raft_core::simulator::hosts::{Disk, MACHINES, Wanted, peer_address};
+use raft_core::simulator::network::{Disturbance, DisturbedLink, Host, Link};
 use tokio::time::sleep;
 
 use super::client::Client;
 use super::{Value, eventually, until};
 use crate::settings::config::ServeArgs;
-use crate::simulation::faults::{links_to_peers, reversed};
-use crate::simulation::network::{Disturbance, DisturbedLink, Host, Link};
-use crate::simulation::process::TICK;
 use crate::simulation::redis::RedisConnection;
-use crate::simulation::world::{
-    Disk, MACHINES, NODES, Wanted, World, initial_settings, note, peer_address, settings,
-};
+use crate::simulation::world::{NODES, World, initial_settings, settings};
 
 /// The other nodes of a cluster of three.
 pub fn others(node: usize) -> [usize; 2] {
@@ -71,18 +71,23 @@ impl Cluster {
 
     /// The nodes that have a process, which may be paused.
     pub fn running(&self) -> Vec<usize> {
-        let runs = |node: &usize| self.world.node(*node).has_process;
+        let runs = |node: &usize| self.world.host(*node).has_process;
         (0..MACHINES).filter(runs).collect()
     }
 
     /// Waits for a leader.
     pub async fn leader(&self) -> usize {
-        eventually("a node leads", async || self.world.leader()).await
+        eventually("a node leads", async || self.world.simulator.leader()).await
     }
 
     /// Waits for a leader other than `old`.
     pub async fn leader_after(&self, old: usize) -> usize {
-        let new = async || self.world.leader().filter(|leader| *leader != old);
+        let new = async || {
+            self.world
+                .simulator
+                .leader()
+                .filter(|leader| *leader != old)
+        };
         eventually("another node leads", new).await
     }
 
@@ -128,7 +133,6 @@ impl Cluster {
         node
     }
 
-    /// The peer address that a node has unless a script changes it.
     /// Adds a node whose settings name only the member `through`.
     pub async fn add_voter(&self, through: usize) -> usize {
         let new = self.add_machine();
@@ -150,6 +154,7 @@ impl Cluster {
         .await;
     }
 
+    /// The peer address that a node has unless a script changes it.
     pub fn peer_address(&self, node: usize) -> std::net::SocketAddr {
         peer_address(node)
     }
@@ -157,7 +162,7 @@ impl Cluster {
     async fn signal(&self, nodes: impl IntoIterator<Item = usize>, wanted: Wanted) {
         for node in nodes {
             note(format_args!("script: n{node} {wanted:?}"));
-            self.world.node(node).wanted = wanted;
+            self.world.host(node).wanted = wanted;
         }
         sleep(TICK).await;
     }
@@ -186,7 +191,7 @@ impl Cluster {
     /// Sends SIGTERM, and waits until the node has ended.
     pub async fn stop(&self, node: usize) {
         self.signal([node], Wanted::Stopped).await;
-        until("the node ends", async || !self.world.node(node).has_process).await;
+        until("the node ends", async || !self.world.host(node).has_process).await;
     }
 
     /// Waits until these nodes serve linearizable reads.
@@ -217,7 +222,7 @@ impl Cluster {
 
     pub fn set_disk(&self, node: usize, disk: Disk) {
         note(format_args!("script: disk of n{node} {disk:?}"));
-        self.world.node(node).disk = disk;
+        self.world.host(node).disk = disk;
     }
 
     /// Disturbs what a node sends to its two peers, until the result is dropped.
@@ -244,7 +249,7 @@ impl Cluster {
     }
 
     fn disturb(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {
-        self.world.network.disturb_all(links, disturbance)
+        self.world.simulator.network.disturb_all(links, disturbance)
     }
 
     /// What the node has logged since its last start.

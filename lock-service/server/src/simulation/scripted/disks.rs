@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command};
+use raft_core::simulator::clock::note;
+use raft_core::simulator::random;
 
 use super::Cluster;
 use crate::offline::restore::restore;
 use crate::offline::survivor::back_up;
 use crate::offline::verify::{Verdict, verify};
-use crate::simulation::random;
-use crate::simulation::world::note;
 
 /// The files of a node at one moment.
 pub struct DiskSnapshot {

@@ -26,6 +26,9 @@ use futures::StreamExt;
 use property_tests::seeds;
 use tokio::time::timeout;
 
+pub use raft_core::simulator::clock::now;
+pub use raft_core::simulator::hosts::{Disk, NODES};
+pub use raft_core::simulator::network::Disturbance;
 pub use serde_json::{Value, json};
 pub use test_support::{Acquire, Load, holder};
 pub use tokio::time::sleep;
@@ -34,10 +37,8 @@ pub use self::client::{Client, Grant};
 pub use self::cluster::{Cluster, others};
 use super::campaign::{is_child, run_child, run_seeds};
 pub use super::http::Response;
-pub use super::network::Disturbance;
 pub use super::redis::{OBTAIN, RELEASE, RedisConnection};
-pub use super::system_calls::{now, set_date_back};
-pub use super::world::{Disk, NODES};
+pub use super::system_calls::set_date_back;
 
 /// With how many seeds each script runs. They vary latencies, elections and ids.
 const CASES: u32 = 1;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use lock_api::path;
+use raft_core::simulator::network::DisturbedLink;
 
-use crate::simulation::network::DisturbedLink;
 use crate::simulation::scripted::*;
 
 const SECOND: Duration = seconds(1);

@@ -16,15 +16,11 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
+use super::clock::{note, now};
 use super::random;
-use super::system_calls::now;
-use super::world::note;
-use crate::connections::tcp_state::ConnectionState;
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
-/// A node takes a client that has closed its connection this soon for one that still reads.
-const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
 /// The limits for the latency of an undisturbed link, if the hosts are in one room, and if they are far apart.
 pub const NEAR_MS: u64 = 4;
 pub const FAR_MS: u64 = 30;
@@ -36,12 +32,8 @@ pub enum Host {
     Clients,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Port {
-    Peer,
-    Http,
-    Redis,
-}
+pub type Port = u16;
+pub const PEER_PORT: Port = 7201;
 
 /// One direction between two hosts: from the first to the second.
 pub type Link = (Host, Host);
@@ -63,6 +55,8 @@ struct Pipe {
     link: Link,
     /// Writes on their way, each with the moment of its arrival. `None` is the end of the data.
     in_flight: VecDeque<(Duration, Option<Vec<u8>>)>,
+    /// Chosen in advance, because a process that is killed closes its sockets in an order that no seed determines.
+    latency_of_end: Duration,
     /// Nothing arrives before this moment.
     continues_at: Duration,
     arrived: VecDeque<u8>,
@@ -74,10 +68,11 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn new(link: Link) -> Self {
+    fn new(link: Link, latency_of_end: Duration) -> Self {
         Self {
             link,
             in_flight: VecDeque::new(),
+            latency_of_end,
             continues_at: Duration::ZERO,
             arrived: VecDeque::new(),
             has_end_been_sent: false,
@@ -133,13 +128,17 @@ impl Links {
         })
     }
 
-    fn latency(&self, link: Link) -> Duration {
+    fn undisturbed_latency(&self) -> Duration {
+        random::millis(1..self.latency_ms)
+    }
+
+    fn latency(&self, link: Link, undisturbed: Duration) -> Duration {
         self.of(link)
             .filter_map(|disturbance| match disturbance {
                 Disturbance::Delays(delay) => Some(delay),
                 _ => None,
             })
-            .fold(random::millis(1..self.latency_ms), Duration::max)
+            .fold(undisturbed, Duration::max)
     }
 }
 
@@ -165,7 +164,11 @@ impl State {
             return Err(ErrorKind::BrokenPipe.into());
         }
         pipe.has_end_been_sent = data.is_none();
-        let arrival = now() + self.links.latency(pipe.link);
+        let undisturbed = match data {
+            Some(_) => self.links.undisturbed_latency(),
+            None => pipe.latency_of_end,
+        };
+        let arrival = now() + self.links.latency(pipe.link, undisturbed);
         pipe.in_flight.push_back((arrival, data));
         Ok(())
     }
@@ -249,7 +252,8 @@ impl Network {
             while self.0.lock().links.is_blocked(link, link.0 == from, 0) {
                 sleep(CONNECT_INTERVAL).await;
             }
-            let latency = self.0.lock().links.latency(link);
+            let undisturbed = self.0.lock().links.undisturbed_latency();
+            let latency = self.0.lock().links.latency(link, undisturbed);
             sleep(latency).await;
         }
         let state = &mut *self.0.lock();
@@ -258,8 +262,10 @@ impl Network {
             .listeners
             .get_mut(&(to, port))
             .ok_or(ErrorKind::ConnectionRefused)?;
-        state.pipes.insert(id, Pipe::new((from, to)));
-        state.pipes.insert(id ^ 1, Pipe::new((to, from)));
+        for (id, link) in [(id, (from, to)), (id ^ 1, (to, from))] {
+            let pipe = Pipe::new(link, state.links.undisturbed_latency());
+            state.pipes.insert(id, pipe);
+        }
         let socket = |writes| {
             Socket(SocketState {
                 network: self.clone(),
@@ -333,35 +339,24 @@ pub struct SocketState {
 }
 
 impl SocketState {
-    /// Whether the other end is still there, and cannot know that this end has given up.
-    fn looks_open_to_peer(&self) -> bool {
-        self.is_open(self.writes) || self.age() < HALF_CLOSE_TIME
-    }
-
-    fn is_open(&self, id: PipeId) -> bool {
-        let state = self.network.0.lock();
-        state
-            .pipes
-            .get(&id)
-            .is_some_and(|pipe| !pipe.has_end_arrived && !pipe.is_reset)
-    }
-}
-
-/// Waits until the nodes can know that a client has closed these connections. Before that, nothing is promised about the
-/// order of their requests and the next one, unless these have ids.
-pub async fn until_closed(connections: Vec<SocketState>) {
-    while connections.iter().any(SocketState::looks_open_to_peer) {
-        sleep(Duration::from_millis(5)).await;
-    }
-}
-
-impl ConnectionState for SocketState {
-    fn age(&self) -> Duration {
+    pub fn age(&self) -> Duration {
         now() - self.opened_at
     }
 
-    fn is_open(&self) -> bool {
-        self.is_open(self.writes ^ 1)
+    /// Whether nothing has told this end that the other has closed or reset the connection.
+    pub fn is_open(&self) -> bool {
+        self.has_open_pipe(self.writes ^ 1)
+    }
+
+    /// Like [`Self::is_open`], for the other end. `false` if that was dropped, too.
+    pub fn is_open_at_peer(&self) -> bool {
+        self.has_open_pipe(self.writes)
+    }
+
+    fn has_open_pipe(&self, id: PipeId) -> bool {
+        let state = self.network.0.lock();
+        let pipe = state.pipes.get(&id);
+        pipe.is_some_and(|pipe| !pipe.has_end_arrived && !pipe.is_reset)
     }
 }
 

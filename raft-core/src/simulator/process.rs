@@ -8,47 +8,48 @@ use futures::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep};
 
-/// The step of virtual time. tokio's timers are no finer.
-pub const TICK: Duration = Duration::from_millis(1);
+use super::clock::{TICK, now};
 
-pub struct Process<T> {
+pub(super) struct Process {
     /// `None` only while the process is dropped.
-    main: Option<LocalBoxFuture<'static, T>>,
+    main: Option<LocalBoxFuture<'static, ()>>,
     runtime: Runtime,
+    /// The moment of the start, on the clock of the run and on that of this runtime.
+    started: (Duration, Instant),
 }
 
-impl<T> Process<T> {
-    pub fn start(main: impl Future<Output = T> + 'static) -> Self {
+impl Process {
+    pub fn start(main: LocalBoxFuture<'static, ()>) -> Self {
         // Without tokio's IO driver, code that uses a real socket panics.
-        let runtime = Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build();
+        let mut builder = Builder::new_current_thread();
+        let runtime = builder.enable_time().start_paused(true).build().unwrap();
         Self {
-            main: Some(Box::pin(main)),
-            runtime: runtime.unwrap(),
+            main: Some(main),
+            started: (now(), runtime.block_on(async { Instant::now() })),
+            runtime,
         }
     }
 
-    /// Runs all tasks until they wait. Returns the result of `main` if it has ended. Call this at most once in a tick.
-    pub fn run_tick(&mut self) -> Option<T> {
+    /// Runs all tasks until they wait. Returns `false` if `main` has ended. Call this at most once in a tick.
+    pub fn run_tick(&mut self) -> bool {
         let main = self.main.as_mut().unwrap();
+        let present = self.started.1 + (now() - self.started.0);
         self.runtime.block_on(async {
-            let missed = Instant::from_std(std::time::Instant::now()) - Instant::now();
+            let missed = present - Instant::now();
             if !missed.is_zero() {
                 advance(missed).await;
             }
             // A runtime whose clock is paused ends this sleep as soon as it has nothing else to do.
             tokio::select! {
                 biased;
-                () = sleep(TICK) => None,
-                result = main => Some(result),
+                () = sleep(TICK) => true,
+                () = main => false,
             }
         })
     }
 }
 
-impl<T> Drop for Process<T> {
+impl Drop for Process {
     fn drop(&mut self) {
         // Destructors may spawn tasks, which never run.
         let _runtime = self.runtime.enter();
