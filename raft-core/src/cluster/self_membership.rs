@@ -87,7 +87,7 @@ impl SelfMembership {
 
     pub async fn run(mut self) {
         loop {
-            let known = self.other_addresses();
+            let known = self.facts_to_record();
             let pause = match self.take_next_step().await {
                 Ok(pause) => pause,
                 Err(error) => {
@@ -103,8 +103,8 @@ impl SelfMembership {
             }
             tokio::select! {
                 biased;
-                // New members are recorded at once, because this node may be stopped right after the change.
-                () = self.wait_for_other_addresses(&known) => {}
+                // A new cluster and new members are recorded at once, because this node may be stopped right after.
+                () = self.wait_for_new_facts(&known) => {}
                 () = sleep(pause) => {}
             }
         }
@@ -125,9 +125,16 @@ impl SelfMembership {
         .collect()
     }
 
-    async fn wait_for_other_addresses(&self, known: &BTreeSet<String>) {
+    /// Whether this node is known to be a member, and the addresses of the others.
+    fn facts_to_record(&self) -> (bool, BTreeSet<String>) {
+        let committed = self.coordinator.committed_membership();
+        let is_member = committed.contains(self.coordinator.identity.node);
+        (is_member, self.other_addresses())
+    }
+
+    async fn wait_for_new_facts(&self, known: &(bool, BTreeSet<String>)) {
         let mut metrics = self.coordinator.raft.server_metrics();
-        while self.other_addresses() == *known {
+        while self.facts_to_record() == *known {
             if WatchReceiver::changed(&mut metrics).await.is_err() {
                 // Raft has stopped.
                 return std::future::pending().await;
