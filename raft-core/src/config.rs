@@ -125,9 +125,11 @@ impl Config {
             // This is longer than one round of voting. Followers reject candidates for this long anyway.
             quorum_loss_probe_interval: Some(2 * election_timeout_max),
             enable_pre_vote: Some(true),
-            // A restarted leader must win a new election, because its state may be older than before the restart.
+            // A restarted leader waits like a follower, so that it does not disturb its successor.
             enable_leader_restore: Some(false),
-            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
+            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(
+                self.snapshot_after_entries.max(1),
+            ),
             // `consensus::log_retention` purges the log, because it knows which snapshots are being sent.
             max_in_snapshot_log_to_keep: u64::MAX,
             // Send entries at once, not in openraft's next loop, so that the followers and the leader sync in parallel.
@@ -135,7 +137,7 @@ impl Config {
             // A lagging follower gets a snapshot only if the entries that it needs were purged.
             replication_lag_threshold: u64::MAX,
             max_payload_entries: 4096,
-            backoff: "20ms 40ms 80ms ...500ms".to_owned(),
+            backoff: Some("20ms 40ms 80ms ...500ms".to_owned()),
             ..openraft::Config::default()
         }
         .validate()

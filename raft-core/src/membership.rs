@@ -132,7 +132,7 @@ pub enum MembershipChange {
         /// The member.
         node: NodeId,
     },
-    /// Replace a voter by a learner that has caught up, in one joint change.
+    /// Replace a voter by a learner that has caught up, in one change.
     Replace {
         /// The voter to remove, usually because it is dead.
         old: NodeId,

@@ -3,6 +3,7 @@
 //! Proposals carry commands as bytes, so that the log, the network and openraft are not generic
 //! over the state machine.
 
+pub(crate) mod format;
 mod serialization;
 
 use std::fmt;
@@ -270,7 +271,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
+    type Membership = openraft::Membership<NodeId, Member>;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
+    type Payload = openraft::EntryPayload<Proposal, Self::Membership>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;

@@ -244,7 +244,7 @@ mod real_time {
         highest
     }
 
-    /// The follower gets snapshots while it still writes older entries. See the workarounds in `docs/internals/decisions.md`.
+    /// The follower gets snapshots while it still writes older entries.
     #[tokio::test]
     #[ignore = "real time: `make campaigns` runs it"]
     async fn paused_follower_survives_snapshots_under_load() {
@@ -256,7 +256,7 @@ mod real_time {
         let load = start_load(3, cluster.clients(others(follower)));
         for _ in 0..3 {
             cluster.stop(follower);
-            // The leader purges its log only after about 1,000 entries. An entry has up to three grants.
+            // So many that the follower finds a long queue of entries when it continues.
             for _ in 0..40 {
                 load.until_acknowledged(100).await;
             }

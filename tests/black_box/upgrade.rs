@@ -16,7 +16,10 @@ use lock_client::{Client, Error};
 use lock_specification::{AppliedLog, Specification, difference};
 use parking_lot::Mutex;
 use serde_json::json;
-use tests::{Cluster, NodeFiles, bin_dir, holder, old_bin_dir, replace_program, until};
+use tests::{
+    Cluster, NodeFiles, assert_kept, bin_dir, holder, old_bin_dir, replace_program, start_load,
+    until,
+};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
@@ -34,18 +37,7 @@ const TERM: Duration = Duration::from_millis(700);
 #[ignore = "needs an older build: see tests/compatibility/test-upgrade"]
 async fn rolling_upgrade_loses_no_lock() {
     let (old, new) = (old_bin_dir(), bin_dir());
-    let programs = Arc::new(Mutex::new([&old; 3].map(Clone::clone)));
-    let current = programs.clone();
-    // The nodes keep so few log entries that they also receive snapshots from nodes of the other version.
-    let mut cluster = Cluster::builder(3)
-        .arguments(["--snapshot-after-entries", "300", "--keep-entries", "20"])
-        .customise(move |files, command| {
-            let program = current.lock()[files.number].join("palisaded");
-            replace_program(command, Command::new(program));
-            command.arg("--record-applied").arg(record(files));
-        })
-        .prepare();
-    cluster.restart_all_and_wait().await;
+    let (mut cluster, programs) = start_cluster(vec![old.clone(); 3]).await;
     let clients = Clients::start(&cluster, &old.join("palisade")).await;
 
     // The second step undoes the first step, like an operator who does not trust the new version.
@@ -77,6 +69,75 @@ async fn rolling_upgrade_loses_no_lock() {
     check_records(&cluster);
     cluster.run_palisade("members compare", 0).await;
     add_token().await.expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older build: see tests/compatibility/test-upgrade"]
+async fn builds_work_together_under_faults() {
+    for (most, other) in [(old_bin_dir(), bin_dir()), (bin_dir(), old_bin_dir())] {
+        let builds = [&most, &most, &other, &other].map(Clone::clone);
+        let (mut cluster, programs) = start_cluster(builds.into()).await;
+        let load = start_load(8, cluster.clients(0..3));
+
+        // The other build gets a snapshot.
+        transfer_leadership(&cluster, 0).await;
+        cluster.kill9(2);
+        let missed = cluster.member(0).await["last_log_index"].as_u64();
+        until("the entries that are missed are purged", async || {
+            let purged = async |node| cluster.member(node).await["purged_index"].as_u64();
+            purged(0).await.min(purged(1).await) > missed
+        })
+        .await;
+        cluster.restart_and_wait(2).await;
+        cluster.until_logged(2, &["snapshot installed"]).await;
+
+        // It is elected, because the only other node that runs has a shorter log.
+        transfer_leadership(&cluster, 0).await;
+        cluster.kill9(1);
+        load.until_acknowledged(50).await;
+        cluster.kill9(0);
+        cluster.restart(1);
+        assert_eq!(cluster.leader().await, 2);
+        cluster.restart_and_wait(0).await;
+
+        // It is replaced while it hangs, and follows afterwards.
+        cluster.stop(2);
+        cluster.leader_among(&[0, 1]).await;
+        cluster.cont(2);
+        load.until_acknowledged(50).await;
+
+        // It is added, and a node changes its build after a crash.
+        transfer_leadership(&cluster, 0).await;
+        let added = cluster.join(&[]);
+        cluster.until_logged(added, &["has a vote"]).await;
+        cluster.kill9(2);
+        programs.lock()[2].clone_from(&most);
+        cluster.restart_and_wait(2).await;
+        load.until_acknowledged(50).await;
+
+        let grants = load.finish().await;
+        for node in cluster.clients(0..4) {
+            assert_kept(&grants, &node).await;
+        }
+        cluster.run_palisade("members compare", 0).await;
+    }
+}
+
+/// Starts three nodes. At each start, a node takes its program from its folder in the list that is returned.
+async fn start_cluster(folders: Vec<PathBuf>) -> (Cluster, Arc<Mutex<Vec<PathBuf>>>) {
+    let programs = Arc::new(Mutex::new(folders));
+    let current = programs.clone();
+    // The nodes keep so few log entries that they also receive snapshots from nodes of the other version.
+    let mut cluster = Cluster::builder(3)
+        .arguments(["--snapshot-after-entries", "300", "--keep-entries", "20"])
+        .customise(move |files, command| {
+            let program = current.lock()[files.number].join("palisaded");
+            replace_program(command, Command::new(program));
+            command.arg("--record-applied").arg(record(files));
+        })
+        .prepare();
+    cluster.restart_all_and_wait().await;
+    (cluster, programs)
 }
 
 async fn transfer_leadership(cluster: &Cluster, to: usize) {

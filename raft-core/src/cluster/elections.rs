@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::leader_probe::{Probe, probe};
 use super::membership_coordinator::MembershipCoordinator;
+use crate::network::VoteRequest;
 use crate::simulated_host::random;
 use crate::timing::Timing;
 use crate::types::{LogId, NodeId, TypeConfig, Vote};
@@ -246,7 +247,7 @@ impl MembershipCoordinator {
     /// Says whether this node would vote for a candidate. That binds nobody. `last_log_id` is this node's.
     pub(super) async fn answer_pre_vote(
         &self,
-        request: VoteRequest<TypeConfig>,
+        request: VoteRequest,
         last_log_id: Option<LogId>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
         let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
@@ -261,14 +262,30 @@ impl MembershipCoordinator {
 
     pub(super) async fn answer_vote(
         &self,
-        mut request: VoteRequest<TypeConfig>,
+        request: VoteRequest,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        if !request.leadership_transfer && self.is_loyal() {
+        if !request.is_transfer && self.is_loyal() {
             let vote = self.router.metrics.borrow_watched().vote;
             return Ok(VoteResponse::new(vote, None, false));
         }
-        // This only makes openraft skip its own, much longer loyalty.
-        request.leadership_transfer = true;
+        self.vote_by_term_and_log(request.vote, request.last_log_id)
+            .await
+    }
+
+    /// Lets openraft decide a vote without its own, much longer loyalty.
+    pub(super) async fn vote_by_term_and_log(
+        &self,
+        vote: Vote,
+        last_log_id: Option<LogId>,
+    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        // openraft makes this exception only for a transfer by the leader that this node has voted for. If this node's
+        // vote changes meanwhile, the candidate may be refused, and tries again.
+        let own = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+        let request = openraft::raft::VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer_from: Some(own),
+        };
         self.raft.vote(request).await
     }
 }

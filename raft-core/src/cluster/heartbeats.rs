@@ -1,7 +1,7 @@
 //! Takes over from openraft's timer: a task sends the leader's heartbeats, and `elections` begins the elections.
 //!
-//! openraft 0.10.0-alpha.37 drops a reply that takes longer than its heartbeat interval, so it gets the longest interval
-//! that it accepts. A follower gets its next heartbeat after it has answered, or after its connection was given up.
+//! openraft logs a reply that takes longer than its heartbeat interval as a failure, so it gets the longest interval that
+//! it accepts. A follower gets its next heartbeat after it has answered, or after its connection was given up.
 
 use std::time::Duration;
 
@@ -20,8 +20,7 @@ pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
     config.heartbeat_interval = config.election_timeout_min - 1;
     // With these timeouts, openraft would silence a leader without a quorum for far too long. `step_down` does that.
     config.quorum_loss_probe_interval = None;
-    // While a sync hangs, ticks would also fill a channel to which openraft's main loop then sends, and waits for ever.
-    config.enable_tick = false;
+    (config.enable_tick, config.enable_elect) = (false, false);
 }
 
 /// Runs until openraft has stopped.

@@ -391,12 +391,15 @@ fn translate_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -
         }
     };
     match write {
-        // A change of voters takes two entries, and the first entry may have been written.
+        // A change may take two entries, and the first entry may have been written.
         ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_) => {
             MembershipError::Unknown
         }
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
         | ClientWriteError::PreconditionFailed(_) => MembershipError::InProgress,
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => {
+            MembershipError::NoLeader
+        }
         ClientWriteError::ChangeMembershipError(refused) => {
             MembershipError::Raft(refused.to_string())
         }

@@ -14,7 +14,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
-use crate::consensus::apply::install_snapshot;
 use crate::consensus::reads::confirm_read_index;
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
@@ -257,7 +256,8 @@ impl Connection {
                     snapshot: SnapshotData::Received(partial),
                 };
                 let raft = &self.node.coordinator.raft;
-                let vote = install_snapshot(raft, vote, snapshot).await?.vote;
+                let installed = raft.install_full_snapshot(vote, snapshot).await;
+                let vote = installed.map_err(io::Error::other)?.vote;
                 return Ok(Reply::SnapshotInstalled { vote });
             }
             _ => {

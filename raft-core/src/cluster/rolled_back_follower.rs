@@ -1,7 +1,6 @@
 //! Begins a new term when a follower has lost entries, so that the follower gets them again.
 //!
-//! Within a term, openraft never sends an acknowledged entry again, and keeps counting the follower for commits. Its
-//! option `allow_log_reversion` is no remedy: in 0.10.0-alpha.37, late acknowledgements then form false quorums. In a
+//! Within a term, openraft never sends an acknowledged entry again, and keeps counting the follower for commits. In a
 //! new term, the leader knows nothing about its followers, and finds out what they really have.
 
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use std::sync::Arc;
 use ::metrics::counter;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::raft::TransferLeaderRequest;
 
 use super::membership_coordinator::MembershipCoordinator;
 use crate::metrics::ROLLED_BACK_FOLLOWERS;
@@ -55,12 +54,12 @@ impl MembershipCoordinator {
         // openraft has no call that makes a leader step down, except to a successor. Voting in the next term does it,
         // and a vote for nobody is always safe.
         let vote = Vote::new(term + 1, NOBODY);
-        let request = VoteRequest {
-            vote,
-            last_log_id: Some(LogId::new(term.into(), u64::MAX)),
-            leadership_transfer: true,
-        };
-        if self.raft.vote(request).await?.vote_granted {
+        let longest_log = Some(LogId::new(term.into(), u64::MAX));
+        if self
+            .vote_by_term_and_log(vote, longest_log)
+            .await?
+            .vote_granted
+        {
             // In an ordinary election, the followers would first wait for the old leader.
             let to_itself = TransferLeaderRequest::new(vote, self.identity.node, None);
             if let Err(error) = self.raft.handle_transfer_leader(to_itself).await? {

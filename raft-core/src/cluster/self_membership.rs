@@ -258,6 +258,10 @@ impl SelfMembership {
                 }
             }
         }
+        // The entry with the promotion may still be lost.
+        if !self.coordinator.committed_membership().is_voter(me) {
+            return Ok(JOINING_CHECK_INTERVAL);
+        }
         self.record_progress(|joined| joined.promoted = true)
             .await?;
         tracing::info!("this node has a vote");

@@ -9,12 +9,11 @@ use std::sync::{Arc, OnceLock};
 
 use ::metrics::histogram;
 use futures::{Stream, StreamExt};
+use openraft::EntryPayload;
 use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
-use openraft::{EntryPayload, Raft};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -28,7 +27,7 @@ use crate::storage::log::{LogStore, check_follows};
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
 use crate::timing::SharedTiming;
 use crate::types::{
-    FIRST_COMMAND_VERSION, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    FIRST_COMMAND_VERSION, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig,
 };
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -179,27 +178,6 @@ fn note_machine_failure(failure: &OnceLock<MachineFailure>, error: &io::Error) {
     if let Some(of_machine) = MachineFailure::of(error) {
         failure.get_or_init(|| of_machine.clone());
     }
-}
-
-/// Passes a snapshot from the leader to openraft. Fails if the node has stopped.
-pub(crate) async fn install_snapshot(
-    raft: &Raft<TypeConfig, Applier>,
-    vote: Vote,
-    snapshot: Snapshot,
-) -> io::Result<SnapshotResponse<TypeConfig>> {
-    // openraft 0.10.0-alpha.37 panics if it gets a snapshot while it still writes entries that the snapshot covers. It
-    // forgets the ids of these entries at once, but applies the entries later. So send an empty append first: openraft
-    // answers it only after all earlier entries are written.
-    let everything_before = AppendEntriesRequest {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let written = raft.append_entries(everything_before).await;
-    written.map_err(io::Error::other)?;
-    let installed = raft.install_full_snapshot(vote, snapshot).await;
-    installed.map_err(io::Error::other)
 }
 
 /// A frozen state and its metadata, to be written on a blocking thread.

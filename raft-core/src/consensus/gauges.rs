@@ -21,8 +21,6 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The name and the id of a peer, which are labels of its metrics.
 type Peer = (String, NodeId);
 
-type Router = ProposalRouter;
-
 #[derive(Default)]
 struct PreviousUpdate {
     leader: Option<NodeId>,
@@ -37,7 +35,7 @@ pub(crate) fn set(name: &'static str, value: u64) {
 
 /// Runs for the life of the node.
 pub(crate) async fn update_gauges(
-    router: Arc<Router>,
+    router: Arc<ProposalRouter>,
     backlog: Arc<Backlog>,
     has_quorum: impl Fn() -> bool,
 ) {
@@ -57,7 +55,7 @@ pub(crate) async fn update_gauges(
 }
 
 impl PreviousUpdate {
-    fn update(&mut self, router: &Router, backlog: &Backlog, leader_changes: &Counter) {
+    fn update(&mut self, router: &ProposalRouter, backlog: &Backlog, leader_changes: &Counter) {
         // The queues of this node.
         let in_flight = router.admission.in_flight();
         set(names::IN_FLIGHT_PROPOSALS, in_flight.proposals as u64);

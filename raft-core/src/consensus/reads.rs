@@ -1,8 +1,8 @@
 //! Makes reads linearizable on any node, by ReadIndex (Raft dissertation, section 6.4).
 //!
 //! In a round, one task asks the leader for the read index. Only one round runs at a time, and it answers all reads
-//! that were waiting when it began. Leader leases are not used, because they return stale data if a follower restarts
-//! during the lease.
+//! that were waiting when it began. openraft's leases would return stale data, because `cluster::elections` lets
+//! followers vote before those end.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -25,15 +25,15 @@ pub(crate) struct LostEntries {
 
 impl LostEntries {
     /// Looks at a follower's reply to an append that this node has sent as the leader of `term`.
-    pub fn observe(&self, follower: NodeId, term: u64, reply: &StreamAppendResult<TypeConfig>) {
+    pub fn observe(&self, follower: NodeId, term: u64, reply: &AppendResult<TypeConfig>) {
         let mut acknowledged = self.acknowledged.lock();
         match reply {
             Ok(Some(matching)) => {
                 let highest = acknowledged.entry(follower).or_default();
                 *highest = (term, matching.index).max(*highest);
             }
-            Err(StreamAppendError::Conflict(lacking)) => {
-                let index = lacking.index;
+            Err(AppendError::Conflict { log_id, .. }) => {
+                let index = log_id.index;
                 let had_it = |(then, highest): &(u64, u64)| *then == term && index <= *highest;
                 if acknowledged.get(&follower).is_some_and(had_it) {
                     let loss = Loss {
@@ -67,7 +67,10 @@ mod tests {
             let lost = LostEntries::default();
             lost.observe(NodeId(2), 3, &Ok(Some(id(10))));
             lost.observe(NodeId(2), 3, &Ok(Some(id(7))));
-            let conflict = Err(StreamAppendError::Conflict(id(index)));
+            let conflict = Err(AppendError::Conflict {
+                log_id: id(index),
+                hint: None,
+            });
             lost.observe(NodeId(follower), term, &conflict);
             assert_eq!(
                 lost.newest.borrow().is_some(),

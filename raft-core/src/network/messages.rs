@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::machine::{Build, Priority};
 use crate::membership::{ForwardedRequest, MembershipReply};
 use crate::status::{NodeProgress, default_if_absent};
 use crate::storage::data_directory::{Bootstrap, InitialMember};
-use crate::types::{ClusterId, LogId, NodeId, ProposalId, StateHash, TypeConfig, Vote};
+use crate::types::{ClusterId, LogId, NodeId, ProposalId, StateHash, TypeConfig, Vote, format};
 
 /// The first frame from the caller. Add new fields only at the end. `version` defines the format of all later frames.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,16 +47,37 @@ pub(crate) struct ForwardedProposal {
     pub command: Bytes,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct VoteRequest {
+    #[serde(with = "format")]
+    pub vote: Vote,
+    #[serde(with = "format")]
+    pub last_log_id: Option<LogId>,
+    /// Whether the leader has asked the candidate to take over.
+    pub is_transfer: bool,
+}
+
+impl From<openraft::raft::VoteRequest<TypeConfig>> for VoteRequest {
+    fn from(request: openraft::raft::VoteRequest<TypeConfig>) -> Self {
+        Self {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            is_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// An append in a pipeline. A new `session` discards the remaining appends of the previous session.
     Append {
         session: u64,
+        #[serde(with = "format")]
         request: AppendEntriesRequest<TypeConfig>,
     },
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
-    TransferLeader(TransferLeaderRequest<TypeConfig>),
+    Vote(VoteRequest),
+    PreVote(VoteRequest),
+    TransferLeader(#[serde(with = "format")] TransferLeaderRequest<TypeConfig>),
     SnapshotBegin {
         bytes: u64,
     },
@@ -64,6 +85,7 @@ pub(crate) enum Request {
         bytes: Bytes,
     },
     SnapshotEnd {
+        #[serde(with = "format")]
         vote: Vote,
     },
     /// Asks the receiver to propose a command, if the receiver leads in the proposal's term. The receiver answers only
@@ -84,6 +106,7 @@ pub(crate) enum Request {
     /// Asks the leader with `vote` for its entry at `index`. Older builds close the connection when they get this or
     /// one of the following requests.
     Entry {
+        #[serde(with = "format")]
         vote: Vote,
         index: u64,
     },
@@ -111,7 +134,7 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum LeadersEntry {
     /// The entry's id, and the SHA-256 of the encoded entry.
-    Found(LogId, [u8; 32]),
+    Found(#[serde(with = "format")] LogId, [u8; 32]),
     /// The leader's log ends before the index.
     Missing,
     /// The entry was purged, or the node no longer leads.
@@ -120,11 +143,12 @@ pub(crate) enum LeadersEntry {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    Append(StreamAppendResult<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
-    TransferLeader(openraft::raft::TransferLeaderResponse<TypeConfig>),
+    Append(#[serde(with = "format")] AppendResult<TypeConfig>),
+    Vote(#[serde(with = "format")] VoteResponse<TypeConfig>),
+    TransferLeader(#[serde(with = "format")] TransferLeaderResponse<TypeConfig>),
     SnapshotContinue,
     SnapshotInstalled {
+        #[serde(with = "format")]
         vote: Vote,
     },
     /// The proposal is in no log and never will be.
@@ -163,7 +187,7 @@ pub(crate) enum Reply {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use openraft::raft::{StreamAppendError, TransferLeaderError};
+    use openraft::raft::{AppendError, TransferLeaderError};
     use openraft::{EntryPayload, Membership};
     use serde::de::DeserializeOwned;
 
@@ -235,12 +259,9 @@ mod tests {
         let request = VoteRequest {
             vote: Vote::new(2, NodeId(5)),
             last_log_id: Some(log_id),
-            leadership_transfer: true,
+            is_transfer: true,
         };
-        assert_bytes(
-            Request::Vote(request.clone()),
-            &[&[1, 2, 1, 5, 0, 1], LOG_ID, &[1]],
-        );
+        assert_bytes(Request::Vote(request), &[&[1, 2, 1, 5, 0, 1], LOG_ID, &[1]]);
         assert_bytes(
             Request::PreVote(request),
             &[&[2, 2, 1, 5, 0, 1], LOG_ID, &[1]],
@@ -264,9 +285,9 @@ mod tests {
     fn replies_have_the_bytes_of_released_builds() {
         let (vote, log_id) = (vote(), log_id());
         assert_bytes(Reply::Append(Ok(Some(log_id))), &[&[0, 0, 1], LOG_ID]);
-        let conflict = StreamAppendError::Conflict(log_id);
+        let conflict = AppendError::Conflict { log_id, hint: None };
         assert_bytes(Reply::Append(Err(conflict)), &[&[0, 1, 0], LOG_ID]);
-        let higher = StreamAppendError::HigherVote(vote);
+        let higher = AppendError::HigherVote(vote);
         assert_bytes(Reply::Append(Err(higher)), &[&[0, 1, 1], VOTE]);
         let granted = VoteResponse::new(vote, None, true);
         assert_bytes(Reply::Vote(granted), &[&[1], VOTE, &[1, 0]]);

@@ -37,7 +37,7 @@ pub(crate) use detours::Detour;
 pub(crate) use frame::Received;
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use lost_entries::LostEntries;
-pub(crate) use messages::{ForwardedProposal, LeadersEntry, Reply, Request};
+pub(crate) use messages::{ForwardedProposal, LeadersEntry, Reply, Request, VoteRequest};
 pub(crate) use peer_links::{AddressResolver, PeerLink, PeerLinks};
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{

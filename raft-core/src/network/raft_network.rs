@@ -9,10 +9,11 @@ use futures::{Stream, StreamExt, TryFutureExt, stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::append_stream::pipeline_appends;
 use super::connection::{CallError, Connection, PendingReply};
@@ -47,6 +48,9 @@ pub(crate) struct NetworkFactory {
     pub unanswered: Arc<LogThrottle>,
     pub lost_entries: Arc<LostEntries>,
     pub silence: Silence,
+    /// When a stream of appends is no longer needed, openraft still waits for its replies, and keeps the log open. So the
+    /// streams end when the node does.
+    pub node_stops: CancellationToken,
     /// For how long no leader has sent anything to this node.
     pub leader_silent_for: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -133,13 +137,11 @@ impl RaftNetworkV2<C> for Network {
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<C>> {
+    ) -> RpcResult<AppendResult<C>> {
         let request = stream::iter([request]);
         let mut replies = self.stream_append(request, option).await?;
-        match replies.next().await {
-            Some(result) => Ok(result?.into()),
-            None => Err(rpc_error(CallError::Lost)),
-        }
+        let reply = replies.next().await;
+        reply.unwrap_or_else(|| Err(rpc_error(CallError::Lost)))
     }
 
     #[expect(
@@ -150,17 +152,19 @@ impl RaftNetworkV2<C> for Network {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<C>>>>>
+    ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<C>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            let connection = self.connection().await?;
+            let node_stops = self.factory.node_stops.clone();
+            let connected = node_stops.run_until_cancelled(self.connection()).await;
+            let connection = connected.ok_or_else(|| unreachable_error("this node stops"))??;
             self.session += 1;
             let session = self.session;
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
             let (silence, links) = (self.factory.silence.clone(), self.factory.links.clone());
-            Ok(pipeline_appends(input, move |request| {
+            let replies = pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
                 let term = request.vote.leader_id().term;
                 let (is_silent, limit) = (silence.is_silent(term), links.timing().reply());
@@ -169,17 +173,20 @@ impl RaftNetworkV2<C> for Network {
                         let why = io::Error::other("this node gives up the leadership");
                         Err(CallError::NotSent(why))
                     } else {
-                        connection.send(&Request::Append { session, request }).await
+                        let request = Request::Append { session, request };
+                        let sent = timeout(limit, connection.send(&request)).await;
+                        sent.unwrap_or(Err(CallError::TimedOut(limit)))
                     };
                     append_reply(sent, limit)
                         .inspect_ok(move |reply| lost_entries.observe(follower, term, reply))
                 }
-            }))
+            });
+            Ok(replies.take_until(node_stops.cancelled_owned()).boxed())
         })
     }
 
     async fn vote(&mut self, request: VoteRequest<C>, _: RPCOption) -> RpcResult<VoteResponse<C>> {
-        self.ask_for_vote(Request::Vote(request)).await
+        self.ask_for_vote(Request::Vote(request.into())).await
     }
 
     async fn pre_vote(
@@ -188,7 +195,7 @@ impl RaftNetworkV2<C> for Network {
         _: RPCOption,
     ) -> RpcResult<VoteResponse<C>> {
         let asked_at = Instant::now();
-        let mut response = self.ask_for_vote(Request::PreVote(request)).await?;
+        let mut response = self.ask_for_vote(Request::PreVote(request.into())).await?;
         // If the network has just become slow, the leader's next heartbeat arrives before this answer. It stays the leader.
         response.vote_granted &= asked_at.elapsed() <= (self.factory.leader_silent_for)();
         Ok(response)
@@ -238,7 +245,7 @@ impl RaftNetworkV2<C> for Network {
 async fn append_reply(
     sent: Result<PendingReply, CallError>,
     limit: Duration,
-) -> RpcResult<StreamAppendResult<C>> {
+) -> RpcResult<AppendResult<C>> {
     let mut answer = sent.map_err(rpc_error)?;
     match timeout(limit, answer.wait()).await {
         Ok(Some(Reply::Append(result))) => Ok(result),

@@ -23,6 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::DropGuard;
 
 use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
@@ -98,6 +99,7 @@ pub struct RaftNode {
     divergence: Arc<Divergence>,
     hashes: Arc<StateHashes>,
     bootstrap: Arc<BootstrapState>,
+    stops: DropGuard,
     /// Aborted when dropped.
     tasks: tokio::sync::Mutex<JoinSet<()>>,
 }
@@ -467,7 +469,7 @@ impl RaftNode {
     }
 
     /// Changes the membership and returns the new one. Works on any node: a follower forwards the
-    /// call to the leader. One change runs at a time. A change of voters takes two log entries. If
+    /// call to the leader. One change runs at a time. Replacing a voter can take two log entries. If
     /// the leader dies between them, repeat the change or call [`MembershipChange::Finish`].
     ///
     /// If `expected` is set, the call fails unless the membership has that version.
@@ -605,6 +607,7 @@ impl RaftNode {
             if let Err(error) = self.raft.shutdown().await {
                 tracing::warn!(%error, "raft did not end cleanly");
             }
+            self.stops.token().cancel();
             // These tasks hold the listener and the data directory.
             self.tasks.lock().await.shutdown().await;
             let closed = self.log.close().await;

@@ -5,13 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::Fatal;
+use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
+use openraft::{ConfigError, Raft};
 use rand::RngExt;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::RaftNode;
 use super::leadership::publish_leadership;
@@ -186,6 +187,7 @@ async fn start_parts(
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
     let silence = Silence::default();
+    let stops = CancellationToken::new().drop_guard();
     let leader_contact = Arc::new(LeaderContact::default());
     let contact = leader_contact.clone();
     let network = NetworkFactory {
@@ -194,6 +196,7 @@ async fn start_parts(
         unanswered: Arc::default(),
         lost_entries: lost_entries.clone(),
         silence: silence.clone(),
+        node_stops: stops.token().clone(),
         leader_silent_for: Arc::new(move || contact.silent_for()),
     };
     let raft = start_raft(&config, identity, network, &log, applier).await?;
@@ -333,6 +336,7 @@ async fn start_parts(
         divergence,
         hashes,
         bootstrap,
+        stops,
         tasks: tasks.into(),
     })
 }
@@ -414,16 +418,16 @@ async fn start_raft(
     let mut config = config.to_openraft(&identity.cluster.to_string())?;
     turn_off_timer(&mut config, applier.timing.get());
     let machine_failure = applier.failure.clone();
-    let explain = |fatal: Fatal<TypeConfig>| match machine_failure.get() {
+    let explain = |error: RaftError<TypeConfig, ConfigError>| match machine_failure.get() {
         Some(failure) => StartError::Failed(NodeFailure::Machine(failure.clone())),
-        None => StartError::Raft(fatal.to_string()),
+        None => StartError::Raft(error.to_string()),
     };
     let raft = new_raft(identity.node, config, network, log.clone(), applier)
         .await
         .map_err(explain)?;
     // Until openraft has handled a message, its metrics do not show what this node has committed.
     let started = raft.with_raft_state(|_| ()).await;
-    started.map_err(explain)?;
+    started.map_err(|fatal| explain(fatal.into()))?;
     Ok(raft)
 }
 
@@ -434,6 +438,6 @@ fn new_raft<A: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>>(
     network: NetworkFactory,
     log: LogStore,
     applier: A,
-) -> BoxFuture<'static, Result<Raft<TypeConfig, A>, Fatal<TypeConfig>>> {
+) -> BoxFuture<'static, Result<Raft<TypeConfig, A>, RaftError<TypeConfig, ConfigError>>> {
     Box::pin(Raft::new(node, config.into(), network, log, applier))
 }

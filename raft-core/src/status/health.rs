@@ -70,7 +70,7 @@ pub enum Sickness {
 impl Health {
     /// Whether the node can learn the outcome of proposals. If not, it rejects them, so that callers try another node.
     pub fn can_serve(&self) -> bool {
-        !self.log_hangs && !self.is_stuck
+        !self.log_hangs && !self.is_stuck && !self.commits_nothing
     }
 
     /// The sickness that the node knows of itself.

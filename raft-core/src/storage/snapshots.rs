@@ -23,7 +23,7 @@ use crate::status::default_if_absent;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
 use crate::storage::unfinished_writes::UnfinishedWrites;
-use crate::types::{FIRST_COMMAND_VERSION, SnapshotMeta};
+use crate::types::{FIRST_COMMAND_VERSION, SnapshotMeta, format};
 
 const MAGIC: &checksummed_file::Magic = b"PALISNAP";
 const SUFFIX: &str = "snapshot";
@@ -33,6 +33,7 @@ const SYNC_BYTES: u64 = 8 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct Header {
+    #[serde(with = "format")]
     meta: SnapshotMeta,
     // Older builds neither write nor read this field.
     #[serde(
@@ -265,14 +266,16 @@ impl SnapshotFile {
 
     /// Verifies length and checksum and returns the metadata. Blocking.
     pub fn verify(&self) -> io::Result<SnapshotMeta> {
-        checksummed_file::verify(&self.file, MAGIC, "its header")
-            .map_err(|error| self.with_path(error))
+        let header: Header = checksummed_file::verify(&self.file, MAGIC, "its header")
+            .map_err(|error| self.with_path(error))?;
+        Ok(header.meta)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::LogId;
 
     #[test]
     fn header_has_the_bytes_of_released_builds() {
@@ -287,7 +290,6 @@ mod tests {
         assert_eq!(header.command_version, Some(3));
         assert_eq!(postcard::to_allocvec(&header).unwrap(), bytes);
     }
-    use crate::types::LogId;
 
     fn meta(index: u64) -> SnapshotMeta {
         SnapshotMeta {

@@ -179,6 +179,32 @@ async fn diverge<const STATE: u8>(places: &[Place]) -> String {
     failure.to_string()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finish_upgrade_leaves_the_way_back_if_the_states_differ() {
+    let places = Place::three();
+    let old = start_old(&places).await;
+    take_snapshot(&old[2]).await;
+    stop_all(old).await;
+    let nodes = start_all::<Sum<2, COUNTS>>(&places).await;
+    nodes[0].read_barrier(deadline()).await.unwrap();
+    nodes[0].finish_upgrade(deadline()).await.unwrap_err();
+    let failure = in_time(nodes[2].wait_for_failure()).await;
+    assert!(matches!(failure, NodeFailure::Diverged(_)), "{failure}");
+    stop_all(nodes).await;
+    for node in &start_all::<Old>(&places).await {
+        assert_agrees(node, 3).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finish_upgrade_succeeds_if_the_states_agree() {
+    let places = Place::three();
+    stop_all(start_old(&places).await).await;
+    let nodes = start_all::<New>(&places).await;
+    in_time(async { while nodes[0].finish_upgrade(deadline()).await.is_err() {} }).await;
+    wait_for("the version rises", || nodes[0].command_version() == 2).await;
+}
+
 #[track_caller]
 fn assert_diverged<M: StateMachine>(started: Result<Node<M>, StartError>) {
     let error = started.err().unwrap();

@@ -1,11 +1,12 @@
-//! Upgrades `kv` to `kv-2` one node at a time, while a client writes.
+//! Upgrades `kv` to this build of the library, and to `kv-2`.
 
 use std::cell::Cell;
 
 use hyper::Method;
 use nix::sys::signal::Signal;
 use serde_json::json;
-use tests::{Authority, Http, eventually, until};
+use tests::{Authority, Http, eventually, run_to_end, until};
+use tokio::process::Command;
 
 use super::nodes::{Node, start_cluster};
 
@@ -35,6 +36,24 @@ async fn restart_as(node: &mut Node, program: &'static str) {
     assert_eq!(node.wait_for_exit().await, Some(0));
     node.program = program;
     node.start("");
+}
+
+/// `kv` of 0.3.0 has written the archive: one key, a snapshot, and another key.
+#[tokio::test]
+async fn data_of_the_released_library_opens() {
+    let authority = Authority::create();
+    let mut node = Node::new("a", &authority);
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/black_box/kv/data-8dfe91c.tar.gz"
+    );
+    let mut unpack = Command::new("tar");
+    unpack.args(["-xzf", archive]).current_dir(node.folder());
+    run_to_end(&mut unpack, 0).await;
+    node.start("");
+    assert_eq!(node.get("in-snapshot").await, "red");
+    assert_eq!(node.get("in-log").await, "blue");
+    node.put("new", "green").await;
 }
 
 #[tokio::test]

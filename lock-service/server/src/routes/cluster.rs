@@ -147,7 +147,7 @@ pub async fn readyz(State(app): State<App>, options: RequestOptions) -> Reply<Re
     let health = app.service()?.node().status().progress.health;
     // A snapshot that hangs does not keep a node from serving.
     if let Some(sickness) = health.sickness()
-        && (!health.can_serve() || health.commits_nothing)
+        && !health.can_serve()
     {
         let detail = format!("this node {sickness}; use another node, and see the log of this one");
         return Err(unavailable(ErrorCode::NoLeader, &detail));

@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use super::Divergence;
 use crate::network::{CallError, LeadersEntry, Reply, Request};
 use crate::storage::log::LogStore;
+use crate::types::format::HasFormat;
 use crate::types::{LogId, TypeConfig, Vote};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -184,7 +185,7 @@ async fn hashed_entry(log: &LogStore, index: u64) -> io::Result<Option<(LogId, [
     let Some(entry) = log.entry(index).await? else {
         return Ok(None);
     };
-    let bytes = postcard::to_allocvec(&entry).map_err(io::Error::other)?;
+    let bytes = postcard::to_allocvec(&entry.to_format()).map_err(io::Error::other)?;
     Ok(Some((entry.log_id, Sha256::digest(bytes).into())))
 }
 

@@ -77,7 +77,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         4 => append,
         1 => agree,
         1 => (any_vote(), option::of(any_log_id()))
-            .prop_map(|(vote, last)| Request::Vote(VoteRequest::new(vote, last))),
+            .prop_map(|(vote, last)| Request::Vote(VoteRequest::new(vote, last).into())),
         1 => any_bytes().prop_map(|bytes| Request::SnapshotChunk { bytes }),
         1 => vec(any::<String>(), 0..4).prop_map(|initial_peers| Request::Identify { initial_peers }),
     ]

@@ -10,6 +10,7 @@ use rocksdb::{DB, Direction, IteratorMode};
 
 use crate::error::corrupt_data;
 use crate::storage::codec;
+use crate::types::format::Record;
 use crate::types::{Entry, GROUP, LogId};
 
 const META: u8 = 0;
@@ -55,7 +56,7 @@ pub(super) fn last_entry(db: &DB) -> io::Result<Option<LogId>> {
     let mut backwards = db.iterator(IteratorMode::From(&end, Direction::Reverse));
     match backwards.next().transpose().map_err(storage_error)? {
         Some((key, value)) if key.starts_with(&key_of(ENTRY, &[])) => {
-            let entry: Entry = codec::decode("log entry", &value)?;
+            let Record::<Entry>(entry) = codec::decode("log entry", &value)?;
             Ok(Some(entry.log_id()))
         }
         _ => Ok(None),
@@ -70,7 +71,7 @@ pub(super) fn read_entry(db: &DB, index: u64) -> io::Result<Option<Entry>> {
     let Some(record) = db.get(entry(index)).map_err(storage_error)? else {
         return Ok(None);
     };
-    let decoded: Entry = codec::decode("log entry", &record)?;
+    let Record::<Entry>(decoded) = codec::decode("log entry", &record)?;
     if decoded.index() != index {
         let found = decoded.index();
         let why = format!("log entry {found} is stored under index {index}");

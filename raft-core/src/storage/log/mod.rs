@@ -56,6 +56,7 @@ use crate::config::SyncPolicy;
 use crate::error::corrupt_data;
 use crate::runtime::blocking;
 use crate::storage::codec;
+use crate::types::format::HasFormat;
 use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 pub(crate) use recovery::{Examined, check_snapshot, examine, with_remedy};
 use tail::Tail;
@@ -347,7 +348,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 if state.last.is_none() {
                     state.first = log_id.index;
                 }
-                let bytes = codec::encode(&entry)?;
+                let bytes = codec::encode(&entry.to_format())?;
                 state.tail.push(entry);
                 state.last = Some(log_id);
                 records.push((log_id.index, bytes));

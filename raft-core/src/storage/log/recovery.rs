@@ -19,6 +19,7 @@ use super::{table_files, wal_damage};
 use crate::error::{DataFault, corrupt_data};
 use crate::storage::codec;
 use crate::storage::durable_fs::{create_durable, sync};
+use crate::types::format::{HasFormat, Record};
 use crate::types::{Entry, LogId, NodeId, StoredMembership, Vote};
 
 pub(super) const DATABASE: &str = "rocksdb";
@@ -205,10 +206,10 @@ fn check_mark(
     }
 }
 
-fn read_meta<T: serde::de::DeserializeOwned>(db: &DB, name: &str) -> io::Result<Option<T>> {
+fn read_meta<T: HasFormat>(db: &DB, name: &str) -> io::Result<Option<T>> {
     db.get(keys::meta(name))
         .map_err(keys::storage_error)?
-        .map(|bytes| codec::decode(name, &bytes))
+        .map(|bytes| codec::decode(name, &bytes).map(|Record(value)| value))
         .transpose()
 }
 

@@ -329,7 +329,7 @@ fn split_table(folder: &Path) -> Vec<std::path::PathBuf> {
 #[tokio::test]
 async fn open_names_the_unknown_version_of_a_record() {
     let folder = stopped_log().await;
-    let mut record = codec::encode(&entry(1, 49)).unwrap();
+    let mut record = codec::encode(&entry(1, 49).to_format()).unwrap();
     record[0] = 9;
     let mut batch = WriteBatch::default();
     batch.put(keys::entry(49), record);

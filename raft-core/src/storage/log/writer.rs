@@ -24,6 +24,7 @@ use crate::metrics::record_sync;
 use crate::simulated_host::{self, SimulatedHost};
 use crate::storage::codec;
 use crate::storage::unfinished_writes::UnfinishedWrites;
+use crate::types::format::Record;
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// The size limit of one batch, which limits the latency of a sync.
@@ -396,14 +397,17 @@ impl WriterThread {
         // Write all changes of the group together.
         let mut batch = std::mem::take(&mut group.changes);
         if let Some(vote) = group.voted {
-            batch.put(keys::meta(keys::VOTE), codec::encode(&vote)?);
+            batch.put(keys::meta(keys::VOTE), codec::encode(&Record(vote))?);
         }
         if let Some(purged) = group.purged {
-            batch.put(keys::meta(keys::PURGED), codec::encode(&purged)?);
+            batch.put(keys::meta(keys::PURGED), codec::encode(&Record(purged))?);
         }
         let committed = self.shared.state.read().committed;
         if committed != self.written_committed {
-            batch.put(keys::meta(keys::COMMITTED), codec::encode(&committed)?);
+            batch.put(
+                keys::meta(keys::COMMITTED),
+                codec::encode(&Record(committed))?,
+            );
             self.written_committed = committed;
         }
         self.store_batch(batch, group)?;

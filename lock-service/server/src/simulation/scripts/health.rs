@@ -65,6 +65,25 @@ fn leader_whose_disk_hangs_is_replaced_and_named() {
     });
 }
 
+#[test]
+fn leader_whose_followers_store_nothing_refuses_and_ends_no_lease() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let client = cluster.at(leader);
+        let request = Acquire::new("held").with("ttl_ms", 5_000);
+        let held = client.granted(&request).await;
+        let set_disks = |disk| others(leader).map(|node| cluster.set_disk(node, disk));
+        // Such followers still answer heartbeats.
+        set_disks(Disk::Hangs);
+        sleep(seconds(10)).await;
+        let refused = client.acquire(&Acquire::new("other")).await;
+        assert_eq!(refused.expect(503)["outcome"], "not_applied");
+        set_disks(Disk::Fast);
+        within(seconds(3), "a grant", client.take("again", 1)).await;
+        client.assert_holds(&held).await;
+    });
+}
+
 /// Asserts that the leader refuses a change that relies on a follower whose disk has just begun to hang.
 async fn assert_hanging_disk_prevents(
     cluster: &Cluster,

@@ -26,6 +26,16 @@ fn leader_transfers_its_leadership_before_it_stops() {
 }
 
 #[test]
+fn stop_does_not_wait_for_the_replies_of_a_follower_that_hangs() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        cluster.pause([others(leader)[0]]).await;
+        cluster.at(leader).granted(&Acquire::new("job")).await;
+        within(millis(1_500), "the leader stops", cluster.stop(leader)).await;
+    });
+}
+
+#[test]
 fn leadership_is_transferred_only_to_a_ready_voter() {
     script(3, async |cluster| {
         let learner = cluster.add_learner().await;

@@ -214,39 +214,46 @@ fn replacing_all_nodes_loses_no_acknowledged_write() {
 
 #[test]
 fn interrupted_membership_change_blocks_others() {
-    script(1, async |cluster| {
-        let (second, third) = (cluster.add_learner().await, cluster.add_learner().await);
-        let promote = async |node| json!({"node_id": cluster.node_id(node).await});
-        let first = cluster.at(0);
-        // The leader dies when it has written the joint membership, so the next leader finds the change unfinished.
-        cluster.set_disk(second, Disk::Slow(millis(100)));
-        let body = promote(second).await;
+    script(3, async |cluster| {
+        let (new, spare) = (cluster.add_learner().await, cluster.add_learner().await);
+        let leader = cluster.leader().await;
+        let [old, other] = others(leader);
+        let (old_id, new_id) = (cluster.node_id(old).await, cluster.node_id(new).await);
+        let promotion = json!({"node_id": cluster.node_id(spare).await});
+        let first = cluster.at(leader);
+        let set_disks = |disk| [old, other, new].map(|node| cluster.set_disk(node, disk));
+        // The leader dies when it has sent the joint membership, so the next leader finds the change unfinished.
+        set_disks(Disk::Slow(millis(100)));
         let dies = async {
-            until_voters(&first, &[0, second], true).await;
+            until_voters(&first, &[0, 1, 2, new], true).await;
             sleep(millis(20)).await;
-            cluster.kill([0]).await;
+            cluster.kill([leader]).await;
         };
-        let (answer, ()) = tokio::join!(first.send(path::PROMOTE, &body), dies);
+        let body = json!({"old_node_id": old_id, "new_node_id": new_id});
+        let (answer, ()) = tokio::join!(first.send(path::REPLACE, &body), dies);
         assert!(answer.is_none(), "{answer:?}");
-        cluster.set_disk(second, Disk::Fast);
-        cluster.restart([0]).await;
+        set_disks(Disk::Fast);
+        cluster.restart([leader]).await;
         first.granted(&Acquire::new("job")).await;
-        until_voters(&first, &[0, second], true).await;
+        until_voters(&first, &[0, 1, 2, new], true).await;
         let detail = refused(
             &first,
             path::PROMOTE,
-            promote(third).await,
+            promotion.clone(),
             "change_interrupted",
         )
         .await;
         assert!(detail.contains(path::FINISH_CHANGE), "{detail}");
 
-        let finished = change(&cluster.at(second), path::FINISH_CHANGE, json!({})).await;
-        assert_eq!(finished["joint"], false);
-        until_voters(&first, &[0, second], false).await;
-        let again = change(&first, path::FINISH_CHANGE, json!({})).await;
-        assert_eq!(again["membership_version"], finished["membership_version"]);
-        change(&first, path::PROMOTE, promote(third).await).await;
+        let finish = async {
+            let finished = change(&cluster.at(new), path::FINISH_CHANGE, json!({})).await;
+            assert_eq!(finished["joint"], false);
+            until_voters(&first, &[leader, other, new], false).await;
+            let again = change(&first, path::FINISH_CHANGE, json!({})).await;
+            assert_eq!(again["membership_version"], finished["membership_version"]);
+        };
+        cluster.assert_fails(old, &[REMOVED], finish).await;
+        change(&first, path::PROMOTE, promotion).await;
     });
 }
 

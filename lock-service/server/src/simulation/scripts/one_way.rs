@@ -20,7 +20,10 @@ async fn assert_firewall_costs_no_leader(cluster: &Cluster, node: usize) {
     let loads = others(node).map(|other| Load::start(cluster.at(other).with_timeout(millis(500))));
     let firewall = cluster.disturb_to(node, Disturbance::HoldsBackRequests);
     sleep(seconds(10)).await;
-    assert_eq!(count_blocked(&client).await, 2);
+    until("both others are shown as blocked", async || {
+        count_blocked(&client).await == 2
+    })
+    .await;
     drop(firewall);
     until("nothing is shown as blocked", async || {
         count_blocked(&client).await == 0

@@ -25,6 +25,7 @@ fn restored_cluster_grants_nothing_while_old_locks_can_last() {
         for node in NODES {
             for advice in [
                 "begins no new cluster",
+                ".cluster",
                 "mount it",
                 "restore a backup",
                 "still held",

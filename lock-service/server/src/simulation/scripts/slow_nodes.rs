@@ -71,7 +71,11 @@ fn leader_is_replaced_within_ten_syncs_on_the_slowest_disks() {
 #[test]
 fn leader_is_replaced_although_a_follower_has_a_slow_disk() {
     script(3, async |cluster| {
-        slow_disks(cluster, [others(cluster.leader().await)[0]], SECOND);
+        let leader = cluster.leader().await;
+        slow_disks(cluster, [others(leader)[0]], SECOND);
+        // Until the nodes have measured a sync, a check of the health may not wait for this follower.
+        cluster.at(leader).take("first", 1).await;
+        sleep(2 * SECOND).await;
         assert_fails_over(cluster, 10 * SECOND).await;
     });
 }
@@ -120,9 +124,14 @@ fn disks_that_become_slow_and_fast_again_cost_no_leader() {
         assert!(load.longest_gap() < 3 * SECOND, "{:?}", load.longest_gap());
         assert_eq!(client.view().await["term"], term);
 
-        // The limits have become short again.
+        // The limits have become short again. After split votes, the next election comes an election timeout later.
         cluster.pause([leader]).await;
-        within(SECOND, "a new leader", cluster.leader_after(leader)).await;
+        let began = now();
+        let next = cluster.leader_after(leader).await;
+        let took = now() - began;
+        let next_term = cluster.at(next).view().await["term"].take();
+        let split_votes = next_term.as_u64().unwrap() - term.as_u64().unwrap() - 1;
+        assert!(took < SECOND + millis(400 * split_votes), "{took:?}");
     });
 }
 
