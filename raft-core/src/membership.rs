@@ -311,6 +311,20 @@ pub enum MembershipError {
         /// The node's version. `None` if it has not answered.
         understood: Option<u32>,
     },
+    /// The members have different states, so the version of commands has not risen. A member whose state is not that of a
+    /// majority stops.
+    #[error(
+        "the members' states differ, so the upgrade is not finished: go back to the old build, or correct the new one"
+    )]
+    StatesDiffer,
+    /// A member's state could not be compared, so the version of commands has not risen.
+    #[error(
+        "{node} has not hashed its state in time, so the upgrade is not finished; check that it has caught up, and try again"
+    )]
+    NotCompared {
+        /// The member.
+        node: NodeId,
+    },
 }
 
 /// A request about the membership. Its encoding is part of the peer protocol: add variants only at the end.

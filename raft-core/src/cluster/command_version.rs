@@ -2,20 +2,20 @@
 //!
 //! The cluster has a version of commands, which is in the log and in snapshots, and never falls. Before a node proposes
 //! a command of a higher version, it asks the leader to raise the cluster's version. The leader does so if every member
-//! says that it understands this version. From then on, nobody is asked, so members may be down; and no node of an older
-//! build is added.
+//! says that it understands this version, and their states agree. From then on, nobody is asked, so members may be down;
+//! and no node of an older build is added.
 //!
 //! The version rises as late as possible, because until then a member can go back to its older build.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::membership_coordinator::{MembershipCoordinator, RefusedVersion};
 use crate::error::ProposeError;
@@ -25,6 +25,8 @@ use crate::types::{Callback, FIRST_COMMAND_VERSION, Member, NodeId, Proposal, Ty
 
 /// A member that does not answer within this time has not confirmed its version.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the members have to confirm a version and compare their states.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a new cluster tries to begin with the version of its members.
 const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 const NEW_CLUSTER_PAUSE: Duration = Duration::from_millis(100);
@@ -113,52 +115,59 @@ impl MembershipCoordinator {
         }
     }
 
-    /// Raises the cluster's version if every member understands `version`. Only for the leader.
+    /// Raises the cluster's version if every member understands `version`, and all have the same state. Only for the
+    /// leader.
     pub(super) async fn raise_version_as_leader(
         self: &Arc<Self>,
         version: u32,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
+        let turn = timeout_at(deadline, self.raising_version.clone().lock_owned()).await;
+        let turn = turn.map_err(|_| MembershipError::InProgress)?;
+        let coordinator = self.clone();
+        // This goes on if the caller stops waiting, because a large state takes longer to hash than a proposal may wait.
+        let raising = tokio::spawn(async move {
+            let _turn = turn;
+            let confirmed = timeout(CONFIRM_TIMEOUT, coordinator.confirm(version)).await;
+            // No node may be added until the entry is applied.
+            let (term, _changing) = confirmed.map_err(|_| MembershipError::InProgress)??;
+            let is_raised = version <= coordinator.command_version()
+                || coordinator.commit_version(version, term).await;
+            is_raised.then_some(()).ok_or(MembershipError::NoLeader)
+        });
+        match timeout_at(deadline, raising).await {
+            Ok(Ok(raised)) => raised,
+            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
+        }
+    }
+
+    /// Checks that all members are ready for `version`. Returns this leader's term, and the lock for changes of the members.
+    async fn confirm(&self, version: u32) -> Result<(u64, OwnedMutexGuard<()>), MembershipError> {
         let mut confirmed = BTreeSet::new();
-        let (term, changing) = loop {
+        loop {
             // The lock is free while members are asked. Otherwise a dead member could keep itself from being removed.
-            let changing = timeout_at(deadline, self.changing.clone().lock_owned())
-                .await
-                .map_err(|_| MembershipError::InProgress)?;
+            let changing = self.changing.clone().lock_owned().await;
             let term = self.leading_term()?;
-            if version <= self.command_version() {
-                return Ok(());
-            }
             let mut members = self.status().membership.members;
             members.retain(|node, _| !confirmed.contains(node));
-            if members.is_empty() {
-                break (term, changing);
+            if members.is_empty() || version <= self.command_version() {
+                return Ok((term, changing));
             }
             drop(changing);
             let asked = members
                 .iter()
                 .map(|(node, member)| self.check_understands(*node, member, version));
-            let answers = timeout_at(deadline, try_join_all(asked)).await;
-            answers.map_err(|_| MembershipError::NoLeader)??;
+            try_join_all(asked).await?;
+            let divergence = self.divergence.get().and_then(Weak::upgrade);
+            let divergence = divergence.ok_or(MembershipError::NoLeader)?;
+            divergence.check_all_agree(CONFIRM_TIMEOUT / 2).await?;
             confirmed.extend(members.into_keys());
-        };
-        tracing::info!(version, "raising the version of commands");
-        let coordinator = self.clone();
-        // No node may be added until the entry is applied, even if the caller stops waiting.
-        let raising = tokio::spawn(async move {
-            let raised = coordinator.commit_version(version, term).await;
-            drop(changing);
-            raised
-        });
-        match timeout_at(deadline, raising).await {
-            Ok(Ok(true)) => Ok(()),
-            Ok(Ok(false)) => Err(MembershipError::NoLeader),
-            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
         }
     }
 
     /// Commits the entry that raises the version, but only in `term`: another leader may have added members.
     async fn commit_version(&self, version: u32, term: u64) -> bool {
+        tracing::info!(version, "raising the version of commands");
         let (done, outcome) = oneshot::channel();
         let callback = Callback {
             traced: Vec::new(),

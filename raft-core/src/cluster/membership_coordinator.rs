@@ -3,7 +3,7 @@
 //! `membership_rules` decides whether a change is allowed. Only one change or transfer runs at a time. A change that
 //! has begun continues even if its caller stops waiting.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -14,6 +14,7 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::divergence::Divergence;
 use super::elections::LeaderContact;
 use super::health::HealthWatch;
 use super::membership_rules::LeaderView;
@@ -47,6 +48,10 @@ pub(crate) struct MembershipCoordinator {
     pub changing: Arc<Mutex<()>>,
     /// Locked while a proposal of this node asks for a higher version of commands.
     pub refused_version: Mutex<Option<RefusedVersion>>,
+    /// Locked while this node, as the leader, raises the version of commands.
+    pub raising_version: Arc<Mutex<()>>,
+    /// Set once, at the start.
+    pub divergence: OnceLock<Weak<Divergence>>,
     pub leader_contact: Arc<LeaderContact>,
 }
 

@@ -15,7 +15,6 @@ use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::reads::confirm_read_index;
-use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
 use crate::network::{Caller, Received, Replies, Reply, Request};
 use crate::runtime::blocking;
@@ -33,7 +32,6 @@ pub(crate) struct PeerRequests {
     pub tracer: Option<Arc<dyn Tracer>>,
     pub log: LogStore,
     pub divergence: Arc<Divergence>,
-    pub hashes: Arc<StateHashes>,
 }
 
 struct Connection {
@@ -125,10 +123,13 @@ impl PeerRequests {
                 Ok(index) => Reply::Checkpoint { index },
                 Err(error) => Reply::Failed(error.to_string()),
             }),
-            Request::StateHash { index, build } => Ok(self
-                .divergence
-                .answer_hash(&self.hashes, index, build)
-                .await),
+            Request::StateHash { index, build } => {
+                Ok(self.divergence.answer_hash(index, build).await)
+            }
+            // Otherwise the leader would wait for a hash that never comes.
+            Request::CommandVersion if self.divergence.is_found() => {
+                Ok(Reply::Failed(Refusal::Diverged.to_string()))
+            }
             Request::CommandVersion => {
                 let version = self.coordinator.machine.command_version();
                 Ok(Reply::CommandVersion(version))

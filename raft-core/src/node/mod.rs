@@ -36,7 +36,6 @@ use crate::consensus::apply::Applier;
 use crate::consensus::pending::Applied;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
-use crate::consensus::state_hashes::StateHashes;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
 use crate::failure::{NodeFailure, StartError};
 use crate::machine::{
@@ -97,7 +96,6 @@ pub struct RaftNode {
     task_failure: Arc<OnceLock<String>>,
     pub(crate) timing: SharedTiming,
     divergence: Arc<Divergence>,
-    hashes: Arc<StateHashes>,
     bootstrap: Arc<BootstrapState>,
     stops: DropGuard,
     /// Aborted when dropped.
@@ -108,6 +106,9 @@ impl<M: StateMachine> Node<M> {
     /// Starts a node: opens the data directory, bootstraps or joins a cluster if necessary, and serves peers on
     /// `listener`. Returns when this node is a member of a cluster. A new node waits for its peers without a time
     /// limit. To stop waiting, drop the future. A later start continues from the same point.
+    ///
+    /// A node records its cluster in the folder `NAME.cluster` beside the data directory `NAME`. If only the data is
+    /// gone, it waits for that cluster, and logs why. To start again from nothing, delete both on all nodes.
     ///
     /// # Errors
     /// Each situation in which somebody must act has its own variant of [`StartError`], or a
@@ -325,8 +326,12 @@ impl RaftNode {
     /// would. Call it when all members are upgraded, so that new commands work even if a member is down by then.
     /// Afterwards, no member can go back to an older build. Works on any node, and can be repeated.
     ///
+    /// If the machine has [`freeze_for_comparison`](StateMachine::freeze_for_comparison), the members first compare
+    /// their states. That goes on after the deadline.
+    ///
     /// # Errors
-    /// [`MembershipError::OldBuild`] if a member has not confirmed the version. After other errors, call it again.
+    /// [`MembershipError::OldBuild`] if a member has not confirmed the version.
+    /// [`MembershipError::StatesDiffer`] if the new build has a mistake. After other errors, call it again.
     pub fn finish_upgrade(
         &self,
         deadline: std::time::Instant,
@@ -347,10 +352,7 @@ impl RaftNode {
         &self,
         deadline: std::time::Instant,
     ) -> BoxFuture<'_, Result<StateComparison, CompareError>> {
-        Box::pin(
-            self.divergence
-                .compare_states(&self.hashes, deadline.into()),
-        )
+        Box::pin(self.divergence.compare_states(deadline.into()))
     }
 
     /// Whether this node is the leader, as far as it knows. To wait for that, see [`while_leader`](Self::while_leader).

@@ -98,7 +98,7 @@ impl RaftNode {
                 // A removed node also starts successfully. `failed` reports the removal immediately afterwards.
                 Ok(_) => {
                     self.wait_for_own_address().await;
-                    if self.divergence.recheck(&self.hashes).await? {
+                    if self.divergence.recheck().await? {
                         return Err(StartError::Failed(self.wait_for_failure().await));
                     }
                     Ok(())
@@ -228,13 +228,19 @@ async fn start_parts(
         health: health.clone(),
         changing: Arc::default(),
         refused_version: Mutex::default(),
+        raising_version: Arc::default(),
+        divergence: OnceLock::new(),
         leader_contact,
     });
     let divergence = Arc::new(Divergence::new(
         coordinator.clone(),
         build,
+        hashes.clone(),
         config.data_directory.clone(),
     ));
+    coordinator
+        .divergence
+        .get_or_init(|| Arc::downgrade(&divergence));
 
     // Start the tasks. They end with the node.
     let proposer = Proposer {
@@ -267,7 +273,6 @@ async fn start_parts(
         tracer: config.tracer.clone(),
         log: log.clone(),
         divergence: divergence.clone(),
-        hashes: hashes.clone(),
     });
     let serve = move |member| requests.clone().serve(member);
     let spares = dialer.spares.clone();
@@ -283,9 +288,9 @@ async fn start_parts(
     ));
     tasks.spawn(coordinator.clone().run_elections());
     tasks.spawn(coordinator.clone().watch_for_rollbacks(lost_entries));
-    tasks.spawn(hashes.clone().hash_states());
+    tasks.spawn(hashes.hash_states());
     tasks.spawn(divergence.clone().append_checkpoints());
-    tasks.spawn(divergence.clone().check_hashes(hashes.clone()));
+    tasks.spawn(divergence.clone().check_hashes());
     tasks.spawn(divergence.clone().stop_when_found(bootstrap.clone()));
     tasks.spawn(divergence.clone().update_gauge());
     tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
@@ -334,7 +339,6 @@ async fn start_parts(
         task_failure,
         timing,
         divergence,
-        hashes,
         bootstrap,
         stops,
         tasks: tasks.into(),

@@ -4,8 +4,8 @@ use std::io::{self, Read};
 
 use itertools::Itertools;
 use raft_core::{
-    DataFault, EntryContext, MachineError, MachineFailure, Node, NodeFailure, RaftNode,
-    SnapshotWriter, StartError, StateHash, StateMachine,
+    DataFault, EntryContext, MachineError, MachineFailure, MembershipError, Node, NodeFailure,
+    RaftNode, SnapshotWriter, StartError, StateHash, StateMachine,
 };
 
 use crate::support::*;
@@ -19,6 +19,9 @@ const COUNTS: u8 = 2;
 /// Other builds with that mistake.
 const STILL_COUNTS: u8 = 3;
 const COUNTS_AND_PROMISES_TO_AGREE: u8 = 4;
+
+/// The only command of version 2.
+const NEW_COMMAND: u64 = 0;
 
 #[derive(Default)]
 struct Sum<const VERSION: u32, const STATE: u8> {
@@ -39,6 +42,10 @@ impl<const VERSION: u32, const STATE: u8> StateMachine for Sum<VERSION, STATE> {
         self.sum += number;
         self.count += u64::from(STATE >= COUNTS);
         Ok(())
+    }
+
+    fn version_of(command: &u64) -> u32 {
+        if *command == NEW_COMMAND { 2 } else { 1 }
     }
 
     fn freeze(&self) -> SnapshotWriter {
@@ -180,16 +187,27 @@ async fn diverge<const STATE: u8>(places: &[Place]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn finish_upgrade_leaves_the_way_back_if_the_states_differ() {
+async fn states_that_differ_leave_the_way_back() {
     let places = Place::three();
     let old = start_old(&places).await;
     take_snapshot(&old[2]).await;
     stop_all(old).await;
     let nodes = start_all::<Sum<2, COUNTS>>(&places).await;
     nodes[0].read_barrier(deadline()).await.unwrap();
-    nodes[0].finish_upgrade(deadline()).await.unwrap_err();
+    let refused = nodes[0].finish_upgrade(deadline()).await.unwrap_err();
+    // On a slow machine, a regular comparison or an election comes first, and the node has stopped already.
+    let has_stopped =
+        matches!(refused, MembershipError::OldBuild { node, .. } if node == nodes[2].id());
+    assert!(
+        refused == MembershipError::StatesDiffer || has_stopped,
+        "{refused}"
+    );
     let failure = in_time(nodes[2].wait_for_failure()).await;
     assert!(matches!(failure, NodeFailure::Diverged(_)), "{failure}");
+    nodes[0]
+        .propose(&NEW_COMMAND, deadline())
+        .await
+        .unwrap_err();
     stop_all(nodes).await;
     for node in &start_all::<Old>(&places).await {
         assert_agrees(node, 3).await;
@@ -197,12 +215,14 @@ async fn finish_upgrade_leaves_the_way_back_if_the_states_differ() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn finish_upgrade_succeeds_if_the_states_agree() {
+async fn states_that_agree_let_a_new_command_pass() {
     let places = Place::three();
     stop_all(start_old(&places).await).await;
     let nodes = start_all::<New>(&places).await;
-    in_time(async { while nodes[0].finish_upgrade(deadline()).await.is_err() {} }).await;
-    wait_for("the version rises", || nodes[0].command_version() == 2).await;
+    let proposals = nodes
+        .iter()
+        .map(|node| node.propose(&NEW_COMMAND, deadline()));
+    futures::future::try_join_all(proposals).await.unwrap();
 }
 
 #[track_caller]

@@ -28,6 +28,7 @@ use tokio::time::{Instant, timeout};
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
+use crate::consensus::state_hashes::StateHashes;
 use crate::failure::{NodeFailure, StartError, run_blocking};
 use crate::machine::Build;
 use crate::metrics::DIVERGED_MEMBERS;
@@ -60,6 +61,7 @@ pub(crate) enum Mark {
 pub(crate) struct Divergence {
     coordinator: Arc<MembershipCoordinator>,
     build: Build,
+    hashes: Arc<StateHashes>,
     data_directory: PathBuf,
     finding: watch::Sender<Finding>,
     /// The other nodes that have said that they have diverged.
@@ -72,11 +74,13 @@ impl Divergence {
     pub fn new(
         coordinator: Arc<MembershipCoordinator>,
         build: Build,
+        hashes: Arc<StateHashes>,
         data_directory: PathBuf,
     ) -> Self {
         Self {
             coordinator,
             build,
+            hashes,
             data_directory,
             finding: watch::Sender::new(Finding::None),
             peers: Mutex::default(),

@@ -18,11 +18,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Divergence, Mark};
-use crate::consensus::state_hashes::StateHashes;
 use crate::error::CompareError;
 use crate::failure::{NodeFailure, StartError, run_blocking};
 use crate::machine::{Build, MachineFailure};
-use crate::membership::Membership;
+use crate::membership::{Membership, MembershipError};
 use crate::network::{Reply, Request};
 use crate::status::leader;
 use crate::storage::diverged_builds;
@@ -142,11 +141,7 @@ impl Divergence {
     }
 
     /// Lets the leader append a checkpoint, and collects the hashes of all members.
-    pub async fn compare_states(
-        &self,
-        hashes: &StateHashes,
-        deadline: Instant,
-    ) -> Result<StateComparison, CompareError> {
+    pub async fn compare_states(&self, deadline: Instant) -> Result<StateComparison, CompareError> {
         if self.coordinator.machine.freeze_for_comparison().is_none() {
             return Err(CompareError::Unsupported);
         }
@@ -158,9 +153,31 @@ impl Divergence {
             .ask_for_hashes(index, limit)
             .map(|answer| (answer.member, answer.hash))
             .collect::<BTreeMap<_, _>>();
-        let (own, mut hashes) = tokio::join!(hashes.wait_for(index, limit), others);
+        let (own, mut hashes) = tokio::join!(self.hashes.wait_for(index, limit), others);
         hashes.insert(self.coordinator.identity.node, own);
         Ok(StateComparison { index, hashes })
+    }
+
+    /// Fails unless all members have the same state, or the machine has nothing to compare. Only for the leader. `limit`
+    /// is for hashing this node's state.
+    pub async fn check_all_agree(&self, limit: Duration) -> Result<(), MembershipError> {
+        let index = match self.append_checkpoint().await {
+            Ok(index) => index,
+            Err(CompareError::Unsupported) => return Ok(()),
+            Err(_) => return Err(MembershipError::NoLeader),
+        };
+        // The others hash meanwhile, so their own time limit is enough even for a large state.
+        let own = self.hashes.wait_for(index, limit).await;
+        let answers = self.ask_for_hashes(index, HASH_TIMEOUT);
+        let mut hashes: BTreeMap<_, _> = answers.map(|it| (it.member, it.hash)).collect().await;
+        hashes.insert(self.coordinator.identity.node, own);
+        if !hashes.values().flatten().all_equal() {
+            return Err(MembershipError::StatesDiffer);
+        }
+        match hashes.into_iter().find(|(_, hash)| hash.is_none()) {
+            Some((node, _)) => Err(MembershipError::NotCompared { node }),
+            None => Ok(()),
+        }
     }
 
     async fn request_checkpoint(&self) -> Result<u64, CompareError> {
@@ -183,14 +200,9 @@ impl Divergence {
     }
 
     /// Answers a member with the build `caller`, which asks for the hash at the checkpoint `index`.
-    pub async fn answer_hash(
-        &self,
-        hashes: &StateHashes,
-        index: u64,
-        caller: Option<Build>,
-    ) -> Reply {
+    pub async fn answer_hash(&self, index: u64, caller: Option<Build>) -> Reply {
         let hash = if self.build.can_agree_with(caller) {
-            hashes.wait_for(index, HASH_TIMEOUT).await
+            self.hashes.wait_for(index, HASH_TIMEOUT).await
         } else {
             None
         };
@@ -223,7 +235,7 @@ impl Divergence {
 
     /// If this node's state has differed before, compares the state at once. The data may be to blame, and
     /// the node must not serve it until the next regular checkpoint. Returns whether the state differs again.
-    pub async fn recheck(&self, hashes: &StateHashes) -> Result<bool, StartError> {
+    pub async fn recheck(&self) -> Result<bool, StartError> {
         let path = self.data_directory.clone();
         let has_differed = run_blocking(move || Ok(diverged_builds::has_any(&path)?)).await?;
         if !has_differed || self.coordinator.machine.freeze_for_comparison().is_none() {
@@ -241,7 +253,7 @@ impl Divergence {
         let Ok(index) = timeout_at(Instant::now() + RECHECK_TIMEOUT, checkpoint).await else {
             return Ok(false);
         };
-        let hashed = hashes.newest_after(index.saturating_sub(1));
+        let hashed = self.hashes.newest_after(index.saturating_sub(1));
         if let Ok((index, own)) = tokio::time::timeout(HASH_TIMEOUT, hashed).await
             && self.check_hash(index, own).await
         {
@@ -252,10 +264,10 @@ impl Divergence {
     }
 
     /// Compares each new hash of this node with the others. Runs for the life of the node.
-    pub async fn check_hashes(self: Arc<Self>, hashes: Arc<StateHashes>) {
+    pub async fn check_hashes(self: Arc<Self>) {
         let mut checked = 0;
         loop {
-            let (index, own) = hashes.newest_after(checked).await;
+            let (index, own) = self.hashes.newest_after(checked).await;
             checked = index;
             self.check_hash(index, own).await;
         }
