@@ -207,7 +207,8 @@ impl BootstrapState {
             Start::Existing => {
                 tracing::warn!(
                     "the data directory is new or was erased, or its disk is not mounted; this node asks the members \
-                     that it remembers to add it as a new member"
+                     that it remembers in {} to add it as a new member",
+                    self.permission.folder().display()
                 );
                 self.join().await
             }

@@ -116,6 +116,11 @@ impl BootstrapPermission {
         Some(self.members.lock().as_ref()?.peer_addresses.clone())
     }
 
+    /// The folder with the record, for messages.
+    pub fn folder(&self) -> PathBuf {
+        note_folder(&self.config.data_directory).unwrap_or_default()
+    }
+
     /// Returns a member that is no initial peer, unless somebody has allowed a new cluster since it was recorded.
     fn later_member(&self) -> Option<String> {
         let noted = self.members.lock().clone()?;
@@ -146,8 +151,10 @@ impl BootstrapPermission {
             "the data directory {} is empty, and this node begins no new cluster, which would forget all that the \
              old one has promised: {reason}. If its disk is not mounted, mount it and restart the node. If the data \
              of all nodes is lost, restore a backup on one node; the others then join it. Only for a first start, set \
-             `bootstrap_until` to {tomorrow} on all nodes",
+             `bootstrap_until` to {tomorrow} on all nodes, or remove that setting and delete the folder in which \
+             each node records its cluster, here {}",
             self.config.data_directory.display(),
+            self.folder().display(),
         ))
     }
 
