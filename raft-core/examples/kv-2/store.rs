@@ -52,7 +52,7 @@ pub enum Outcome {
     ValueTooLong,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Item {
     pub value: String,
     pub expires_unix_ms: Option<u64>,
@@ -67,7 +67,7 @@ enum Record {
 }
 
 /// The collections of `imbl` share their memory with their clones, so a snapshot begins without copying the state.
-#[derive(Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Store {
     items: OrdMap<String, Item>,
     /// The keys that have a TTL, the earliest first.

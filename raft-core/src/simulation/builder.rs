@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt::Debug;
+use std::io::{self, Write};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,8 @@ use super::world::World;
 use crate::machine::{EntryContext, StateMachine};
 
 const SHOWN_TRACE_LINES: usize = 20;
+const NO_VIEW: &str =
+    "this simulation has `upgrade_from` and no `view`, so it can miss a `restore` that loses data";
 
 type Generator<M> = Box<dyn FnMut(&mut Random, &M) -> <M as StateMachine>::Command + Send>;
 
@@ -118,7 +121,8 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
     /// snapshot that the other build cannot read, and a state that depends on when its node was upgraded: see
     /// [`Cause::Upgrade`]. The responses of the two builds are not compared, unless a session repeats one.
     ///
-    /// Only the machine, the generator and the view of `old` are used.
+    /// Without a [`view`](Self::view), a `restore` that loses data can pass, so give each build one. Only the machine, the
+    /// generator and the view of `old` are used.
     pub fn upgrade_from<OldMachine>(mut self, old: Simulation<OldMachine>) -> Self
     where
         OldMachine: StateMachine<Command: Debug, Response: Debug + PartialEq>,
@@ -190,6 +194,14 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
             summary.leaders += state.leaders.len() as u64;
             summary.crashes += state.crashes;
             summary.snapshots_restored += state.snapshots_installed;
+        }
+        let can_compare = |machine: M| machine.freeze_for_comparison().is_some();
+        summary.lacks_view = self.old.is_some()
+            && self.machines.view.is_none()
+            && !self.machines.empty().is_ok_and(can_compare);
+        if summary.lacks_view {
+            // The test runner would hide `eprintln!` in a test that passes. If this fails, the summary still says it.
+            let _ = writeln!(io::stderr(), "warning: {NO_VIEW}");
         }
         Ok(summary)
     }

@@ -24,6 +24,9 @@ pub struct Summary {
     pub crashes: u64,
     /// Snapshots that a node has restored, at its start or from the leader.
     pub snapshots_restored: u64,
+    /// Whether an upgrade was tested with neither a [`view`](super::Simulation::view) nor `freeze_for_comparison`.
+    /// `run` then prints a warning.
+    pub lacks_view: bool,
 }
 
 /// The first thing that broke in a simulation. `Debug` prints the same text as `Display`, so a test can return or

@@ -41,10 +41,11 @@ fn command_of_v2(random: &mut Random, _: &v2::Store) -> v2::Command {
 
 #[test]
 fn kv_can_be_upgraded() {
-    let old = Simulation::with_sessions(v1::Store::default, command_of_v1);
+    let old = Simulation::with_sessions(v1::Store::default, command_of_v1)
+        .view(|store| v1::Store::clone(store));
     Simulation::with_sessions(v2::Store::default, command_of_v2)
+        .view(|store| v2::Store::clone(store))
         .upgrade_from(old)
-        .view(|store| (store.sum("0"), store.sum("1")))
         .scenarios([Scenario::TroubledFollowers])
         .run()
         .unwrap();

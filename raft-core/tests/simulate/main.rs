@@ -1,6 +1,4 @@
 //! Tests the public simulation as its users do: it must accept correct machines, and find each planted bug.
-//!
-//! All tests are in one program, because each program that runs a simulation compiles openraft for it.
 
 #![cfg(test)]
 

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::planted_bugs::expect;
+use crate::store::{self, simulation};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Quirk {
@@ -247,4 +248,12 @@ fn upgrade_from_finds_snapshots_that_the_other_build_cannot_read() {
 fn upgrade_from_finds_a_new_state_with_an_old_version() {
     let simulation = upgrade_to::<Old>(Quirk::ComparesNewField);
     expect(simulation, Cause::Upgrade, "Raise `COMMAND_VERSION`");
+}
+
+#[test]
+fn upgrade_from_warns_if_nothing_shows_the_state() {
+    let store = || simulation(store::Quirk::None).scenarios([Scenario::Handovers]);
+    let lacks_view = |new: Simulation<_>| new.upgrade_from(store()).run().unwrap().lacks_view;
+    assert!(lacks_view(store()));
+    assert!(!lacks_view(store().view(|store| store.state.clone())));
 }
