@@ -172,7 +172,18 @@ fn clients_are_served_during_one_way_cuts() {
 
 #[test]
 fn troubled_followers_catch_up_by_snapshots() {
-    check(send_snapshots_to_troubled_followers, Workload::new);
+    let scenario = |seed, subject| {
+        let run = send_snapshots_to_troubled_followers(seed, subject);
+        // At a start, a snapshot replaces no command.
+        let is_sent = |line: &&String| line.contains(" restores ") && !line.ends_with(" over 0");
+        let sent = run.trace.iter().filter(is_sent).count();
+        assert!(
+            sent >= 5 || !run.violations.is_empty(),
+            "seed {seed}: {sent}"
+        );
+        run
+    };
+    check(scenario, Workload::new);
 }
 
 #[test]

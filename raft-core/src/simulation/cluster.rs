@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -64,7 +65,8 @@ impl Cluster {
             _ => &self.builds.new,
         };
         let replica = new_replica(NodeId(node as u64 + 1));
-        if self.processes.lock().contains_key(&node) {
+        let previous = self.processes.lock().remove(&node);
+        if previous.is_some_and(|process| !process.sigterm.is_cancelled()) {
             self.world.state().crashes += 1;
         }
         let main = async move {
@@ -82,10 +84,10 @@ impl Cluster {
         }
     }
 
-    /// `None` while the node is down or starts.
+    /// `None` while the node is down, starts or stops.
     pub fn try_process(&self, node: usize) -> Option<Process> {
         let process = self.processes.lock().get(&node).cloned();
-        process.filter(|process| process.node().is_some())
+        process.filter(|process| process.node().is_some() && !process.sigterm.is_cancelled())
     }
 
     /// Waits until the node has started.
@@ -110,7 +112,7 @@ impl Cluster {
         }
     }
 
-    async fn start_all(&self) {
+    pub async fn start_all(&self) {
         for node in NODES {
             self.simulator.host(node).wanted = Wanted::Running;
         }
@@ -149,6 +151,23 @@ impl Cluster {
         if let Some(Err(why)) = triggered.await {
             self.world.violation(format!("n{node}: {why}"));
         }
+    }
+
+    /// Waits until `node` has purged entries that a node which is down now does not have.
+    pub async fn purge_what_is_missed(&self, node: usize) {
+        self.wait_for_acknowledged(10).await;
+        let missed = self.commit_at(node).await;
+        self.wait_for_acknowledged(20).await;
+        self.take_snapshot(node).await;
+        let purged = || {
+            self.try_process(node)?
+                .node()?
+                .raft
+                .metrics()
+                .borrow_watched()
+                .purged
+        };
+        eventually(|| purged().filter(|last| last.index >= missed)).await;
     }
 
     /// Waits until a node considers itself the leader, and returns that node.

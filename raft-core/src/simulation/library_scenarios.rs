@@ -18,11 +18,14 @@ pub(super) async fn stop_a_leader_that_has_applied_nothing(cluster: &Cluster) {
     for node in NODES {
         cluster.simulator.host(node).disk = Disk::Hangs;
     }
-    let kill = async {
+    // Only openraft stops. A task that then never waits would keep the time from passing.
+    cluster.world.state().may_fail = true;
+    let leader = cluster.process(next).await;
+    let stop = leader.run(async |node| {
         sleep(PROPOSE_LIMIT / 10).await;
-        cluster.kill(next).await;
-    };
-    let (result, ()) = tokio::join!(cluster.propose(next, PROPOSE_LIMIT), kill);
+        node.raft.shutdown().await.unwrap();
+    });
+    let (result, _) = tokio::join!(cluster.propose(next, PROPOSE_LIMIT), stop);
     note(format_args!("answered {result:?}"));
     sleep(PROPOSE_LIMIT).await;
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::replica::Replica;
 use super::witness::Witness;
@@ -26,6 +27,7 @@ pub(super) struct Process {
     /// Weak, so that the node ends with its process.
     node: Weak<Node<Witness>>,
     runtime: Handle,
+    pub sigterm: CancellationToken,
 }
 
 impl Process {
@@ -82,7 +84,7 @@ pub(super) async fn serve(
     let member = Member::new(&name, address(host.node));
     let start = Start::InitialPeers(NODES.map(address).into());
     let mut config = Config::new(folder.join(&name), member, start);
-    (config.snapshot_after_entries, config.keep_entries) = (100, 10);
+    (config.snapshot_after_entries, config.keep_entries) = (100, 5);
     let (witness, clock) = Witness::with_clock(world.clone(), host.node, replica);
     let opened = Box::pin(host.open(config, witness, clock)).await;
     let node = world.or_fail("starting a node", opened).await;
@@ -90,11 +92,17 @@ pub(super) async fn serve(
         world: world.clone(),
         node: Arc::downgrade(&node),
         runtime: Handle::current(),
+        sigterm: host.sigterm.clone(),
     });
     tokio::select! {
         biased;
         () = host.sigterm.cancelled() => world.or_fail("stopping a node", node.stop().await).await,
-        failure = node.wait_for_failure() => world.violation(format!("{name} fails: {failure}")),
+        failure = node.wait_for_failure() => {
+            let is_expected = world.state().may_fail;
+            if !is_expected {
+                world.violation(format!("{name} fails: {failure}"));
+            }
+        }
         () = watch_role(&world, host.node, &node) => {}
     }
 }

@@ -1,7 +1,6 @@
 //! The scenarios for state machines. Each causes load and faults, lets the nodes recover, and checks their states.
 
 use std::cell::Cell;
-use std::time::Duration;
 
 use futures::future::join_all;
 use strum::IntoEnumIterator;
@@ -162,23 +161,14 @@ async fn cut_one_way(cluster: &Cluster, rounds: usize) {
 }
 
 async fn trouble_followers(cluster: &Cluster, rounds: usize) {
-    // A node purges its log once a second.
-    let until_purged = Duration::from_millis(1_500);
-    let faults = [Fault::Kill, Fault::Pause, Fault::PowerCut, Fault::Isolate];
     for _ in 0..rounds {
         cluster.wait_for_acknowledged(20).await;
         let leader = cluster.leader().await;
         let follower = (leader + random::one_of(&[1, 2])) % NODES.len();
-        let simulator = &cluster.simulator;
-        let snapshot = async {
-            sleep(until_purged / 4).await;
-            cluster.take_snapshot(leader).await;
-        };
-        tokio::join!(
-            simulator.inject(random::one_of(&faults), follower, until_purged),
-            snapshot
-        );
-        sleep(random::millis(0..300)).await;
+        cluster.kill(follower).await;
+        cluster.purge_what_is_missed(leader).await;
+        cluster.start_all().await;
+        sleep(random::millis(0..500)).await;
         inject_any_fault(cluster, follower).await;
     }
 }

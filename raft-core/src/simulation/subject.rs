@@ -25,7 +25,7 @@ pub trait Subject: Send + 'static {
     /// What the simulated nodes replicate.
     type Machine: StateMachine<Command: Clone>;
 
-    /// The empty machine with which a process of this node starts.
+    /// The empty machine with which a process of this node starts. `NodeId(1)` is `n0` in the trace.
     fn machine(&self, node: NodeId) -> Self::Machine;
 
     /// The next command of a client that has seen this state.

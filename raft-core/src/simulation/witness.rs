@@ -128,10 +128,9 @@ impl StateMachine for Witness {
         snapshot.read_to_end(&mut bytes)?;
         let (seen, state): (Vec<(Place, u64, u64)>, &[u8]) =
             postcard::take_from_bytes(&bytes).map_err(io::Error::other)?;
+        let (node, before, after) = (self.node, self.seen.len(), seen.len());
         note(format_args!(
-            "n{} restores {} commands",
-            self.node,
-            seen.len()
+            "n{node} restores {after} commands over {before}"
         ));
         let stamp = seen.last().map_or(0, |last| last.1);
         self.applied_stamp.store(stamp, Ordering::Relaxed);

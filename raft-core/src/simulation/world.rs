@@ -21,6 +21,8 @@ pub(super) struct State {
     pub leaders: BTreeMap<u64, usize>,
     /// What was first applied at each place: the entry, the number of the command, and the command.
     pub applied: BTreeMap<Place, (EntryContext, u64, Bytes)>,
+    /// Whether the scenario makes a node fail.
+    pub may_fail: bool,
     pub crashes: u64,
     pub snapshots_installed: u64,
     /// The cluster's version of commands, until an upgrade raises it.
