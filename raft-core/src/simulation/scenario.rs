@@ -63,7 +63,7 @@ impl Scenario {
                 Self::RandomFaults => inject_random_faults(cluster, rounds(5, 15)).await,
                 Self::AllNodesCrash => crash_all(cluster, rounds(4, 20)).await,
                 Self::OneWayCuts => cut_one_way(cluster, rounds(1, 10)).await,
-                Self::TroubledFollowers => trouble_followers(cluster, rounds(2, 15)).await,
+                Self::TroubledFollowers => trouble_followers(cluster, rounds(1, 4)).await,
                 Self::Handovers => hand_over(cluster, rounds(4, 20)).await,
             }
             is_over.set(true);
@@ -160,6 +160,7 @@ async fn cut_one_way(cluster: &Cluster, rounds: usize) {
     }
 }
 
+/// Each further round is long, because a leader purges nothing for ten seconds after it has sent a snapshot.
 async fn trouble_followers(cluster: &Cluster, rounds: usize) {
     for _ in 0..rounds {
         cluster.wait_for_acknowledged(20).await;
@@ -168,8 +169,10 @@ async fn trouble_followers(cluster: &Cluster, rounds: usize) {
         cluster.kill(follower).await;
         cluster.purge_what_is_missed(leader).await;
         cluster.start_all().await;
-        sleep(random::millis(0..500)).await;
-        inject_any_fault(cluster, follower).await;
+        for _ in 0..3 {
+            sleep(random::millis(0..500)).await;
+            inject_any_fault(cluster, follower).await;
+        }
     }
 }
 
