@@ -94,9 +94,10 @@ impl MembershipCoordinator {
 
     /// Whether this node leads with a quorum, or hears its leader.
     pub fn has_leader(&self) -> bool {
+        let leads_in_vain = self.health.leads_in_vain();
         let metrics = self.router.metrics.borrow_watched();
         if metrics.state.is_leader() {
-            leader(&metrics, self.timing()).is_some()
+            !leads_in_vain && leader(&metrics, self.timing()).is_some()
         } else {
             self.hears_leader()
         }

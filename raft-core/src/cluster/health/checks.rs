@@ -92,6 +92,9 @@ impl<'a> Checks<'a> {
         let since_election = self
             .first_answer
             .check(is_new, metrics.current_term, INTERVAL);
+        if since_election > self.timing.silence() {
+            self.watch.findings.lock().unanswered_term = Some(metrics.current_term);
+        }
         leads && answered_at.map_or(since_election, |at| at.elapsed()) > self.timing.leadership()
     }
 

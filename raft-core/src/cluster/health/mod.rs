@@ -50,6 +50,8 @@ struct Findings {
     peers: Peers,
     /// On the leader: the members whose link drops large packets.
     small_links: BTreeSet<NodeId>,
+    /// The last term in which this node has led, and waited too long for the first answer of a quorum.
+    unanswered_term: Option<u64>,
 }
 
 impl HealthWatch {
@@ -88,9 +90,20 @@ impl HealthWatch {
         writes.iter().any(|it| !it.oldest_age().is_zero())
     }
 
+    /// Whether this node was elected a while ago, and no quorum has answered it since. openraft's metrics do not say how
+    /// long ago.
+    pub fn leads_in_vain(&self) -> bool {
+        let unanswered_term = self.findings.lock().unanswered_term;
+        let metrics = self.metrics.borrow_watched();
+        unanswered_term == Some(metrics.current_term)
+            && metrics.state.is_leader()
+            && metrics.last_quorum_acked.is_none()
+    }
+
     /// What openraft knows, with this node's health.
     pub fn status(&self) -> Status {
         let mut status = Status::new(&self.metrics.borrow_watched(), self.timing.get());
+        status.progress.leader.take_if(|_| self.leads_in_vain());
         status.progress.health = self.health();
         status
     }

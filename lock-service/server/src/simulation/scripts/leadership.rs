@@ -26,6 +26,24 @@ fn leader_transfers_its_leadership_before_it_stops() {
 }
 
 #[test]
+fn leader_that_nobody_has_answered_says_that_it_has_no_majority() {
+    script(3, async |cluster| {
+        let old = cluster.leader().await;
+        let [new, dead] = others(old);
+        cluster.kill([dead]).await;
+        // The old leader's vote arrives, and its answers to the new leader do not.
+        let _far = cluster.disturb_from(old, Disturbance::Delays(millis(100)));
+        let cut = async {
+            cluster.leader_after(old).await;
+            cluster.disturb_from(old, Disturbance::HoldsBack)
+        };
+        let ((), _cut) = tokio::join!(cluster.stop(old), cut);
+        cluster.until_logged(new, "is not part of a majority").await;
+        assert!(!cluster.log(new).contains("a majority answers"));
+    });
+}
+
+#[test]
 fn stop_does_not_wait_for_the_replies_of_a_follower_that_hangs() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;
