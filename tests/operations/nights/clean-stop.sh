@@ -11,7 +11,8 @@ eventually "the log says that the majority is lost" logs c "is not part of a maj
 eventually "an alert says so" fires PalisadeNoQuorum
 start b
 eventually "the log says that it is back" logs c "is part of a majority again"
-palisade members remove a --yes >/dev/null
+# b answers heartbeats a moment before it has the newest entries.
+eventually "a is removed" quietly palisade members remove a --yes
 eventually "the log names a removed member" logs c '"a member was removed"'
 for _ in 1 2 3; do curl --silent --cacert "$PALISADE_CA" --header 'authorization: Bearer wrong' https://10.0.0.3:7101/v1/locks; done >/dev/null
 eventually "the log names who has sent a wrong access token" logs c '"source":"10.0.0.100"'
