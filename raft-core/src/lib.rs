@@ -35,6 +35,7 @@ mod consensus;
 mod error;
 mod failure;
 mod inspection;
+mod liveness;
 mod machine;
 mod membership;
 pub mod metrics;

@@ -3,6 +3,7 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -13,11 +14,11 @@ use crate::cluster::bootstrap::bootstrap_alone;
 use crate::error::{BackupError, ReadError};
 use crate::failure::StartError;
 use crate::inspection::{self, Inspection};
+use crate::liveness::Liveness;
 use crate::machine::StateMachine;
 use crate::membership::{Membership, MembershipChange, MembershipError, MembershipVersion};
 use crate::node::{Node, RaftNode};
 use crate::status::{MetricsReceiver, NodeProgress, Status};
-use crate::timing::SharedTiming;
 use crate::types::{ClusterId, Member, NodeId};
 
 pub use crate::cluster::bootstrap::Bootstrapped as Founded;
@@ -39,13 +40,13 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StartError> {
 #[derive(Clone)]
 pub struct StatusWatch {
     metrics: MetricsReceiver,
-    timing: SharedTiming,
+    liveness: Arc<Liveness>,
 }
 
 impl StatusWatch {
     /// The status now.
     pub fn current(&self) -> Status {
-        Status::new(&self.metrics.borrow_watched(), self.timing.get())
+        Status::new(&self.metrics.borrow_watched(), &self.liveness)
     }
 
     /// Waits for a change since the last call. Returns `false` when the node is gone. Cancellation safe.
@@ -69,7 +70,7 @@ impl<M: StateMachine> Node<M> {
     pub fn watch(&self) -> StatusWatch {
         StatusWatch {
             metrics: self.raft.metrics(),
-            timing: self.timing.clone(),
+            liveness: self.liveness.clone(),
         }
     }
 

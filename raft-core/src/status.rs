@@ -3,15 +3,13 @@
 mod health;
 pub(crate) mod view;
 
-use std::time::Duration;
-
 use openraft::{Instant as _, ServerState};
 use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::health::{Health, MemberHealth, Sickness};
 pub use self::view::{ClusterView, Report};
+use crate::liveness::Liveness;
 use crate::membership::Membership;
-use crate::timing::Timing;
 use crate::types::{Member, NodeId, TypeConfig};
 
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
@@ -129,31 +127,14 @@ pub struct Status {
     pub failure: Option<String>,
 }
 
-/// Returns the leader, as far as the node knows. Returns `None` on a leader that no quorum has answered recently,
-/// because the other nodes may have elected a new leader.
-pub(crate) fn leader(metrics: &Metrics, timing: Timing) -> Option<NodeId> {
-    metrics
-        .current_leader
-        .filter(|_| !has_lost_quorum(metrics, timing.silence()))
-}
-
-/// Whether this is a leader that no quorum has answered for `max_silence`.
-pub(crate) fn has_lost_quorum(metrics: &Metrics, max_silence: Duration) -> bool {
-    let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
-    metrics.state.is_leader()
-        && metrics
-            .last_quorum_acked
-            .is_some_and(|acked| acked.elapsed() > max_silence)
-        && !is_alone()
-}
-
 /// On the leader: the last index that `node` has confirmed to be on its disk.
 pub(crate) fn stored_index(metrics: &Metrics, node: NodeId) -> Option<u64> {
     Some((*metrics.replication.as_ref()?.get(&node)?)?.index)
 }
 
 impl Status {
-    pub(crate) fn new(metrics: &Metrics, timing: Timing) -> Self {
+    pub(crate) fn new(metrics: &Metrics, liveness: &Liveness) -> Self {
+        let timing = liveness.timing.get();
         let committed = metrics.membership_config == metrics.committed_membership_config;
         let membership = Membership::new(&metrics.membership_config, committed);
         let lag_entries = |node: &NodeId| {
@@ -173,7 +154,7 @@ impl Status {
             progress: NodeProgress {
                 role: Role::of(metrics.state),
                 term: metrics.current_term,
-                leader: leader(metrics, timing),
+                leader: liveness.leader(metrics),
                 last_log_index: metrics.last_log_index,
                 committed_index: metrics.local_committed.map(|log_id| log_id.index),
                 applied_index: metrics.last_applied.map(|log_id| log_id.index),

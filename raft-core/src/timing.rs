@@ -20,9 +20,17 @@ const REPLY: Duration = Duration::from_secs(2);
 /// Longer than [`REPLY`], and short enough that a new leader is elected before most clients give up.
 const STALL: Duration = Duration::from_secs(3);
 const MISSED_HEARTBEATS: u32 = 3;
+/// The other followers get this long to notice, too, that the leader is gone.
+const FIRST_TURN: Duration = Duration::from_millis(10);
 const ELECTION_STAGGER: Duration = Duration::from_millis(60);
 /// Enough for the followers to notice a silent leader, and for a second election after split votes.
 const STEP_DOWN_TIMEOUTS: u32 = 8;
+/// If no other node took over, a sick leader serves for this many times as long before it steps down again.
+const STEP_DOWN_PAUSES: u32 = 10;
+/// Snapshots are synced in much larger pieces than the log, so they get this many times as long.
+const SNAPSHOT_PATIENCE: u32 = 3;
+/// Most elections end sooner, and then no client has to move to another node.
+const LEADER_LOSS: Duration = Duration::from_millis(400);
 
 pub(crate) const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const DEFAULT_ELECTION_TIMEOUT: (Duration, Duration) =
@@ -102,6 +110,11 @@ impl Timing {
         self.allow_round_trip(SILENCE)
     }
 
+    /// Before a change of the members or the leader, a member that does not answer within this time counts as silent.
+    pub fn answer(&self) -> Duration {
+        self.allow_round_trip(SILENCE / 2)
+    }
+
     /// How long a member has for its report. The first answer from a distant member comes before its delay is known.
     pub fn report_timeout(&self) -> Duration {
         REPLY.max(2 * self.slowest())
@@ -118,7 +131,7 @@ impl Timing {
 
     /// For this long after a message from the leader, a follower rejects candidates. So does the leader after an answer
     /// of a quorum, and it proposes nothing later than that.
-    pub fn loyalty(&self) -> Duration {
+    pub fn leader_lease(&self) -> Duration {
         self.allow(self.election_timeout.1)
     }
 
@@ -132,9 +145,24 @@ impl Timing {
         self.allow_round_trip(MISSED_HEARTBEATS * self.heartbeat_interval)
     }
 
-    /// The time between the elections of two followers. Without it, all would begin together and split the votes.
-    pub fn election_stagger(&self) -> Duration {
-        self.allow_round_trip(ELECTION_STAGGER)
+    /// How long after the probe a follower runs for election. Without turns, all would begin together and split the votes.
+    pub fn election_turn(&self, turn: u32) -> Duration {
+        FIRST_TURN + turn * self.allow_round_trip(ELECTION_STAGGER)
+    }
+
+    /// The longest time between two decisions of liveness.
+    pub fn tick(&self) -> Duration {
+        self.heartbeat_interval.min(DEFAULT_HEARTBEAT_INTERVAL)
+    }
+
+    /// A node that has had no leader for this long reports the loss.
+    pub fn leader_loss(&self) -> Duration {
+        LEADER_LOSS
+    }
+
+    /// A member that stays silent for this long after [`Self::silence`] is lost.
+    pub fn member_loss(&self) -> Duration {
+        SILENCE
     }
 
     /// A connection is replaced if a request is unanswered and the peer sends no reply for this long.
@@ -153,9 +181,19 @@ impl Timing {
         STALL.max(2 * self.election_timeout.1)
     }
 
+    /// A write of a snapshot that takes this long hangs.
+    pub fn snapshot_stall(&self) -> Duration {
+        SNAPSHOT_PATIENCE * self.disk_stall()
+    }
+
     /// Without progress for this long, replication has stalled.
     pub fn stall(&self) -> Duration {
         self.allow(self.disk_stall())
+    }
+
+    /// How long a transfer of the leadership may take.
+    pub fn transfer(&self) -> Duration {
+        self.allow(STALL)
     }
 
     /// How long a sick leader is silent.
@@ -163,13 +201,18 @@ impl Timing {
         STEP_DOWN_TIMEOUTS * (self.election_timeout.1 + self.delay())
     }
 
-    /// After this long without a commit, the [`Stamper`](crate::Stamper) is rebased, so that time during which nothing
+    /// The time between two attempts of a sick leader to step down.
+    pub fn step_down_pause(&self) -> Duration {
+        STEP_DOWN_PAUSES * self.step_down()
+    }
+
+    /// How long one commit or one confirmed read may take. After this long without a commit, the [`Stamper`](crate::Stamper) is rebased, so that time during which nothing
     /// could commit does not count.
-    pub fn commit_gap(&self) -> Duration {
+    pub fn commit(&self) -> Duration {
         self.allow(SILENCE)
     }
 
-    /// The election timeouts for openraft, which cannot change while it runs. They outlast [`Self::loyalty`] at any delay.
+    /// The election timeouts for openraft, which cannot change while it runs. They outlast [`Self::leader_lease`] at any delay.
     pub fn longest_election_timeout(&self) -> (Duration, Duration) {
         let slack = 2 * DELAYS_PER_ANSWER * self.slowest();
         let (shortest, longest) = self.election_timeout;
@@ -211,7 +254,7 @@ mod tests {
 
     #[test]
     fn limits_follow_the_delay_up_to_the_slowest() {
-        for (measured, suspicion, loyalty, silence, stall) in [
+        for (measured, suspicion, leader_lease, silence, stall) in [
             (delay(0, 0), 150, 400, 1_000, 3_000),
             (delay(300, 0), 450, 1_600, 2_200, 4_200),
             (delay(0, 1_000), 1_150, 4_400, 5_000, 7_000),
@@ -219,8 +262,8 @@ mod tests {
         ] {
             let it = Timing::default().with_delay(measured);
             assert_eq!(
-                [it.suspicion(), it.loyalty(), it.silence(), it.stall()],
-                [suspicion, loyalty, silence, stall].map(ms)
+                [it.suspicion(), it.leader_lease(), it.silence(), it.stall()],
+                [suspicion, leader_lease, silence, stall].map(ms)
             );
             assert_eq!(it.disk_stall(), ms(3_000));
         }
@@ -233,8 +276,11 @@ mod tests {
                 let timeout = (ms(timeout_ms), ms(2 * timeout_ms));
                 let it = Timing::new(ms(timeout_ms / 4), timeout).with_delay(measured);
                 assert!(it.silence() > 3 * it.heartbeat_interval, "{it:?}");
-                assert!(it.suspicion() < it.loyalty(), "{it:?}");
-                assert!(it.loyalty() <= it.longest_election_timeout().1, "{it:?}");
+                assert!(it.suspicion() < it.leader_lease(), "{it:?}");
+                assert!(
+                    it.leader_lease() <= it.longest_election_timeout().1,
+                    "{it:?}"
+                );
                 assert!(it.reply() < it.stall(), "{it:?}");
             }
         }

@@ -17,57 +17,58 @@ use crate::runtime::blocking;
 use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl MembershipCoordinator {
-    /// Runs for the life of the node, unless the floor is 0.
-    pub async fn watch_free_space(self: Arc<Self>, directory: PathBuf, floor_bytes: u64) {
-        if floor_bytes == 0 {
-            return;
+/// Runs for the life of the node, unless the floor is 0.
+pub(crate) async fn watch_free_space(
+    coordinator: Arc<MembershipCoordinator>,
+    directory: PathBuf,
+    floor_bytes: u64,
+) {
+    if floor_bytes == 0 {
+        return;
+    }
+    set(FREE_SPACE_FLOOR_BYTES, floor_bytes);
+    let admission = &coordinator.router.admission;
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        checks.tick().await;
+        let Some(free_bytes) = free_bytes(directory.clone()).await else {
+            continue;
+        };
+        set(FREE_SPACE_BYTES, free_bytes);
+        let was_low = !admission.has_space();
+        let low = is_low(was_low, free_bytes, floor_bytes);
+        admission.set_space(!low);
+        if low && coordinator.raft.is_leader() {
+            transfer_to_voter_with_space(&coordinator).await;
         }
-        set(FREE_SPACE_FLOOR_BYTES, floor_bytes);
-        let admission = &self.router.admission;
-        let mut checks = interval(CHECK_INTERVAL);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            checks.tick().await;
-            let Some(free_bytes) = free_bytes(directory.clone()).await else {
-                continue;
-            };
-            set(FREE_SPACE_BYTES, free_bytes);
-            let was_low = !admission.has_space();
-            let low = is_low(was_low, free_bytes, floor_bytes);
-            admission.set_space(!low);
-            if low && self.raft.is_leader() {
-                self.transfer_to_voter_with_space().await;
-            }
-            match (was_low, low) {
-                (false, true) => tracing::error!(
-                    free_bytes,
-                    floor_bytes,
-                    "below the free-space floor: as the leader, this node rejects new work unless \
-                     another voter can lead; free space, or raise the size of the disk"
-                ),
-                (true, false) => tracing::info!(free_bytes, "above the free-space floor again"),
-                _ => {}
-            }
+        match (was_low, low) {
+            (false, true) => tracing::error!(
+                free_bytes,
+                floor_bytes,
+                "below the free-space floor: as the leader, this node rejects new work unless \
+                 another voter can lead; free space, or raise the size of the disk"
+            ),
+            (true, false) => tracing::info!(free_bytes, "above the free-space floor again"),
+            _ => {}
         }
     }
+}
 
-    async fn transfer_to_voter_with_space(&self) {
-        let view = self.view();
-        let can_lead = |node: &NodeId| {
-            view.status.membership.is_voter(*node) && !view.reports[node].progress.low_on_space
-        };
-        for voter in view.working().into_iter().filter(can_lead) {
-            let deadline = Instant::now() + self.timing().allow(TRANSFER_TIMEOUT);
-            match self.transfer(Some(voter), deadline).await {
-                Ok(leader) => {
-                    tracing::warn!(%leader, "handed the leadership over, because this disk is nearly full");
-                    return;
-                }
-                Err(error) => tracing::debug!(%voter, %error, "this voter cannot lead now"),
+async fn transfer_to_voter_with_space(coordinator: &MembershipCoordinator) {
+    let view = coordinator.view();
+    let can_lead = |node: &NodeId| {
+        view.status.membership.is_voter(*node) && !view.reports[node].progress.low_on_space
+    };
+    for voter in view.working().into_iter().filter(can_lead) {
+        let deadline = Instant::now() + coordinator.timing().transfer();
+        match coordinator.transfer(Some(voter), deadline).await {
+            Ok(leader) => {
+                tracing::warn!(%leader, "handed the leadership over, because this disk is nearly full");
+                return;
             }
+            Err(error) => tracing::debug!(%voter, %error, "this voter cannot lead now"),
         }
     }
 }

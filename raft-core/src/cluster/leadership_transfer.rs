@@ -4,8 +4,6 @@
 //! leader. So the leader first checks that the successor answers and stores entries, and checks the successor again
 //! just before the transfer.
 
-use std::time::Duration;
-
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -17,13 +15,6 @@ use crate::membership::MembershipError;
 use crate::status::{Metrics, stored_index};
 use crate::trace::Trace;
 use crate::types::NodeId;
-
-/// A member that does not answer within this time counts as silent.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// After a majority has stored a new entry, the other members get this long for it, or as long as the majority took.
-const STORE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The command of `StateMachine::before_handover` must commit within this time, or the transfer does not begin.
-const LAST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MembershipCoordinator {
     /// Transfers leadership to `to`, or to the voter with the longest log. Returns the new leader. Only for the leader.
@@ -69,7 +60,7 @@ impl MembershipCoordinator {
     /// Without this question, the leader would notice a silent member only after a while.
     pub(super) async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());
-        let limit = limit.min(self.timing().allow_round_trip(ANSWER_TIMEOUT));
+        let limit = limit.min(self.timing().answer());
         let view = self.fresh_view(limit).await;
         group.heard.retain(|node| {
             // A member that catches up stays, so that the rules can say by how much it lags.
@@ -98,7 +89,8 @@ impl MembershipCoordinator {
         let all = metrics.wait_until(|now| group.heard.iter().all(|node| has_stored(now, node)));
         let time_left = deadline.saturating_duration_since(Instant::now());
         // However the wait ends, the metrics say who has stored the entry.
-        let limit = self.timing().allow(STORE_TIMEOUT).max(began.elapsed());
+        // After a majority has stored it, the others get the time for a commit, or as long as the majority took.
+        let limit = self.timing().commit().max(began.elapsed());
         let _ = timeout(limit.min(time_left / 2), all).await;
         let now = metrics.borrow_watched();
         group.heard.retain(|node| has_stored(&now, node));
@@ -111,7 +103,7 @@ impl MembershipCoordinator {
         else {
             return Ok(());
         };
-        let deadline = deadline.min(Instant::now() + self.timing().allow(LAST_COMMIT_TIMEOUT));
+        let deadline = deadline.min(Instant::now() + self.timing().commit());
         let proposed = self.router.propose(
             Priority::Critical,
             command.into(),
@@ -138,9 +130,12 @@ impl MembershipCoordinator {
         leader.ok_or(MembershipError::Unknown)
     }
 
-    /// Tries to transfer leadership within `limit`, because this node is about to stop.
-    pub(crate) async fn transfer_before_stop(&self, limit: Duration) {
-        match self.transfer(None, Instant::now() + limit).await {
+    /// Tries to transfer leadership, because this node is about to stop.
+    pub(crate) async fn transfer_before_stop(&self) {
+        match self
+            .transfer(None, Instant::now() + self.timing().transfer())
+            .await
+        {
             Ok(leader) => tracing::info!(%leader, "handed the leadership over before the stop"),
             // This node is not the leader, or nobody can take over.
             Err(MembershipError::NoLeader | MembershipError::NoSuccessor) => {}

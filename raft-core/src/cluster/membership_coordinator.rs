@@ -15,27 +15,25 @@ use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::divergence::Divergence;
-use super::elections::LeaderContact;
 use super::health::HealthWatch;
 use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
+use crate::liveness::Liveness;
 use crate::machine::ErasedMachine;
 use crate::membership::{
     ForwardedRequest, Membership, MembershipChange, MembershipError, MembershipReply,
     MembershipRequest, MembershipVersion,
 };
 use crate::network::{CallError, Dialer, Reply, Request};
-use crate::status::{ClusterView, Status, leader, stored_index};
+use crate::status::{ClusterView, Status, stored_index};
 use crate::timing::Timing;
 use crate::types::{LogId, NodeId, NodeIdentity, TypeConfig};
 
 /// Pause before the next attempt to find the leader. It doubles with each attempt, up to the maximum.
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a removed leader may take to transfer its leadership.
-const LEAVING_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct MembershipCoordinator {
     pub raft: Raft<TypeConfig, Applier>,
@@ -52,7 +50,7 @@ pub(crate) struct MembershipCoordinator {
     pub raising_version: Arc<Mutex<()>>,
     /// Set once, at the start.
     pub divergence: OnceLock<Weak<Divergence>>,
-    pub leader_contact: Arc<LeaderContact>,
+    pub liveness: Arc<Liveness>,
 }
 
 /// The leader's last refusal to raise the version for a proposal of this node.
@@ -87,20 +85,10 @@ impl MembershipCoordinator {
         self.dialer.timing.get()
     }
 
-    /// Whether a leader has just sent something to this node, or this node has just started.
-    pub fn hears_leader(&self) -> bool {
-        self.leader_contact.silent_for() < self.timing().silence()
-    }
-
     /// Whether this node leads with a quorum, or hears its leader.
     pub fn has_leader(&self) -> bool {
-        let leads_in_vain = self.health.leads_in_vain();
-        let metrics = self.router.metrics.borrow_watched();
-        if metrics.state.is_leader() {
-            !leads_in_vain && leader(&metrics, self.timing()).is_some()
-        } else {
-            self.hears_leader()
-        }
+        self.liveness
+            .has_leader(&self.router.metrics.borrow_watched())
     }
 
     pub fn committed_membership(&self) -> Membership {
@@ -243,8 +231,8 @@ impl MembershipCoordinator {
     pub(super) fn leading_term(&self) -> Result<u64, MembershipError> {
         let metrics = self.router.metrics.borrow_watched();
         let term = metrics.current_term;
-        let leads = metrics.state.is_leader()
-            && leader(&metrics, self.timing()) == Some(self.identity.node);
+        let leads =
+            metrics.state.is_leader() && self.liveness.leader(&metrics) == Some(self.identity.node);
         let applied = metrics.last_applied.map(|last| last.leader_id.term);
         if leads && applied == Some(term) {
             Ok(term)
@@ -329,7 +317,7 @@ impl MembershipCoordinator {
             // The caller may have given up.
             let _ = done.send(outcome);
             if leaves {
-                let deadline = Instant::now() + coordinator.timing().allow(LEAVING_TIMEOUT);
+                let deadline = Instant::now() + coordinator.timing().transfer();
                 let handed_over = coordinator.transfer_locked(None, deadline).await;
                 tracing::info!(?handed_over, "the leader was removed");
             }

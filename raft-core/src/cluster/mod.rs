@@ -1,13 +1,11 @@
-//! Manages the set of nodes: how nodes find their cluster, how members come and go, and who leads.
+//! Manages the set of nodes: how nodes find their cluster, and how members come and go.
 //!
 //! `node/start.rs` calls what every node needs:
 //!
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
 //!   `duplicate_node` looks for a second process with the same identity.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
-//!   `elections` replaces a leader that is silent, or that `leader_probe` finds gone.
-//!   `free_space` watches the disk. `peer_requests` serves the
-//!   other members. `health` keeps the view of all members. `heartbeats` runs on the leader.
+//!   `free_space` watches the disk. `peer_requests` serves the other members. `health` keeps the view of all members.
 //!   `moved_members` finds members that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
 //!   `divergence` stops a node whose data contradicts the data of the others.
@@ -24,16 +22,13 @@ pub(crate) mod bootstrap_permission;
 mod command_version;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
-pub(crate) mod elections;
-mod free_space;
+pub(crate) mod free_space;
 pub(crate) mod health;
-pub(crate) mod heartbeats;
-mod leader_probe;
 mod leadership_transfer;
 pub(crate) mod membership_coordinator;
 mod membership_rules;
 pub(crate) mod moved_members;
 pub(crate) mod peer_requests;
-mod rolled_back_follower;
+pub(crate) mod rolled_back_follower;
 pub(crate) mod self_membership;
 pub(crate) mod survivor;

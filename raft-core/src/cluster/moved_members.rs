@@ -28,7 +28,7 @@ pub(crate) async fn follow_moved_members(
     let mut has_detours = false;
     loop {
         sleep(SEARCH_INTERVAL).await;
-        let has_leader = coordinator.hears_leader() || coordinator.leading_term().is_ok();
+        let has_leader = coordinator.liveness.hears_leader() || coordinator.leading_term().is_ok();
         if has_leader && !has_detours {
             continue;
         }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -16,6 +17,7 @@ use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::reads::confirm_read_index;
 use crate::error::ProposeError;
+use crate::liveness::votes::{answer_pre_vote, answer_vote};
 use crate::network::{Caller, Received, Replies, Reply, Request};
 use crate::runtime::blocking;
 use crate::storage::log::LogStore;
@@ -82,19 +84,20 @@ impl PeerRequests {
         let has_appended = connection.appends.is_some();
         drop(connection);
         if has_appended {
-            self.coordinator.check_leader_is_there(Some(from)).await;
+            let metrics = self.coordinator.router.metrics.borrow_watched();
+            self.coordinator
+                .liveness
+                .record_closed_connection(from, &metrics);
         }
         ended
     }
 
     async fn answer_request(&self, request: Request) -> Reply {
-        let raft = &self.coordinator.raft;
+        let (raft, liveness) = (&self.coordinator.raft, &self.coordinator.liveness);
         let reply = match request {
-            Request::Vote(request) => self.coordinator.answer_vote(request).await.map(Reply::Vote),
+            Request::Vote(request) => answer_vote(raft, liveness, request).await.map(Reply::Vote),
             Request::PreVote(request) => {
-                let answer = self
-                    .coordinator
-                    .answer_pre_vote(request, self.log.last_log_id());
+                let answer = answer_pre_vote(raft, liveness, request, self.log.last_log_id());
                 answer.await.map(Reply::Vote)
             }
             Request::TransferLeader(request) => {
@@ -155,7 +158,10 @@ impl Connection {
                     let refusal = Reply::Failed(refusal.to_string());
                     return self.replies.send(number, &refusal).await;
                 }
-                self.node.coordinator.record_leader(request.vote);
+                let coordinator = &self.node.coordinator;
+                coordinator
+                    .liveness
+                    .record_message(request.vote, &coordinator.router.metrics.borrow_watched());
                 let append = (number, request, memory);
                 // The pipeline may have ended with a conflict. The sender expects that later appends are then dropped.
                 let _ = self.pipeline_of(session).send(append).await;

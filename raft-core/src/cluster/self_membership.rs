@@ -333,7 +333,7 @@ impl SelfMembership {
         if let Some(version) = removal_in(&self.coordinator.committed_membership()) {
             return Some(version);
         }
-        if self.coordinator.hears_leader() {
+        if self.coordinator.liveness.hears_leader() {
             return None;
         }
         let given = self.initial_contacts().into_iter();

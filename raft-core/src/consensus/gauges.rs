@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::announcements::Announcements;
 use super::proposal_router::ProposalRouter;
 use crate::metrics as names;
-use crate::status::leader;
+use crate::status::ClusterView;
 use crate::storage::log::Backlog;
 use crate::types::NodeId;
 
@@ -37,7 +37,7 @@ pub(crate) fn set(name: &'static str, value: u64) {
 pub(crate) async fn update_gauges(
     router: Arc<ProposalRouter>,
     backlog: Arc<Backlog>,
-    has_quorum: impl Fn() -> bool,
+    view: impl Fn() -> ClusterView,
 ) {
     let leader_changes = counter!(names::LEADER_CHANGES);
     let mut previous = PreviousUpdate::default();
@@ -48,7 +48,12 @@ pub(crate) async fn update_gauges(
         ticks.tick().await;
         previous.update(&router, &backlog, &leader_changes);
         announcements.log_changes(&router.metrics.borrow_watched());
-        let has_quorum = has_quorum();
+        let view = view();
+        let (has_quorum, leader) = (view.has_quorum(), view.status.progress.leader);
+        set(
+            names::IS_LEADER,
+            u64::from(leader == Some(view.status.node)),
+        );
         set(names::HAS_QUORUM, u64::from(has_quorum));
         announcements.log_majority(has_quorum);
     }
@@ -69,8 +74,6 @@ impl PreviousUpdate {
         // The Raft state and the log indexes of this node.
         let raft = router.metrics.borrow_watched();
         set(names::TERM, raft.current_term);
-        let leader = leader(&raft, router.peers.timing());
-        set(names::IS_LEADER, u64::from(leader == Some(raft.id)));
         set(names::LAST_LOG_INDEX, raft.last_log_index.unwrap_or(0));
         for (name, log_id) in [
             (names::COMMITTED_INDEX, raft.local_committed),

@@ -25,17 +25,14 @@ use tokio::time::{Instant, timeout_at};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
+use crate::liveness::Liveness;
 use crate::machine::{ErasedMachine, MachineFailure, Stamper};
-use crate::status::has_lost_quorum;
 use crate::storage::log::Backlog;
-use crate::timing::SharedTiming;
 use crate::trace::LeaderStep;
 use crate::types::{Callback, Proposal, ProposalId, TypeConfig};
 
 /// While a new leader waits for its first entry, it checks at this interval whether it is still the leader.
 const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How long commands wait for the first entry of a new leader.
-const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time limit for collecting commands while the previous entry is in flight. The limit is normally twice
 /// the duration of the last disk sync, because the disk is busy meanwhile. Without this minimum, a fast disk would
 /// get many small entries, and each costs CPU time on every node.
@@ -76,7 +73,7 @@ pub(crate) struct Proposer {
     pub raft: Raft<TypeConfig, Applier>,
     pub queue: mpsc::Receiver<QueuedProposal>,
     pub log: Arc<Backlog>,
-    pub timing: SharedTiming,
+    pub liveness: Arc<Liveness>,
     pub applied: AppliedReceiver,
     pub stamper: Box<dyn Stamper>,
     /// The term in which this node is the leader. Set when the node has applied the first entry of this term.
@@ -140,7 +137,7 @@ impl Proposer {
             // Wait for the previous entry, but not for long.
             if in_flight.try_recv() == Err(TryRecvError::Empty) {
                 let longest = (2 * self.log.last_sync()).clamp(MIN_BATCH_DELAY, MAX_BATCH_DELAY);
-                let spaced = at + self.timing.get().entry_spacing();
+                let spaced = at + self.liveness.timing.get().entry_spacing();
                 let limit = spaced.max(Instant::now() + longest);
                 match timeout_at(limit, in_flight).await {
                     Ok(_) => callers += 1 + self.queue.len(),
@@ -258,10 +255,10 @@ impl Proposer {
             .is_ok_and(|leader| leader.term() == term)
     }
 
-    /// A leader that has lost its quorum proposes nothing, so that its callers know their outcome and try another node.
     fn has_quorum(&self) -> bool {
-        let metrics = self.raft.metrics();
-        !has_lost_quorum(&metrics.borrow_watched(), self.timing.get().loyalty())
+        !self
+            .liveness
+            .has_lost_quorum(&self.raft.metrics().borrow_watched())
     }
 
     /// Waits until this node has applied everything that earlier leaders committed. Rebases the stamper if time has
@@ -273,10 +270,10 @@ impl Proposer {
                 let applied = self.applied.borrow_watched();
                 (
                     applied.stalls,
-                    applied.at.elapsed() > self.timing.get().commit_gap(),
+                    applied.at.elapsed() > self.liveness.timing.get().commit(),
                 )
             };
-            // A stall is a pause of more than `commit_gap` between two applied entries. An entry that was stamped
+            // A stall is a pause of more than `Timing::commit` between two applied entries. An entry that was stamped
             // before a stall may have ended that stall already, so also check whether the number of stalls has changed.
             if stalled || stalls != self.stalls {
                 self.stalls = stalls;
@@ -290,7 +287,7 @@ impl Proposer {
         let (_, since) = *self.election.insert(known.unwrap_or((term, now)));
         while self.applied.borrow_and_update().term() < term {
             // Without a majority, the first entry is never applied. Callers learn that nothing was proposed, and retry.
-            let limit = self.timing.get().allow(FIRST_ENTRY_TIMEOUT);
+            let limit = self.liveness.timing.get().commit();
             if !self.is_leader(term) || since.elapsed() > limit {
                 return false;
             }

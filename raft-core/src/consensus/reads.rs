@@ -1,7 +1,7 @@
 //! Makes reads linearizable on any node, by ReadIndex (Raft dissertation, section 6.4).
 //!
 //! In a round, one task asks the leader for the read index. Only one round runs at a time, and it answers all reads
-//! that were waiting when it began. openraft's leases would return stale data, because `cluster::elections` lets
+//! that were waiting when it began. openraft's leases would return stale data, because `liveness` lets
 //! followers vote before those end.
 
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use crate::network::{PeerLinks, Reply, Request};
 use crate::timing::Timing;
 use crate::types::TypeConfig;
 
-const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Tells one waiting read up to which index this node must apply the log. `None` means that the round failed.
@@ -51,10 +50,7 @@ async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Opti
         Err(forward) => forward,
     };
     let link = links.link_to(forward.leader_id?)?;
-    match link
-        .call(&Request::ReadIndex, timing.allow(ROUND_TIMEOUT))
-        .await
-    {
+    match link.call(&Request::ReadIndex, timing.commit()).await {
         Ok(Reply::ReadIndex(index)) => index,
         _ => None,
     }
@@ -65,7 +61,10 @@ pub(crate) async fn confirm_read_index(
     raft: &Raft<TypeConfig, Applier>,
     timing: Timing,
 ) -> Option<u64> {
-    timeout(timing.loyalty(), read_index(raft)).await.ok()?.ok()
+    timeout(timing.leader_lease(), read_index(raft))
+        .await
+        .ok()?
+        .ok()
 }
 
 /// On the leader, confirms with a quorum that this node is still the leader, and returns the read index.

@@ -1,22 +1,11 @@
-//! Tells the library's user when this node leads.
+//! Tells the library's user when this node leads, and whom it has lost.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use openraft::Raft;
-use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use super::RaftNode;
-use crate::cluster::self_membership::State;
-use crate::consensus::apply::Applier;
-use crate::status::{Metrics, has_lost_quorum};
-use crate::timing::SharedTiming;
-use crate::types::TypeConfig;
-
-/// openraft announces changes of the role. It does not announce that a leader has become ready or has lost its quorum,
-/// so a leader checks that at this interval.
-const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+use crate::types::NodeId;
 
 /// One uninterrupted time in which this node leads. See [`RaftNode::wait_for_leadership`].
 #[derive(Debug)]
@@ -58,6 +47,18 @@ impl RaftNode {
         leadership
     }
 
+    /// Returns a channel that changes each time this node has had no [leader](Self::has_leader) for longer than most
+    /// elections take. Send waiting clients to another node then: if only this node is cut off, they can go on there.
+    pub fn watch_leader_losses(&self) -> watch::Receiver<()> {
+        self.news.leader_losses.subscribe()
+    }
+
+    /// Returns a channel with the members that have not answered this node for two seconds, or for longer if they are
+    /// slow. It is empty unless this node leads and hears a majority. A lost member may still run, and may come back.
+    pub fn watch_lost_members(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.news.lost_members.subscribe()
+    }
+
     /// Waits until this node [leads](Self::watch_leadership). That may never happen, so drop the future when the node
     /// has [`failed`](Self::failed). Cancellation safe.
     pub async fn wait_for_leadership(&self) -> Leadership {
@@ -90,54 +91,4 @@ impl RaftNode {
             }
         }
     }
-}
-
-/// Ends the leadership when it is dropped, as happens when the node stops.
-struct Publisher(watch::Sender<Option<u64>>);
-
-impl Publisher {
-    fn publish(&self, term: Option<u64>) {
-        self.0
-            .send_if_modified(|published| std::mem::replace(published, term) != term);
-    }
-}
-
-impl Drop for Publisher {
-    fn drop(&mut self) {
-        self.publish(None);
-    }
-}
-
-/// Publishes the term in which this node leads, until openraft stops.
-pub(super) async fn publish_leadership(
-    raft: Raft<TypeConfig, Applier>,
-    membership: watch::Receiver<State>,
-    timing: SharedTiming,
-    sender: watch::Sender<Option<u64>>,
-) {
-    let publisher = Publisher(sender);
-    let (mut roles, metrics) = (raft.server_metrics(), raft.metrics());
-    loop {
-        let is_elected = roles.borrow_and_update().state.is_leader();
-        // openraft keeps running on a node that has found a second cluster.
-        let may_lead = is_elected && !matches!(*membership.borrow(), State::Removed(_));
-        let term = leading_term(&metrics.borrow_watched(), timing.get().leadership());
-        publisher.publish(term.filter(|_| may_lead));
-        let changed = if is_elected {
-            timeout(CHECK_INTERVAL, roles.changed())
-                .await
-                .unwrap_or(Ok(()))
-        } else {
-            roles.changed().await
-        };
-        if changed.is_err() {
-            return;
-        }
-    }
-}
-
-fn leading_term(metrics: &Metrics, max_silence: Duration) -> Option<u64> {
-    let term = metrics.current_term;
-    let is_ready = metrics.state.is_leader() && metrics.last_applied?.leader_id.term == term;
-    (is_ready && !has_lost_quorum(metrics, max_silence)).then_some(term)
 }

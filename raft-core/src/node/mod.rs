@@ -38,6 +38,8 @@ use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
 use crate::failure::{NodeFailure, StartError};
+use crate::liveness::Liveness;
+use crate::liveness::task::News;
 use crate::machine::{
     ErasedResponse, MachineFailure, Priority, Stamper, StateMachine, encode_readable,
 };
@@ -51,15 +53,12 @@ use crate::runtime::blocking;
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::log::LogStore;
-use crate::timing::SharedTiming;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
 
 /// The largest encoded command. It must fit into a frame with other commands.
 pub const MAX_COMMAND_BYTES: usize = 4 << 20;
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The time limit for transferring the leadership before a leader stops.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait until openraft has dropped the log of a stopped node.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -94,7 +93,8 @@ pub struct RaftNode {
     machine_failure: Arc<OnceLock<MachineFailure>>,
     /// Why the node cannot go on, if a task has panicked or hangs.
     task_failure: Arc<OnceLock<String>>,
-    pub(crate) timing: SharedTiming,
+    pub(crate) liveness: Arc<Liveness>,
+    news: News,
     divergence: Arc<Divergence>,
     bootstrap: Arc<BootstrapState>,
     stops: DropGuard,
@@ -273,14 +273,19 @@ impl RaftNode {
         deadline: std::time::Instant,
     ) -> BoxFuture<'_, ClusterView> {
         let time_left = deadline.saturating_duration_since(Instant::now().into_std());
-        let limit = self.timing.get().allow_round_trip(limit).min(time_left);
+        let limit = self
+            .liveness
+            .timing
+            .get()
+            .allow_round_trip(limit)
+            .min(time_left);
         Box::pin(self.coordinator.health.fresh_view(limit, || self.status()))
     }
 
     /// A time limit for a proposal or a read: `on_fast_machines`, plus four of the slowest syncs and round trips that
     /// this node has just measured.
     pub fn time_limit(&self, on_fast_machines: Duration) -> Duration {
-        self.timing.get().allow(on_fast_machines)
+        self.liveness.timing.get().allow(on_fast_machines)
     }
 
     /// Why this node has failed, if it has: see [`wait_for_failure`](Self::wait_for_failure).
@@ -523,10 +528,7 @@ impl RaftNode {
     /// about to stop and still has requests to answer. [`RaftNode::stop`] also calls it. Takes a few seconds at most. A
     /// dropped call may still transfer leadership.
     pub fn resign(&self) -> BoxFuture<'_, ()> {
-        Box::pin(
-            self.coordinator
-                .transfer_before_stop(self.time_limit(LEAVE_TIMEOUT)),
-        )
+        Box::pin(self.coordinator.transfer_before_stop())
     }
 
     /// Writes a backup of the whole group to `out`: a consistent state that includes everything acknowledged before

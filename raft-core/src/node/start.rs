@@ -15,18 +15,17 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::RaftNode;
-use super::leadership::publish_leadership;
 use super::watchdog::watch_main_loop;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::divergence::Divergence;
 use crate::cluster::duplicate_node::refuse_duplicate;
-use crate::cluster::elections::LeaderContact;
+use crate::cluster::free_space::watch_free_space;
 use crate::cluster::health::HealthWatch;
-use crate::cluster::heartbeats::{send_heartbeats, turn_off_timer};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
+use crate::cluster::rolled_back_follower::watch_for_rollbacks;
 use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
 use crate::consensus::admission::Admission;
@@ -39,6 +38,8 @@ use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::answer_reads;
 use crate::error::{DataFault, corrupt_data, with_context};
 use crate::failure::{NodeFailure, StartError, divergence_message, run_blocking};
+use crate::liveness::task::{LivenessTask, News};
+use crate::liveness::{Liveness, turn_off_timer};
 use crate::machine::{Build, ErasedMachine, MachineFailure, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
@@ -188,8 +189,8 @@ async fn start_parts(
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
     let silence = Silence::default();
     let stops = CancellationToken::new().drop_guard();
-    let leader_contact = Arc::new(LeaderContact::default());
-    let contact = leader_contact.clone();
+    let liveness = Arc::new(Liveness::new(timing));
+    let contact = liveness.clone();
     let network = NetworkFactory {
         links: links.clone(),
         transfers: transfers.clone(),
@@ -197,7 +198,7 @@ async fn start_parts(
         lost_entries: lost_entries.clone(),
         silence: silence.clone(),
         node_stops: stops.token().clone(),
-        leader_silent_for: Arc::new(move || contact.silent_for()),
+        leader_silent_for: Arc::new(move || contact.leader_silent_for()),
     };
     let raft = start_raft(&config, identity, network, &log, applier).await?;
     addresses.follow(raft.metrics());
@@ -213,7 +214,7 @@ async fn start_parts(
         peers: links.clone(),
     });
     let health = Arc::new(HealthWatch::new(
-        timing.clone(),
+        liveness.clone(),
         raft.metrics(),
         links.clone(),
         log.backlog(),
@@ -230,7 +231,7 @@ async fn start_parts(
         refused_version: Mutex::default(),
         raising_version: Arc::default(),
         divergence: OnceLock::new(),
-        leader_contact,
+        liveness: liveness.clone(),
     });
     let divergence = Arc::new(Divergence::new(
         coordinator.clone(),
@@ -247,7 +248,7 @@ async fn start_parts(
         raft: raft.clone(),
         queue: queued,
         log: log.backlog(),
-        timing: timing.clone(),
+        liveness: liveness.clone(),
         applied,
         stamper,
         leading_term: None,
@@ -286,16 +287,13 @@ async fn start_parts(
         users,
         serve,
     ));
-    tasks.spawn(coordinator.clone().run_elections());
-    tasks.spawn(coordinator.clone().watch_for_rollbacks(lost_entries));
+    tasks.spawn(watch_for_rollbacks(coordinator.clone(), lost_entries));
     tasks.spawn(hashes.hash_states());
     tasks.spawn(divergence.clone().append_checkpoints());
     tasks.spawn(divergence.clone().check_hashes());
     tasks.spawn(divergence.clone().stop_when_found(bootstrap.clone()));
     tasks.spawn(divergence.clone().update_gauge());
-    tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
-    let follower = coordinator.clone();
-    tasks.spawn(health.clone().run(silence, move || follower.hears_leader()));
+    tasks.spawn(health.clone().run());
     let (asked, task_failure) = (raft.clone(), Arc::<OnceLock<String>>::default());
     let ask = move || {
         let raft = asked.clone();
@@ -310,18 +308,27 @@ async fn start_parts(
     let self_membership = member.state.subscribe();
     tasks.spawn(member.run());
     tasks.spawn(follow_moved_members(coordinator.clone(), bootstrap.clone()));
-    let free_space = coordinator.clone();
-    tasks.spawn(free_space.watch_free_space(config.data_directory, config.free_space_floor_bytes));
-    let viewer = coordinator.clone();
-    let has_quorum = move || viewer.view().has_quorum();
-    tasks.spawn(update_gauges(router.clone(), log.backlog(), has_quorum));
-    let (leading_term, leadership) = watch::channel(None);
-    tasks.spawn(publish_leadership(
-        raft.clone(),
-        self_membership.clone(),
-        timing.clone(),
-        leading_term,
+    tasks.spawn(watch_free_space(
+        coordinator.clone(),
+        config.data_directory,
+        config.free_space_floor_bytes,
     ));
+    let viewer = coordinator.clone();
+    let view = move || viewer.view();
+    tasks.spawn(update_gauges(router.clone(), log.backlog(), view.clone()));
+    let ((leading_term, leadership), news) = (watch::channel(None), News::default());
+    let liveness_task = LivenessTask {
+        raft: raft.clone(),
+        liveness: liveness.clone(),
+        health: coordinator.health.clone(),
+        view: Box::new(view),
+        membership: self_membership.clone(),
+        names: coordinator.dialer.names.clone(),
+        silence,
+        leading_term,
+        news: news.clone(),
+    };
+    tasks.spawn(liveness_task.run());
     if is_empty && bootstrap.identity().joined.is_none() {
         tasks.spawn(coordinator.clone().raise_version_of_new_cluster());
     }
@@ -337,7 +344,8 @@ async fn start_parts(
         leadership,
         machine_failure,
         task_failure,
-        timing,
+        liveness,
+        news,
         divergence,
         bootstrap,
         stops,

@@ -64,8 +64,20 @@ impl ClusterView {
             .collect()
     }
 
+    /// The sickness of the node that has this view, if the others can take over and would do better.
+    pub(crate) fn curable_sickness(&self) -> Option<Sickness> {
+        let own = &self.status.progress;
+        // If a command takes long to apply, it does so on the next leader too.
+        let is_ahead = |report: &Report| report.progress.applied_index > own.applied_index;
+        let would_help = |sickness: &Sickness| {
+            self.can_others_take_over()
+                && (*sickness != Sickness::Stuck || self.reports.values().any(is_ahead))
+        };
+        own.health.sickness().filter(would_help)
+    }
+
     /// Whether the other members can elect a leader and commit at once, without the node that has this view.
-    pub(crate) fn can_others_take_over(&self) -> bool {
+    fn can_others_take_over(&self) -> bool {
         let (membership, own) = (&self.status.membership, &self.status.progress);
         // A member that needs a snapshot would stall the next leader too, and each new leader would begin to send it again.
         let able: BTreeMap<NodeId, &NodeProgress> = self

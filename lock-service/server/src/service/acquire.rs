@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_api::{
-    AcquireRequest, ErrorCode, GrantedResponse, LeaseId, LeaseSecret, LockName, Mode, Position,
-    Principal, Problem, QueuePlace, RequestId, ResponseBody,
+    AcquireRequest, ErrorCode, GrantedResponse, LeaseId, LeaseSecret, LockName, Mode, Outcome,
+    Position, Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
     Acquire, BodyHash, Command, Granted, Job, LockRequest, LockTable, NodeNumber, Refusal,
@@ -16,7 +16,6 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::{Instrument, info_span};
 
 use super::late_copies::is_outdated;
-use super::leader_loss::must_wait_elsewhere;
 use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, fail_if_refused, ttl_warning, unexpected};
 use crate::cluster_clock::unix_ms;
@@ -71,6 +70,18 @@ enum Answer {
     NoLeader,
 }
 
+/// The answer to a request that was waiting in a queue, or was on its way there, when this node lost its leader.
+fn must_wait_elsewhere() -> Failure {
+    let detail = "this node has lost its leader. The request keeps its place in the queue: to continue waiting, repeat \
+                  it with this `lease` and `request_id` on another node";
+    Problem {
+        // Another node may have granted the lock.
+        outcome: Outcome::Unknown,
+        ..Problem::new(ErrorCode::NoLeader, detail)
+    }
+    .into()
+}
+
 impl Service {
     fn plan(&self, asker: &Asker<'_>, request: &AcquireRequest, is_job: bool, ids: &Ids) -> Plan {
         if self.read(LockTable::rules).knows_nodes_of_attempts() {
@@ -116,7 +127,7 @@ impl Service {
         )?);
         let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
         let can_move = can_wait && has_own_ids;
-        let mut leader_losses = self.leader_losses.subscribe();
+        let mut leader_losses = self.node.watch_leader_losses();
         if can_move && !self.node.has_leader() {
             asker.propose_timeout = asker.propose_timeout.min(PROPOSE_TIMEOUT_WITHOUT_LEADER);
         }
@@ -202,7 +213,7 @@ impl Service {
             };
             // The request is in the queue. Wait until the lock table decides it, this node stops or loses its leader,
             // or `wait_until` is reached. Without a decision, the client should repeat the request.
-            let mut leader_losses = self.leader_losses.subscribe();
+            let mut leader_losses = self.node.watch_leader_losses();
             let decision = async {
                 tokio::select! {
                     biased;

@@ -9,7 +9,6 @@ mod acquire;
 mod attempts;
 mod compare;
 mod late_copies;
-mod leader_loss;
 mod lost_attempts;
 mod memory_limit;
 mod open_attempt;
@@ -22,7 +21,7 @@ use lock_api::{Consistency, Position};
 use lock_model::{Command, EntryOutcome, LockTable, ModelVersion, Refusal, Response};
 use parking_lot::Mutex;
 use raft_core::Node;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
@@ -71,7 +70,6 @@ pub struct Service {
     pub backups: Arc<Semaphore>,
     pub memory_limit: MemoryLimit,
     stopping: CancellationToken,
-    leader_losses: watch::Sender<()>,
 }
 
 impl Service {
@@ -95,7 +93,6 @@ impl Service {
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             memory_limit,
             stopping,
-            leader_losses: watch::Sender::new(()),
         }
     }
 
@@ -118,6 +115,18 @@ impl Service {
         let node = self.node().clone();
         let copy = Arc::new(move || node.read(|machine| machine.table.clone()));
         Watch::new(self.events.clone(), copy, filter, after)
+    }
+
+    /// Returns a future that completes when this node loses its leader or stops. Clients must then continue their event
+    /// streams on another node.
+    pub fn end_of_streams(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut losses, stopping) = (self.node.watch_leader_losses(), self.stopping.clone());
+        async move {
+            tokio::select! {
+                _ = losses.changed() => {}
+                () = stopping.cancelled() => {}
+            }
+        }
     }
 
     /// After a restore from a backup, the cluster grants no locks for some time. Returns how many milliseconds of this

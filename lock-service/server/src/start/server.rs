@@ -323,7 +323,6 @@ impl Serving {
         background.spawn(service.clone().report_ended_attempts());
         background.spawn(service.clone().report_lost_nodes());
         background.spawn(service.clone().report_leftover_attempts());
-        background.spawn(service.clone().watch_leader());
         let ticker = Ticker {
             node: node.clone(),
             clock: context.clock,

@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use itertools::Itertools;
-use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -23,7 +22,6 @@ use crate::failure::{NodeFailure, StartError, run_blocking};
 use crate::machine::{Build, MachineFailure};
 use crate::membership::{Membership, MembershipError};
 use crate::network::{Reply, Request};
-use crate::status::leader;
 use crate::storage::diverged_builds;
 use crate::types::{NodeId, Proposal, StateHash};
 
@@ -183,8 +181,12 @@ impl Divergence {
     async fn request_checkpoint(&self) -> Result<u64, CompareError> {
         let router = &self.coordinator.router;
         let timing = self.coordinator.timing();
-        let leader =
-            leader(&router.metrics.borrow_watched(), timing).ok_or(CompareError::NoLeader)?;
+        let leader = self
+            .coordinator
+            .status()
+            .progress
+            .leader
+            .ok_or(CompareError::NoLeader)?;
         if leader == self.coordinator.identity.node {
             return self.append_checkpoint().await;
         }

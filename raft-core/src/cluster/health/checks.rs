@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ::metrics::gauge;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::HealthWatch;
 use super::stall::Stall;
-use super::step_down::StepDown;
 use crate::cluster::membership_rules::CAUGHT_UP_ENTRIES;
 use crate::consensus::gauges::set;
 use crate::metrics as names;
@@ -19,42 +17,35 @@ use crate::types::{LogId, NodeId};
 
 /// Each check counts as this long. So the time in which the whole process was paused is not taken for a stall.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
-/// Snapshots are synced in much larger pieces than the log, so they get this many times as long.
-const SNAPSHOT_PATIENCE: u32 = 3;
 
 pub(super) struct Checks<'a> {
     watch: &'a HealthWatch,
     /// The limits for the current check.
     timing: Timing,
-    step_down: StepDown,
     log: Stall<u64>,
     snapshot: Stall<u64>,
     apply: Stall<(Option<LogId>, u64)>,
     commit: Stall<(u64, Option<u64>)>,
-    /// A new leader waits for the first answer of a quorum in its term.
-    first_answer: Stall<u64>,
     members: BTreeMap<NodeId, Stall<(u64, Option<u64>)>>,
     /// The members about whose sickness the log has a line.
     reported_members: BTreeSet<NodeId>,
 }
 
 impl<'a> Checks<'a> {
-    pub fn new(watch: &'a HealthWatch, step_down: StepDown) -> Self {
+    pub fn new(watch: &'a HealthWatch) -> Self {
         Self {
             watch,
             timing: watch.timing.get(),
-            step_down,
             log: Stall::default(),
             snapshot: Stall::default(),
             apply: Stall::default(),
             commit: Stall::default(),
-            first_answer: Stall::default(),
             members: BTreeMap::new(),
             reported_members: BTreeSet::new(),
         }
     }
 
-    pub fn check(&mut self, hears_leader: bool) {
+    pub fn check(&mut self) {
         self.timing = self.watch.timing.get();
         let metrics = self.watch.metrics.borrow_watched().clone();
         let before = self.watch.view(self.watch.status());
@@ -64,38 +55,15 @@ impl<'a> Checks<'a> {
         let health = Health {
             log_hangs,
             snapshot_hangs,
-            is_stuck: self.check_apply(&metrics, hears_leader),
+            is_stuck: self.check_apply(&metrics),
             commits_nothing: self.check_commits(status, leads),
             sync_ms: status.progress.health.sync_ms,
             needed_election_timeout_ms: self.check_delay(&status.progress.health),
             members: self.check_members(&metrics, &before),
         };
         log_changes(&status.progress.health, &health, status);
-        let sickness = health.sickness();
         self.watch.findings.lock().health = health;
-        let view = self.watch.view(self.watch.status());
-        set_voter_gauges(&view);
-        if leads && let Some(sickness) = sickness {
-            self.step_down
-                .consider(sickness, &view, self.timing.step_down());
-        }
-        if self.check_quorum(&metrics) {
-            self.step_down
-                .release_minority(&view.status, self.timing.step_down());
-        }
-    }
-
-    /// Returns whether this node leads, and no quorum has answered it for too long.
-    fn check_quorum(&mut self, metrics: &Metrics) -> bool {
-        let (leads, answered_at) = (metrics.state.is_leader(), metrics.last_quorum_acked);
-        let is_new = leads && answered_at.is_none();
-        let since_election = self
-            .first_answer
-            .check(is_new, metrics.current_term, INTERVAL);
-        if since_election > self.timing.silence() {
-            self.watch.findings.lock().unanswered_term = Some(metrics.current_term);
-        }
-        leads && answered_at.map_or(since_election, |at| at.elapsed()) > self.timing.leadership()
+        set_voter_gauges(&self.watch.view(self.watch.status()));
     }
 
     /// Returns a longer election timeout, if this node's syncs or round trips are slower than the time limits follow.
@@ -129,14 +97,16 @@ impl<'a> Checks<'a> {
         let snapshot_stall = self.snapshot.check(snapshot_age > INTERVAL, 0, INTERVAL);
         (
             log_stall >= self.timing.disk_stall(),
-            snapshot_stall.min(snapshot_age) >= SNAPSHOT_PATIENCE * self.timing.disk_stall(),
+            snapshot_stall.min(snapshot_age) >= self.timing.snapshot_stall(),
         )
     }
 
     /// Returns whether this node has stalled in receiving or applying committed entries.
-    fn check_apply(&mut self, metrics: &Metrics, hears_leader: bool) -> bool {
+    fn check_apply(&mut self, metrics: &Metrics) -> bool {
         // Without a leader, nobody can send the entries that are missing. That is not the fault of this node.
-        let expected = metrics.cluster_committed.filter(|_| hears_leader);
+        let expected = metrics
+            .cluster_committed
+            .filter(|_| self.watch.liveness.hears_leader());
         let has_work = expected.max(metrics.local_committed) > metrics.last_applied;
         // A node that receives a snapshot applies nothing, but makes progress.
         let progress = (metrics.last_applied, self.watch.snapshot_writes.finished());

@@ -4,7 +4,6 @@
 //! - One loop asks the other members for their reports, and `peers` remembers the answers.
 //! - `checks` watches this node's disk and its progress. On the leader, it also watches the progress of the members.
 //! - `large_packets` finds links that pass only small messages.
-//! - `step_down` makes a sick leader give up its term, if the other voters can do without it.
 //!
 //! None of this waits for the disk or for openraft's main loop, because these may be what hangs.
 
@@ -12,7 +11,6 @@ mod checks;
 mod large_packets;
 mod peers;
 mod stall;
-mod step_down;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,8 +25,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use self::checks::{Checks, INTERVAL};
 use self::peers::Peers;
-use self::step_down::StepDown;
-use crate::network::{PeerLinks, Reply, Request, Silence};
+use crate::liveness::Liveness;
+use crate::network::{PeerLinks, Reply, Request};
 use crate::status::{ClusterView, Health, MetricsReceiver, Status};
 use crate::storage::log::Backlog;
 use crate::storage::unfinished_writes::UnfinishedWrites;
@@ -41,6 +39,7 @@ pub(crate) struct HealthWatch {
     log: Arc<Backlog>,
     snapshot_writes: UnfinishedWrites,
     timing: SharedTiming,
+    liveness: Arc<Liveness>,
     findings: Mutex<Findings>,
 }
 
@@ -50,13 +49,11 @@ struct Findings {
     peers: Peers,
     /// On the leader: the members whose link drops large packets.
     small_links: BTreeSet<NodeId>,
-    /// The last term in which this node has led, and waited too long for the first answer of a quorum.
-    unanswered_term: Option<u64>,
 }
 
 impl HealthWatch {
     pub fn new(
-        timing: SharedTiming,
+        liveness: Arc<Liveness>,
         metrics: MetricsReceiver,
         links: Arc<PeerLinks>,
         log: Arc<Backlog>,
@@ -67,7 +64,8 @@ impl HealthWatch {
             links,
             log,
             snapshot_writes,
-            timing,
+            timing: liveness.timing.clone(),
+            liveness,
             findings: Mutex::default(),
         }
     }
@@ -90,20 +88,9 @@ impl HealthWatch {
         writes.iter().any(|it| !it.oldest_age().is_zero())
     }
 
-    /// Whether this node was elected a while ago, and no quorum has answered it since. openraft's metrics do not say how
-    /// long ago.
-    pub fn leads_in_vain(&self) -> bool {
-        let unanswered_term = self.findings.lock().unanswered_term;
-        let metrics = self.metrics.borrow_watched();
-        unanswered_term == Some(metrics.current_term)
-            && metrics.state.is_leader()
-            && metrics.last_quorum_acked.is_none()
-    }
-
     /// What openraft knows, with this node's health.
     pub fn status(&self) -> Status {
-        let mut status = Status::new(&self.metrics.borrow_watched(), self.timing.get());
-        status.progress.leader.take_if(|_| self.leads_in_vain());
+        let mut status = Status::new(&self.metrics.borrow_watched(), &self.liveness);
         status.progress.health = self.health();
         status
     }
@@ -156,17 +143,14 @@ impl HealthWatch {
         node
     }
 
-    /// Runs for the life of the node. `hears_leader` says whether a leader has just sent something to this node.
-    pub async fn run(self: Arc<Self>, silence: Silence, hears_leader: impl Fn() -> bool) {
-        let checks = Checks::new(&self, StepDown::new(silence));
-        tokio::join!(
-            self.keep_view(checks, hears_leader),
-            self.send_large_requests()
-        );
+    /// Runs for the life of the node.
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.keep_view(), self.send_large_requests());
     }
 
     /// Each member has one question at a time, so one that is silent does not delay the reports of the others.
-    async fn keep_view(&self, mut checks: Checks<'_>, hears_leader: impl Fn() -> bool) {
+    async fn keep_view(&self) {
+        let mut checks = Checks::new(self);
         let (mut questions, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -181,7 +165,7 @@ impl HealthWatch {
                     self.findings.lock().peers.keep_members(|node| others.contains(&node));
                     let idle = others.into_iter().filter(|node| asked.insert(*node));
                     questions.extend(idle.map(|node| self.ask(node)));
-                    checks.check(hears_leader());
+                    checks.check();
                 }
             }
             let own = self.health();
