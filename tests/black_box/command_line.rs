@@ -3,13 +3,17 @@
 
 use std::process::Stdio;
 
+use lock_api::path;
 use serde_json::Value;
 use tests::measure::is_alive;
 use tests::{
-    Acquire, Authority, Cluster, Http, SendAcquire, eventually, make_token, patiently, until,
+    Acquire, Authority, Cluster, Http, SendAcquire, eventually, make_token, patiently, run_to_end,
+    until,
 };
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
+
+use crate::tokens::{ADMIN, add, admin, start_with_administrator};
 
 async fn json(cluster: &Cluster, line: &str) -> Value {
     let (printed, _) = cluster.run_palisade(&format!("--json {line}"), 0).await;
@@ -263,6 +267,59 @@ async fn force_release_blocks_the_lock_until_it_is_freed() {
     let freed = cluster.run_palisade("force-release stuck --now", 0).await;
     assert_eq!(freed.0, "stuck: free now\n");
     Acquire::new("stuck").granted(&http).await;
+}
+
+#[tokio::test]
+async fn force_release_ends_the_leases_of_a_prefix_or_an_access_token() {
+    let cluster = start_with_administrator(3).await;
+    let run = async |options: &str, status: i32| {
+        let mut command = cluster.palisade(&format!("force-release {options}"));
+        run_to_end(command.env("PALISADE_TOKEN", ADMIN), status).await
+    };
+    let http = admin(&cluster, 0);
+    let body = add("leaky", "lock", None);
+    http.post(path::TOKENS, &body).await.expect(200);
+    let leaky = cluster.http(0).with_token("leaky");
+    let mut leaked = Vec::new();
+    for number in 0..30 {
+        let request = Acquire::new(&format!("leak/{number}"));
+        leaked.push(request.granted(&leaky).await);
+    }
+    let outside = Acquire::new("outside").on_lease(leaked[0].request.lease());
+    outside.granted(&leaky).await;
+    let other = Acquire::new("other").granted(&leaky).await;
+    let innocent = Acquire::new("innocent").granted(&http).await;
+
+    let (_, said) = run("--prefix leak/", 2).await;
+    let beyond = "1 lock outside the prefix: \"outside\"";
+    for words in ["30 leases with 30 locks", beyond, "add --yes"] {
+        assert!(said.contains(words), "{said}");
+    }
+    leaked[0].assert_held(&http).await;
+
+    let (printed, _) = run("--prefix leak/ --yes", 0).await;
+    assert!(printed.contains("blocked for at most"), "{printed}");
+    for lock in ["leak/0", "leak/29", "outside"] {
+        assert_eq!(http.lock(lock).await["blocked_by"], "held_back", "{lock}");
+    }
+    until("the audit log has each lease", async || {
+        let log = [0, 1, 2].map(|node| cluster.log(node)).join("\n");
+        let is_logged = |id: String| {
+            let mut lines = log.lines();
+            lines.any(|line| line.contains("\"audit\"") && line.contains(&id))
+        };
+        leaked.iter().all(|it| is_logged(it.request.lease_id()))
+    })
+    .await;
+    run("--prefix leak/ --yes", 75).await;
+    other.assert_held(&http).await;
+
+    let own = format!("{}/{}", path::LEASES, other.request.lease_id());
+    let seen = leaky.get(&own).await.expect(200);
+    assert!(seen.get("access_token_name").is_none(), "{seen}");
+    run("--access-token-name leaky --now --yes", 0).await;
+    Acquire::new("other").granted(&http).await;
+    innocent.assert_held(&http).await;
 }
 
 #[tokio::test]

@@ -183,6 +183,10 @@ pub struct LeaseView {
     pub lease_id: LeaseId,
     /// Name of its owner.
     pub owner: Option<Owner>,
+    /// Name of the access token that created the lease; empty if there was none. Only an administrator's access token
+    /// for all locks sees this field. Older nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_token_name: Option<String>,
     /// Keys and values that were set when the lease was created.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub metadata: Metadata,

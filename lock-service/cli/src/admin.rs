@@ -1,4 +1,4 @@
-//! `palisade force-release`, `quota` and `end-restore-hold`.
+//! `palisade force-release NAME`, `quota` and `end-restore-hold`.
 
 use std::io::{self, BufRead, IsTerminal};
 
@@ -9,7 +9,7 @@ use lock_api::{
     LeaseView, LockDelay, LockView, NEVER_MS, Owner, QuotaResponse, RevokeLeaseResponse,
     WaiterView,
 };
-use lock_client::{Client, LeaseId};
+use lock_client::{Client, LeaseId, LockName};
 
 use crate::arguments::{ForceReleaseArguments, QuotaArguments};
 use crate::exit::{self, Failure, Outcome};
@@ -18,13 +18,14 @@ use crate::output::{Output, time};
 /// Shows the holder and the consequences, asks for confirmation on a terminal, and ends the lease.
 pub(crate) async fn force_release(
     client: &Client,
+    name: LockName,
     arguments: ForceReleaseArguments,
     output: Output,
 ) -> Outcome {
     let ForceReleaseArguments { lease, now, .. } = arguments;
     // A user who gives the fencing token has already looked at the holder, so do not ask for confirmation.
     let yes = arguments.yes || arguments.token.is_some();
-    let view = client.lock_view(&arguments.name).await?.lock;
+    let view = client.lock_view(&name).await?.lock;
     if let Some(lease) = lease
         && view.holders.iter().all(|holder| holder.lease_id != lease)
         && let Some(waiter) = view.queue.iter().find(|waiter| waiter.lease_id == lease)
@@ -57,7 +58,7 @@ pub(crate) async fn force_release(
     confirm(yes, "End the lease?")?;
     // The request names the lock, the fencing token and the lease, so it cannot affect a later holder.
     let request = ForceReleaseRequest {
-        lock: arguments.name,
+        lock: name,
         token: holder.token,
         lease_id: holder.lease_id,
         now: now.then_some(true),

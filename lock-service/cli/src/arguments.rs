@@ -835,10 +835,22 @@ pub(crate) enum BenchMode {
 /// Without --now, nobody can get these locks until the holder must have stopped, which takes up to the rest of its TTL.
 /// If nobody holds the lock any more but it is still blocked, --now frees it. To end a request that waits for the lock,
 /// name its lease with --lease.
+///
+/// --prefix and --access-token-name end many leases. Without a terminal, they need --yes.
 #[derive(Debug, Args)]
+#[command(after_help = "Example: palisade force-release --prefix imports/")]
 pub(crate) struct ForceReleaseArguments {
-    /// Name of the lock
-    pub(crate) name: LockName,
+    /// Name of the lock. Omit it with --prefix or --access-token-name
+    #[arg(required = true)]
+    pub(crate) name: Option<LockName>,
+
+    /// End all leases that hold a lock whose name begins with this
+    #[arg(long, conflicts_with_all = ["name", "lease", "token"])]
+    pub(crate) prefix: Option<LockName>,
+
+    /// End all leases of this access token that hold a lock. Give the name that `palisade quota` shows, not the secret
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "lease", "token"])]
+    pub(crate) access_token_name: Option<Principal>,
 
     /// Id of the lease to end. Needed if several leases share the lock, or if the lease only waits for the lock
     #[arg(long, value_name = "ID")]

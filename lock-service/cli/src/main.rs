@@ -7,6 +7,7 @@ mod arguments;
 mod backup;
 mod bench;
 mod blocked_connections;
+mod bulk_release;
 mod comparison;
 mod connection;
 mod details;
@@ -132,7 +133,10 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
         Command::Members { command } => members::run(&client, &connection, command, output).await,
         Command::Bench(arguments) => bench::run(&connection, &arguments, output).await,
         Command::Backup { file } => backup::run(&client, &file, output).await,
-        Command::ForceRelease(arguments) => admin::force_release(&client, arguments, output).await,
+        Command::ForceRelease(arguments) => match arguments.name.clone() {
+            Some(name) => admin::force_release(&client, name, arguments, output).await,
+            None => bulk_release::run(&client, &arguments, output).await,
+        },
         Command::Settings { changes } => settings::run(&client, &changes, output).await,
         Command::Quota(arguments) => admin::show_quota(&client, arguments, output).await,
         Command::Token { command } => token::run(&client, command, output).await,

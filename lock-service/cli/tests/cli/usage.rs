@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use lock_api::path;
 use nix::sys::signal::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use test_support::blocking::until;
 
-use crate::fake_server::{FakeServer, Reaction, Request, answer, problem, queued};
+use crate::fake_server::{FakeServer, Reaction, Request, answer, problem, problem_with, queued};
 use crate::support::{
     Running, assert_ends, cluster_of, exit_status, held_by, http_get, palisade, run, send, stderr,
     stdout,
@@ -147,7 +147,7 @@ fn help_and_manual_have_each_command() {
 }
 
 /// Wrong command lines, each with a part of its error message. Two spaces in a row stand for an empty argument.
-const WRONG: [(&str, &str); 50] = [
+const WRONG: [(&str, &str); 54] = [
     ("lok a", "'lock'"),
     ("unlock a", "palisade force-release"),
     ("lock a sh -c true", "palisade lock NAME -- COMMAND"),
@@ -188,6 +188,10 @@ const WRONG: [(&str, &str); 50] = [
     ("backup /nowhere/file", "cannot write /nowhere/file"),
     ("backup /etc/passwd", "name a new one"),
     ("force-release a --lease x", "32 lower-case"),
+    ("force-release --now --yes", "<NAME>"),
+    ("force-release --prefix  --yes", "empty text"),
+    ("force-release a --prefix b", "cannot be used with"),
+    ("force-release --prefix a --token 7", "cannot be used with"),
     ("completions tcsh", "bash"),
     ("completions", "<SHELL>"),
     ("man lok", "lock-info"),
@@ -304,6 +308,55 @@ fn force_release_ends_the_chosen_lease_or_says_why_not() {
         assert_eq!(ids, Vec::from_iter(ended.map(|id| Some(id.as_str()))));
         let is_told = stdout(&output).contains("free in 59m58s at the latest");
         assert_eq!(is_told, ended.is_some(), "{options}");
+    }
+}
+
+#[test]
+fn force_release_by_prefix_reports_what_came_of_each_lease() {
+    let id = |number: u64| format!("{number:032x}");
+    let lease = move |number: u64, locks: &[&str]| {
+        let hold = |lock: &&str| json!({"lock": lock, "mode": "shared", "token": 7});
+        json!({
+            "lease_id": id(number), "ttl_ms": 9_000, "remaining_ms": 8_000, "explicit": true,
+            "holds": locks.iter().map(hold).collect::<Value>(), "waits": [], "position": "9.0",
+        })
+    };
+    // After the listing, lease 2 ends, and lease 3 acquires another lock. The outcome for lease 4 is unknown.
+    for (listed, status, unknown) in [(3, 75, json!([])), (4, 69, json!([id(4)]))] {
+        let server = FakeServer::start(move |request| {
+            let last = request.path.rsplit('/').next().unwrap();
+            if request.body["lease_id"] == id(4) {
+                problem_with(
+                    "internal",
+                    json!({"outcome": "unknown", "retryable": false}),
+                )
+            } else if request.path == path::FORCE_RELEASE {
+                answer(json!({"lease_id": id(1), "was_live": true, "position": "10.0"}))
+            } else if let Ok(number) = u64::from_str_radix(last, 16) {
+                match number {
+                    2 => problem("lease_not_found"),
+                    3 => answer(lease(3, &["a", "later"])),
+                    _ => answer(lease(number, &["a"])),
+                }
+            } else if request.path.contains("cursor=") {
+                let leases: Value = (2..=listed).map(|number| lease(number, &["a"])).collect();
+                answer(json!({"leases": leases, "position": "9.0"}))
+            } else {
+                let leases = [lease(1, &["a"])];
+                answer(json!({"leases": leases, "next_cursor": id(1), "position": "9.0"}))
+            }
+        });
+        let of_old_node = run(&server, "force-release --access-token-name a --yes");
+        assert_ends(&of_old_node, 2, &["use --prefix"]);
+        let output = run(&server, "--json force-release --prefix a --yes");
+        assert_ends(&output, status, &["command again"]);
+        let report: Value = serde_json::from_str(&stdout(&output)).unwrap();
+        assert_eq!(report["ended"][0]["lease_id"], id(1), "{report}");
+        assert_eq!(report["gone"], json!([id(2)]), "{report}");
+        assert_eq!(report["changed"], json!([id(3)]), "{report}");
+        assert_eq!(report["unknown"], unknown, "{report}");
+        let sent = server.requests(path::FORCE_RELEASE);
+        assert!(sent.iter().all(|request| request.body["lease_id"] != id(3)));
     }
 }
 

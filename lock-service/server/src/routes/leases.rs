@@ -268,10 +268,11 @@ pub async fn list(call: Call<LeasesQuery>) -> Reply<LeasePage> {
         .map(|cursor| lease_id("cursor", cursor))
         .transpose()?;
     let (service, stale_by_ms) = service_for_read(app, options, query.consistency).await?;
+    let shows_token = may_see_token_names(&call.caller);
     super::build_listing(app, service, options.deadline(), move |table| {
         let leases = table
             .leases(after)
-            .map(|lease| view_lease(lease, table.clock()));
+            .map(|lease| view_lease(lease, table.clock(), shows_token));
         let (leases, has_more) = fill_page(leases, size, |lease| {
             let entries = lease.holds.len() + lease.waits.len();
             (entries, lease.metadata.bytes())
@@ -310,7 +311,7 @@ pub async fn inspect(
     };
     check_lease(&call.caller, Role::Read, &lease)?;
     let response = LeaseResponse {
-        lease: view_lease(lease, table.clock()),
+        lease: view_lease(lease, table.clock(), may_see_token_names(&call.caller)),
         position,
         stale_by_ms,
     };
@@ -354,7 +355,14 @@ pub(super) fn fill_page<T>(
     (page, false)
 }
 
-fn view_lease(lease: lock_model::LeaseView, clock: Timestamp) -> LeaseView {
+/// Only those who may list the access tokens see their names. A cluster without access tokens shows none.
+fn may_see_token_names(caller: &Caller) -> bool {
+    caller.principal().is_some() && caller.may(Role::Admin, "")
+}
+
+fn view_lease(lease: lock_model::LeaseView, clock: Timestamp, shows_token: bool) -> LeaseView {
+    let token_name = lease.principal.as_ref().map_or("", |name| name.as_str());
+    let access_token_name = shows_token.then(|| token_name.to_owned());
     let waits = lease.waits.into_iter().flat_map(|wait| {
         wait.locks.into_iter().map(move |request| LeaseWait {
             lock: request.lock,
@@ -370,6 +378,7 @@ fn view_lease(lease: lock_model::LeaseView, clock: Timestamp) -> LeaseView {
         lease_id: lease.lease,
         waits: waits.collect(),
         owner: lease.owner.named(),
+        access_token_name,
         metadata: lease.metadata,
         ttl_ms: lease.ttl_ms,
         remaining_ms: clock.ms_until(lease.deadline),
