@@ -686,6 +686,9 @@ pub(crate) enum MembersCommand {
         condition: Condition,
     },
     /// Enable new features after all members have been upgraded. This cannot be undone
+    #[command(
+        after_help = "Exit status: 0 finished, 75 some members still need the upgrade, 69 a member does not answer."
+    )]
     FinishUpgrade,
     /// Check that all members have the same lock table. Exits with 1 if they differ, and 69 if one does not answer
     Compare,

@@ -139,6 +139,7 @@ async fn change(
 }
 
 /// Raises the model version to the newest version that all members support. A member would stop at a newer version.
+/// Fails afterwards if some members support a newer version than others.
 async fn finish_upgrade(client: &Client, connection: &Connection, output: Output) -> Outcome {
     let members = client.cluster().await?.members;
     let versions = try_join_all(members.iter().map(async |member| {
@@ -155,17 +156,34 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
         })?;
         Ok::<_, Failure>((version.model_version_max, name))
     }));
-    let (model_version, name) = versions.await?.into_iter().min().unwrap_or_default();
+    let versions = versions.await?;
+    let supported = || versions.iter().map(|(version, _)| *version);
+    let model_version = supported().min().unwrap_or_default();
+    let newest = supported().max().unwrap_or_default();
+    let old: Vec<&str> = versions
+        .iter()
+        .filter(|(version, _)| *version < newest)
+        .map(|(_, name)| *name)
+        .collect();
     let request = ModelVersionRequest { model_version };
     let answer = client.raise_model_version(&request).await?;
-    output.show(&answer, |answer| {
+    let shown = output.show(&answer, |answer| {
         let version = answer.model_version;
         if answer.repeated {
-            format!("model version {version}, as before: {name} knows no newer one\n")
+            format!("model version {version}, as before\n")
         } else {
             format!("model version {version}: all features of this version can be used\n")
         }
-    })
+    });
+    if old.is_empty() {
+        return shown;
+    }
+    let message = format!(
+        "the upgrade is not finished, because these members do not know model version {newest}: {}. Upgrade or remove \
+         them, and run this command again. `palisade status --details` shows each member's version",
+        old.join(", ")
+    );
+    Err(Failure::new(exit::NOT_ACQUIRED, message))
 }
 
 /// Asks for confirmation if the member is a working voter. That is unusual: most members are removed after a failure.

@@ -398,6 +398,35 @@ fn members_are_shown_with_the_membership_version() {
 }
 
 #[test]
+fn finish_upgrade_fails_and_names_the_old_members() {
+    for (versions, status, words) in [
+        ([9, 9, 9], 0, ""),
+        ([8, 9, 8], 75, "do not know model version 9: a, c. Upgrade"),
+    ] {
+        let mut cluster = cluster_of(&["a", "b", "c"]);
+        for (number, version) in versions.into_iter().enumerate() {
+            let member = FakeServer::start(move |_| {
+                answer(json!({
+                    "program": "palisaded", "version": "0.3.0", "api_version": 1,
+                    "model_version_max": version,
+                }))
+            });
+            cluster["members"][number]["http_address"] = json!(member.endpoint);
+        }
+        let server = FakeServer::start(move |request| match request.path.as_str() {
+            path::CLUSTER => answer(cluster.clone()),
+            _ => answer(json!({
+                "model_version": request.body["model_version"], "repeated": true, "position": "9.0",
+            })),
+        });
+        let output = run(&server, "--json members finish-upgrade");
+        assert_ends(&output, status, &[words]);
+        let printed: Value = serde_json::from_str(&stdout(&output)).unwrap();
+        assert_eq!(printed["model_version"], versions[0], "{printed}");
+    }
+}
+
+#[test]
 fn files_with_secrets_are_private() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         path::BACKUP => answer(json!("a backup")),
