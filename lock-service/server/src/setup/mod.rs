@@ -265,8 +265,14 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
         text += &format!("    palisaded init --config {config_dir}/{SETTINGS}    # only once\n");
     }
     text += "    systemctl enable --now palisaded\n";
-    if !args.add {
-        let login = login_command(&args.out, cluster);
+    let login = login_command(&args.out, cluster);
+    if args.add {
+        text += &format!(
+            "\nPrograms know only the endpoints that they were given, and lose their locks when the last of these is \
+             gone. Before you remove old nodes, give all programs the new addresses, or move their host names to the new \
+             nodes. On this machine:\n    {login}\n"
+        );
+    } else {
         text += &format!("\nUse the cluster from here:\n    {login}\n    palisade status\n");
     }
     text

@@ -85,7 +85,10 @@ fn add_node_uses_the_same_cas() {
     let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let before = files(&out);
     setup(&out, "--add b=10.0.0.2 c=10.0.0.3").unwrap();
-    setup(&out, "--add d=10.0.0.4").unwrap();
+    let printed = setup(&out, "--add d=10.0.0.4").unwrap();
+    for words in ["lose their locks", ",https://10.0.0.4:7101 "] {
+        assert!(printed.contains(words), "{printed}");
+    }
     let after = files(&out);
     for (path, text) in before {
         let is_as_before = path.ends_with("cluster.toml") || after[&path] == text;
