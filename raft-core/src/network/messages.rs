@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{Build, Priority};
 use crate::membership::{ForwardedRequest, MembershipReply};
-use crate::status::{NodeProgress, default_if_absent};
+use crate::status::NodeProgress;
 use crate::storage::data_directory::{Bootstrap, InitialMember};
+use crate::types::format::default_if_absent;
 use crate::types::{ClusterId, LogId, NodeId, ProposalId, StateHash, TypeConfig, Vote, format};
 
 /// The first frame from the caller. Add new fields only at the end. `version` defines the format of all later frames.
@@ -187,7 +188,7 @@ pub(crate) enum Reply {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use openraft::raft::{AppendError, TransferLeaderError};
+    use openraft::raft::{AppendError, ConflictHint, TransferLeaderError};
     use openraft::{EntryPayload, Membership};
     use serde::de::DeserializeOwned;
 
@@ -285,8 +286,11 @@ mod tests {
     fn replies_have_the_bytes_of_released_builds() {
         let (vote, log_id) = (vote(), log_id());
         assert_bytes(Reply::Append(Ok(Some(log_id))), &[&[0, 0, 1], LOG_ID]);
-        let conflict = AppendError::Conflict { log_id, hint: None };
-        assert_bytes(Reply::Append(Err(conflict)), &[&[0, 1, 0], LOG_ID]);
+        let conflict = |hint| Reply::Append(Err(AppendError::Conflict { log_id, hint }));
+        let hint = Some(ConflictHint::new(vec![log_id]));
+        assert_bytes(conflict(hint), &[&[0, 1, 0], LOG_ID, &[1, 1], LOG_ID]);
+        let released: Reply = postcard::from_bytes(&[&[0, 1, 0], LOG_ID].concat()).unwrap();
+        assert_eq!(format!("{released:?}"), format!("{:?}", conflict(None)));
         let higher = AppendError::HigherVote(vote);
         assert_bytes(Reply::Append(Err(higher)), &[&[0, 1, 1], VOTE]);
         let granted = VoteResponse::new(vote, None, true);

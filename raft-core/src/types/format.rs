@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, ConflictHint, TransferLeaderError, TransferLeaderRequest,
+    VoteResponse,
 };
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -19,6 +20,13 @@ use super::{
 };
 
 type Membership = openraft::Membership<NodeId, Member>;
+
+/// Reads a field at the end of a message, which older builds do not send.
+pub(crate) fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
+    input: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(input).unwrap_or_default())
+}
 
 pub(crate) trait HasFormat: Sized {
     type Format: Serialize + DeserializeOwned;
@@ -190,7 +198,11 @@ impl HasFormat for AppendEntriesRequest<TypeConfig> {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendRefusal {
-    Conflict(Record<LogId>),
+    /// With openraft's hint. 0.3.0 and older neither send nor read it, and search the log with a round trip for each step.
+    Conflict(
+        Record<LogId>,
+        #[serde(deserialize_with = "default_if_absent")] Option<Vec<Record<LogId>>>,
+    ),
     HigherVote(Record<Vote>),
 }
 
@@ -200,9 +212,11 @@ impl HasFormat for Result<Option<LogId>, AppendError<TypeConfig>> {
     fn to_format(&self) -> Self::Format {
         match self {
             Ok(matching) => Ok(Record(*matching)),
-            // Without the hint, the leader finds the last common entry by a binary search.
-            Err(AppendError::Conflict { log_id, hint: _ }) => {
-                Err(AppendRefusal::Conflict(Record(*log_id)))
+            Err(AppendError::Conflict { log_id, hint }) => {
+                let hint = hint
+                    .as_ref()
+                    .map(|it| it.log_ids.iter().copied().map(Record).collect());
+                Err(AppendRefusal::Conflict(Record(*log_id), hint))
             }
             Err(AppendError::HigherVote(vote)) => Err(AppendRefusal::HigherVote(Record(*vote))),
         }
@@ -211,8 +225,10 @@ impl HasFormat for Result<Option<LogId>, AppendError<TypeConfig>> {
     fn from_format(format: Self::Format) -> Result<Self, &'static str> {
         Ok(match format {
             Ok(Record(matching)) => Ok(matching),
-            Err(AppendRefusal::Conflict(Record(log_id))) => {
-                Err(AppendError::Conflict { log_id, hint: None })
+            Err(AppendRefusal::Conflict(Record(log_id), hint)) => {
+                let hint =
+                    hint.map(|ids| ConflictHint::new(ids.into_iter().map(|id| id.0).collect()));
+                Err(AppendError::Conflict { log_id, hint })
             }
             Err(AppendRefusal::HigherVote(Record(vote))) => Err(AppendError::HigherVote(vote)),
         })
