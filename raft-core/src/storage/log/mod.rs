@@ -17,7 +17,8 @@
 //!
 //! # Invariants
 //! - Indexes have no gaps, and terms never decrease.
-//! - An entry or a vote is acknowledged only after it was synced, unless [`SyncPolicy`] says otherwise.
+//! - An entry or a vote is acknowledged only after it was synced, unless [`SyncPolicy`] says otherwise. Only that a
+//!   candidate has won is written later, with its first entries.
 //! - Appends, votes, truncations and purges are written in the order of the calls, because they share one queue.
 //! - The `synced_mark`, a file that records what is durable, may lag behind RocksDB, but never lists more entries.
 //! - A snapshot covers all purged entries.
@@ -73,6 +74,8 @@ const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Default)]
 struct State {
     vote: Option<Vote>,
+    /// Whether `vote` has changed only in whether its candidate has won, and that still has to be written.
+    has_unwritten_flag: bool,
     committed: Option<LogId>,
     purged: Option<LogId>,
     first: u64,
@@ -159,7 +162,7 @@ impl LogStore {
         index < self.shared.state.read().first
     }
 
-    /// The last vote that was synced.
+    /// The last vote whose term and candidate were synced.
     pub fn vote(&self) -> Option<Vote> {
         self.shared.state.read().vote
     }
@@ -318,8 +321,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.run_job(Job::Vote(*vote)).await?;
-        self.shared.state.write().vote = Some(*vote);
+        // Raft needs the term and the candidate on disk. openraft saves them a second time when the candidate has won,
+        // which would cost each election two more syncs. So that flag is written with the winner's first entries. A
+        // node that restarts without it only knows no leader yet.
+        let stored = self.shared.state.read().vote;
+        let is_stored = stored.is_some_and(|stored| stored.leader_id() == vote.leader_id());
+        if !is_stored {
+            self.run_job(Job::Vote(*vote)).await?;
+        }
+        let mut state = self.shared.state.write();
+        (state.vote, state.has_unwritten_flag) = (Some(*vote), is_stored);
         Ok(())
     }
 
@@ -340,7 +351,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: Send,
     {
         let mut records = Vec::new();
-        let last = {
+        let (last, vote) = {
             let mut state = self.shared.state.write();
             for entry in entries {
                 let log_id = entry.log_id();
@@ -353,9 +364,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 state.last = Some(log_id);
                 records.push((log_id.index, bytes));
             }
-            state.last
+            let has_unwritten_flag = std::mem::take(&mut state.has_unwritten_flag);
+            (state.last, state.vote.filter(|_| has_unwritten_flag))
         };
-        let appended = Job::Append { records, last };
+        let appended = Job::Append {
+            records,
+            last,
+            vote,
+        };
         self.writer.send(appended, callback).await
     }
 

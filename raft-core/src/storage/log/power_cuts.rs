@@ -251,7 +251,8 @@ impl Expected {
                 state.apply(&self.steps[before]);
             }
             let log_is_same = (state.purged, &state.entries) == (found.purged, &found.entries);
-            let votes = state.vote..=last_vote;
+            // That a candidate has won is written only with the next entries.
+            let votes = (state.vote.0, false)..=last_vote;
             if done >= self.acknowledged && log_is_same && votes.contains(&found.vote) {
                 return Ok(());
             }

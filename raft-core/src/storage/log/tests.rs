@@ -160,6 +160,24 @@ async fn stopped_log() -> tempfile::TempDir {
 }
 
 #[tokio::test]
+async fn end_of_an_election_is_written_with_the_first_entries() {
+    let (vote, won) = (Vote::new(2, 8.into()), Vote::new_committed(2, 8.into()));
+    for (end, expected) in [(50, vote), (51, won)] {
+        let folder = stopped_log().await;
+        let mut log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
+        log.save_vote(&vote).await.unwrap();
+        log.save_vote(&won).await.unwrap();
+        if end > 50 {
+            append(&mut log, 2, 50..end).await;
+        }
+        log.close().await.unwrap();
+        drop(log);
+        let log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
+        assert_eq!(log.vote(), Some(expected));
+    }
+}
+
+#[tokio::test]
 async fn open_uses_a_vote_that_only_the_mark_has() {
     let folder = stopped_log().await;
     let path = folder.path().join("synced-mark");

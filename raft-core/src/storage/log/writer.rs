@@ -44,6 +44,8 @@ pub(super) enum Job {
     Append {
         records: Vec<(u64, Vec<u8>)>,
         last: Option<LogId>,
+        /// A vote to write with the entries.
+        vote: Option<Vote>,
     },
     Vote(Vote),
     /// Remove entries from this index on.
@@ -261,7 +263,12 @@ impl Group {
         self.jobs += 1;
         self.bytes += job.bytes();
         match job {
-            Job::Append { records, last } => {
+            Job::Append {
+                records,
+                last,
+                vote,
+            } => {
+                self.voted = vote.or(self.voted);
                 self.entries += records.len();
                 for (index, record) in &records {
                     self.changes.put(keys::entry(*index), record);
@@ -501,6 +508,7 @@ mod tests {
         let job = Job::Append {
             records: vec![(1, vec![0])],
             last: None,
+            vote: None,
         };
         let sent = writer.send(job, IOFlushed::noop());
         let sent = tokio::time::timeout(LONG, sent).await;
