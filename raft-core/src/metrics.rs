@@ -61,7 +61,7 @@ declare! {
     describe_gauge SMALL_PACKET_LINKS = "raft_small_packet_links", Count:
         "On the leader: members whose network link drops large packets. 0 when not leading.";
     describe_gauge NEEDED_ELECTION_TIMEOUT_SECONDS = "raft_needed_election_timeout_seconds", Seconds:
-        "If syncs or round trips of this node are slower than its time limits follow: an election timeout that would \
+        "If syncs or round trips of a majority are slower than the time limits follow: an election timeout that would \
          do. Else 0.";
 
     describe_gauge OLDEST_WRITE_SECONDS = "raft_oldest_write_seconds", Seconds:

@@ -46,7 +46,7 @@ pub struct StatusWatch {
 impl StatusWatch {
     /// The status now.
     pub fn current(&self) -> Status {
-        Status::new(&self.metrics.borrow_watched(), &self.liveness)
+        self.liveness.status(&self.metrics.borrow_watched())
     }
 
     /// Waits for a change since the last call. Returns `false` when the node is gone. Cancellation safe.

@@ -4,12 +4,13 @@ mod health;
 pub(crate) mod view;
 
 use openraft::{Instant as _, ServerState};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 pub use self::health::{Health, MemberHealth, Sickness};
 pub use self::view::{ClusterView, Report};
-use crate::liveness::Liveness;
 use crate::membership::Membership;
+use crate::timing::SharedTiming;
+use crate::types::format::default_if_absent;
 use crate::types::{Member, NodeId, TypeConfig};
 
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
@@ -90,12 +91,6 @@ pub struct NodeProgress {
     pub health: Health,
 }
 
-pub(crate) fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
-    input: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(input).unwrap_or_default())
-}
-
 /// A member, according to the membership in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
@@ -133,8 +128,7 @@ pub(crate) fn stored_index(metrics: &Metrics, node: NodeId) -> Option<u64> {
 }
 
 impl Status {
-    pub(crate) fn new(metrics: &Metrics, liveness: &Liveness) -> Self {
-        let timing = liveness.timing.get();
+    pub(crate) fn new(metrics: &Metrics, leader: Option<NodeId>, timing: &SharedTiming) -> Self {
         let committed = metrics.membership_config == metrics.committed_membership_config;
         let membership = Membership::new(&metrics.membership_config, committed);
         let lag_entries = |node: &NodeId| {
@@ -147,14 +141,15 @@ impl Status {
         let heard = |node: &NodeId| {
             let heartbeats = metrics.heartbeat.as_ref()?;
             let acked = heartbeats.get(node).copied().flatten();
-            Some(*node == metrics.id || acked.is_some_and(|at| at.elapsed() < timing.silence()))
+            let limit = timing.for_member(*node).silence();
+            Some(*node == metrics.id || acked.is_some_and(|at| at.elapsed() < limit))
         };
         Self {
             node: metrics.id,
             progress: NodeProgress {
                 role: Role::of(metrics.state),
                 term: metrics.current_term,
-                leader: liveness.leader(metrics),
+                leader,
                 last_log_index: metrics.last_log_index,
                 committed_index: metrics.local_committed.map(|log_id| log_id.index),
                 applied_index: metrics.last_applied.map(|log_id| log_id.index),

@@ -1,12 +1,16 @@
 //! Derives every time limit between nodes from the settings, and from how slow the disks and the network are now.
 //!
-//! Each limit is a time for fast machines, plus a few *delays*. A delay is one sync and one round trip, each of the
-//! slowest member. So a slow cluster is patient, a fast one replaces its leader quickly, and nobody has to tune it.
+//! Each limit is a time for fast machines, plus a few *delays*. A delay is one sync and one round trip, of the
+//! fastest majority that could take over from the leader. So a slow cluster is patient, a slow member that no majority
+//! needs delays nobody, and nobody has to tune it. Only a limit for the answer of one member follows that member too.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+
+use crate::types::NodeId;
 
 /// A sync or a round trip counts up to this long, or up to the election timeout if that is more. Without such a limit, a
 /// disk that hangs would look like a slow one.
@@ -38,9 +42,52 @@ pub(crate) const DEFAULT_ELECTION_TIMEOUT: (Duration, Duration) =
 
 /// How slow a member, or the slowest of several, is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Delay {
+#[non_exhaustive]
+pub struct Delay {
+    /// The slowest of its last syncs of the log.
     pub sync: Duration,
+    /// The slowest of the last round trips to it.
     pub round_trip: Duration,
+}
+
+impl Delay {
+    fn total(self) -> Duration {
+        self.sync + self.round_trip
+    }
+
+    /// The slower sync, and the slower round trip.
+    pub(crate) fn or_slower(self, other: Self) -> Self {
+        Self {
+            sync: self.sync.max(other.sync),
+            round_trip: self.round_trip.max(other.round_trip),
+        }
+    }
+}
+
+/// The delay of each member that answers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Delays(pub BTreeMap<NodeId, Delay>);
+
+impl Delays {
+    pub fn of(&self, member: NodeId) -> Delay {
+        self.0.get(&member).copied().unwrap_or_default()
+    }
+
+    /// The delay of the fastest majority of each set of `voters`. `avoided` counts only if the others are too few.
+    pub fn of_fastest_majority(
+        &self,
+        voters: &[BTreeSet<NodeId>],
+        avoided: Option<NodeId>,
+    ) -> Delay {
+        let majorities = voters.iter().flat_map(|voters| {
+            let mut known = Vec::from_iter(self.0.iter().filter(|(node, _)| voters.contains(node)));
+            known.sort_by_key(|(node, delay)| (Some(**node) == avoided, delay.total()));
+            known.into_iter().take(voters.len() / 2 + 1)
+        });
+        majorities
+            .map(|(_, delay)| *delay)
+            .fold(Delay::default(), Delay::or_slower)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +133,7 @@ impl Timing {
     }
 
     pub fn delay(&self) -> Duration {
-        self.delay.sync + self.delay.round_trip
+        self.delay.total()
     }
 
     /// The limit for work that needs other members and their disks, if `on_fast_machines` is enough on those.
@@ -110,7 +157,7 @@ impl Timing {
         self.allow_round_trip(SILENCE)
     }
 
-    /// Before a change of the members or the leader, a member that does not answer within this time counts as silent.
+    /// Before a change of the members, a member that does not answer within this time counts as silent.
     pub fn answer(&self) -> Duration {
         self.allow_round_trip(SILENCE / 2)
     }
@@ -129,15 +176,20 @@ impl Timing {
         self.allow(self.shortest_silence().max(2 * self.election_timeout.1))
     }
 
-    /// For this long after a message from the leader, a follower rejects candidates. So does the leader after an answer
-    /// of a quorum, and it proposes nothing later than that.
+    /// For this long after a message from the leader, a follower rejects candidates. Heartbeats wait for no disk.
     pub fn leader_lease(&self) -> Duration {
+        self.election_timeout.1 + DELAYS_PER_ANSWER * self.delay.round_trip
+    }
+
+    /// For this long after an answer of a quorum, the leader rejects candidates, proposes, and waits to confirm a read.
+    /// Followers of 0.3.0 and older answer a heartbeat only after their syncs.
+    pub fn quorum_answer(&self) -> Duration {
         self.allow(self.election_timeout.1)
     }
 
     /// After this silence, a follower asks the leader's machine whether the leader is gone.
     pub fn suspicion(&self) -> Duration {
-        MISSED_HEARTBEATS * self.heartbeat_interval + self.delay()
+        MISSED_HEARTBEATS * self.heartbeat_interval + self.delay.round_trip
     }
 
     /// How long the leader's machine has to answer that question.
@@ -145,7 +197,7 @@ impl Timing {
         self.allow_round_trip(MISSED_HEARTBEATS * self.heartbeat_interval)
     }
 
-    /// How long after the probe a follower runs for election. Without turns, all would begin together and split the votes.
+    /// How long a follower waits for its turn to run for election. Without turns, all would begin together and split the votes.
     pub fn election_turn(&self, turn: u32) -> Duration {
         FIRST_TURN + turn * self.allow_round_trip(ELECTION_STAGGER)
     }
@@ -212,7 +264,7 @@ impl Timing {
         self.allow(SILENCE)
     }
 
-    /// The election timeouts for openraft, which cannot change while it runs. They outlast [`Self::leader_lease`] at any delay.
+    /// The election timeouts for openraft, which cannot change while it runs. They outlast [`Self::quorum_answer`] at any delay.
     pub fn longest_election_timeout(&self) -> (Duration, Duration) {
         let slack = 2 * DELAYS_PER_ANSWER * self.slowest();
         let (shortest, longest) = self.election_timeout;
@@ -222,20 +274,44 @@ impl Timing {
 
 /// The current timing of a node. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedTiming(Arc<Mutex<Timing>>);
+pub(crate) struct SharedTiming(Arc<Mutex<(Timing, Delays)>>);
 
 impl SharedTiming {
     pub fn new(timing: Timing) -> Self {
-        Self(Arc::new(Mutex::new(timing)))
+        Self(Arc::new(Mutex::new((timing, Delays::default()))))
     }
 
+    /// The limits for elections, commits, and this node's own work.
     pub fn get(&self) -> Timing {
-        *self.0.lock()
+        self.0.lock().0
     }
 
-    pub fn set_delay(&self, measured: Delay) {
-        let mut timing = self.0.lock();
-        *timing = timing.with_delay(measured);
+    /// The limits for the answers of `member`.
+    pub fn for_member(&self, member: NodeId) -> Timing {
+        let (timing, delays) = &*self.0.lock();
+        timing.with_delay(timing.delay.or_slower(delays.of(member)))
+    }
+
+    /// The limits for the answers of all members.
+    pub fn for_all_members(&self) -> Timing {
+        let (timing, delays) = &*self.0.lock();
+        timing.with_delay(
+            delays
+                .0
+                .values()
+                .copied()
+                .fold(timing.delay, Delay::or_slower),
+        )
+    }
+
+    pub fn delays(&self) -> Delays {
+        self.0.lock().1.clone()
+    }
+
+    /// Lets the limits follow `delay`, and those for a member's answers its own delay too.
+    pub fn follow(&self, delay: Delay, of_members: Delays) {
+        let mut shared = self.0.lock();
+        *shared = (shared.0.with_delay(delay), of_members);
     }
 }
 
@@ -256,9 +332,9 @@ mod tests {
     fn limits_follow_the_delay_up_to_the_slowest() {
         for (measured, suspicion, leader_lease, silence, stall) in [
             (delay(0, 0), 150, 400, 1_000, 3_000),
-            (delay(300, 0), 450, 1_600, 2_200, 4_200),
+            (delay(300, 0), 150, 400, 2_200, 4_200),
             (delay(0, 1_000), 1_150, 4_400, 5_000, 7_000),
-            (delay(60_000, 0), 1_400, 5_400, 6_000, 8_000),
+            (delay(60_000, 0), 150, 400, 6_000, 8_000),
         ] {
             let it = Timing::default().with_delay(measured);
             assert_eq!(
@@ -266,6 +342,37 @@ mod tests {
                 [suspicion, leader_lease, silence, stall].map(ms)
             );
             assert_eq!(it.disk_stall(), ms(3_000));
+        }
+    }
+
+    #[test]
+    fn fastest_majority_needs_neither_slow_members_nor_learners() {
+        // The syncs of the members 0, 1, and so on, where 0 ms stands for no answer. Member 0 leads.
+        type Numbers = &'static [u64];
+        let cases: [(Numbers, &[Numbers], u64); 8] = [
+            (&[1, 2, 900], &[&[0, 1, 2]], 900),
+            (&[900, 2, 3], &[&[0, 1, 2]], 3),
+            (&[900, 2, 0], &[&[0, 1, 2]], 900),
+            (&[1, 2, 3, 900], &[&[0, 1, 2]], 3),
+            (&[1, 2, 3, 4, 900], &[&[0, 1, 2, 3, 4]], 4),
+            (&[1, 2, 3, 0, 900], &[&[0, 1, 2, 3, 4]], 900),
+            (&[1, 2, 3, 900], &[&[0, 1, 2], &[0, 1, 3]], 900),
+            (&[900], &[&[0]], 900),
+        ];
+        for (syncs, voters, expected) in cases {
+            let answering = (0..).zip(syncs).filter(|(_, sync)| **sync > 0);
+            let delays = Delays(
+                answering
+                    .map(|(node, sync)| (NodeId(node), delay(*sync, 0)))
+                    .collect(),
+            );
+            let sets = Vec::from_iter(
+                voters
+                    .iter()
+                    .map(|set| set.iter().copied().map(NodeId).collect()),
+            );
+            let found = delays.of_fastest_majority(&sets, Some(NodeId(0)));
+            assert_eq!(found, delay(expected, 0), "{syncs:?} {voters:?}");
         }
     }
 
@@ -278,7 +385,7 @@ mod tests {
                 assert!(it.silence() > 3 * it.heartbeat_interval, "{it:?}");
                 assert!(it.suspicion() < it.leader_lease(), "{it:?}");
                 assert!(
-                    it.leader_lease() <= it.longest_election_timeout().1,
+                    it.quorum_answer() <= it.longest_election_timeout().1,
                     "{it:?}"
                 );
                 assert!(it.reply() < it.stall(), "{it:?}");

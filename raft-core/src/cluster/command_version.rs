@@ -206,7 +206,7 @@ impl MembershipCoordinator {
                 address,
                 Some(node),
                 &request,
-                self.timing().allow(ANSWER_TIMEOUT),
+                self.dialer.timing.for_member(node).allow(ANSWER_TIMEOUT),
             );
             match reply.await {
                 Ok(Reply::CommandVersion(version)) => Some(version),

@@ -1,14 +1,12 @@
 //! Transfers leadership to another voter.
 //!
 //! openraft cannot cancel a transfer. After a transfer has begun, the old leader proposes nothing until there is a new
-//! leader. So the leader first checks that the successor answers and stores entries, and checks the successor again
-//! just before the transfer.
+//! leader. So the leader first checks that the successor stores a new entry.
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::membership_coordinator::MembershipCoordinator;
-use super::membership_rules::{CAUGHT_UP_ENTRIES, LeaderView};
 use crate::error::ProposeError;
 use crate::machine::Priority;
 use crate::membership::MembershipError;
@@ -37,17 +35,34 @@ impl MembershipCoordinator {
         to: Option<NodeId>,
         deadline: Instant,
     ) -> Result<NodeId, MembershipError> {
-        let mut group = self.leader_view();
-        self.remove_unresponsive(&mut group, deadline).await;
+        let (mut group, view) = (self.leader_view(), self.view());
+        group.heard.retain(|node| view.sickness(*node).is_none());
         group.successor(to)?;
-        group.heard.retain(|node| group.membership.is_voter(*node));
-        self.remove_those_not_storing(&mut group, deadline).await?;
-        let successor = group.successor(to)?;
-        self.commit_last_command(deadline).await?;
+        let mut metrics = self.router.metrics.clone();
+        let last_before = metrics.borrow_watched().last_log_index;
+        self.commit_last_entry(deadline).await?;
+        // In an idle cluster, only a new entry shows that a disk has begun to hang. The first voter to store it will do.
+        let choose = |now: &Metrics| {
+            let mut group = group.clone();
+            group
+                .heard
+                .retain(|node| stored_index(now, *node) > last_before);
+            group.successor(to)
+        };
+        let limit = self.dialer.timing.for_all_members().commit();
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        // However the wait ends, the metrics say who has stored the entry.
+        let _ = timeout(
+            limit.min(time_left / 2),
+            metrics.wait_until(|now| choose(now).is_ok()),
+        )
+        .await;
+        let successor = choose(&metrics.borrow_watched())?;
         // The leader or the membership may have changed meanwhile.
         let term = self.leading_term()?;
         self.leader_view().successor(Some(successor))?;
         tracing::info!(%successor, "handing the leadership over");
+        self.liveness.record_handover(successor);
         self.raft
             .trigger()
             .transfer_leader(successor)
@@ -56,54 +71,14 @@ impl MembershipCoordinator {
         self.wait_for_leader_after(term, deadline).await
     }
 
-    /// Asks all members, and removes those that do not answer or are sick from `group.heard`.
-    /// Without this question, the leader would notice a silent member only after a while.
-    pub(super) async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
-        let limit = deadline.saturating_duration_since(Instant::now());
-        let limit = limit.min(self.timing().answer());
-        let view = self.fresh_view(limit).await;
-        group.heard.retain(|node| {
-            // A member that catches up stays, so that the rules can say by how much it lags.
-            let lag = group.lag_entries.get(node);
-            let lags = lag.is_none_or(|lag| *lag > CAUGHT_UP_ENTRIES);
-            let is_catching_up = lags && !group.membership.is_voter(*node);
-            view.reports.contains_key(node) && (is_catching_up || view.sickness(*node).is_none())
-        });
-    }
-
-    /// Appends an empty entry, and removes the members that do not store it from `group.heard`. In an idle cluster,
-    /// nothing else shows that a disk has begun to hang.
-    pub(super) async fn remove_those_not_storing(
-        &self,
-        group: &mut LeaderView,
-        deadline: Instant,
-    ) -> Result<(), MembershipError> {
-        let mut metrics = self.router.metrics.clone();
-        let (began, last_before) = (Instant::now(), metrics.borrow_watched().last_log_index);
-        let Ok(Ok(_)) = timeout_at(deadline, self.raft.write_blank()).await else {
-            return Err(MembershipError::NoLeader);
-        };
-        // A leader that was removed no longer tracks its own log.
-        group.heard.retain(|node| group.membership.contains(*node));
-        let has_stored = |now: &Metrics, node: &NodeId| stored_index(now, *node) > last_before;
-        let all = metrics.wait_until(|now| group.heard.iter().all(|node| has_stored(now, node)));
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        // However the wait ends, the metrics say who has stored the entry.
-        // After a majority has stored it, the others get the time for a commit, or as long as the majority took.
-        let limit = self.timing().commit().max(began.elapsed());
-        let _ = timeout(limit.min(time_left / 2), all).await;
-        let now = metrics.borrow_watched();
-        group.heard.retain(|node| has_stored(&now, node));
-        Ok(())
-    }
-
-    async fn commit_last_command(&self, deadline: Instant) -> Result<(), MembershipError> {
+    /// Commits the command of `StateMachine::before_handover`, or else an empty entry.
+    async fn commit_last_entry(&self, deadline: Instant) -> Result<(), MembershipError> {
+        let deadline = deadline.min(Instant::now() + self.timing().commit());
         let command = self.machine.before_handover(self.command_version());
         let Some(command) = command.map_err(|error| MembershipError::Raft(error.to_string()))?
         else {
-            return Ok(());
+            return self.commit_empty_entry(deadline).await;
         };
-        let deadline = deadline.min(Instant::now() + self.timing().commit());
         let proposed = self.router.propose(
             Priority::Critical,
             command.into(),
@@ -127,19 +102,45 @@ impl MembershipCoordinator {
             metrics.wait_until(|now| now.current_term > term && now.current_leader.is_some());
         let elected = timeout_at(deadline, elected).await;
         let leader = elected.ok().and_then(|now| now.ok()?.current_leader);
-        leader.ok_or(MembershipError::Unknown)
+        // If the successor has failed, this node may have been elected again.
+        leader
+            .filter(|it| *it != self.identity.node)
+            .ok_or(MembershipError::Unknown)
     }
 
     /// Tries to transfer leadership, because this node is about to stop.
     pub(crate) async fn transfer_before_stop(&self) {
-        match self
-            .transfer(None, Instant::now() + self.timing().transfer())
-            .await
-        {
-            Ok(leader) => tracing::info!(%leader, "handed the leadership over before the stop"),
+        let deadline = Instant::now() + self.timing().transfer();
+        match self.transfer(None, deadline).await {
+            Ok(leader) => {
+                tracing::info!(%leader, "handed the leadership over before the stop");
+                // At the deadline, the stop only delays the next commit.
+                let _ = timeout_at(deadline, self.wait_until_others_follow(leader)).await;
+            }
             // This node is not the leader, or nobody can take over.
             Err(MembershipError::NoLeader | MembershipError::NoSuccessor) => {}
             Err(error) => tracing::warn!(%error, "stops without handing the leadership over"),
+        }
+    }
+
+    /// A slow member needs several syncs or round trips to follow a new leader. Until a majority does so without this node,
+    /// this node's acknowledgements keep the commits going.
+    async fn wait_until_others_follow(&self, leader: NodeId) {
+        let last_index = self.router.metrics.borrow_watched().last_log_index;
+        loop {
+            let view = self.view();
+            let is_majority = |nodes: &_| view.status.membership.spare_voters(nodes).is_some();
+            let mut others = view.working();
+            others.remove(&self.identity.node);
+            let can_be_majority = is_majority(&others);
+            others.retain(|node| {
+                let progress = &view.reports[node].progress;
+                progress.leader == Some(leader) && progress.last_log_index >= last_index
+            });
+            if is_majority(&others) || !can_be_majority {
+                return;
+            }
+            sleep(self.timing().tick()).await;
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::divergence::Divergence;
 use super::health::HealthWatch;
-use super::membership_rules::LeaderView;
+use super::membership_rules::{CAUGHT_UP_ENTRIES, LeaderView};
 use crate::consensus::apply::Applier;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
@@ -27,7 +27,7 @@ use crate::membership::{
     MembershipRequest, MembershipVersion,
 };
 use crate::network::{CallError, Dialer, Reply, Request};
-use crate::status::{ClusterView, Status, stored_index};
+use crate::status::{ClusterView, Metrics, Status, stored_index};
 use crate::timing::Timing;
 use crate::types::{LogId, NodeId, NodeIdentity, TypeConfig};
 
@@ -326,6 +326,58 @@ impl MembershipCoordinator {
         match timeout_at(deadline, outcome).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
+        }
+    }
+
+    /// Asks all members, and removes those that do not answer or are sick from `group.heard`.
+    /// Without this question, the leader would notice a silent member only after a while.
+    async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
+        let limit = deadline.saturating_duration_since(Instant::now());
+        let limit = limit.min(self.dialer.timing.for_all_members().answer());
+        let view = self.fresh_view(limit).await;
+        group.heard.retain(|node| {
+            // A member that catches up stays, so that the rules can say by how much it lags.
+            let lag = group.lag_entries.get(node);
+            let lags = lag.is_none_or(|lag| *lag > CAUGHT_UP_ENTRIES);
+            let is_catching_up = lags && !group.membership.is_voter(*node);
+            view.reports.contains_key(node) && (is_catching_up || view.sickness(*node).is_none())
+        });
+    }
+
+    /// Appends an empty entry, and removes the members that do not store it from `group.heard`. In an idle cluster,
+    /// nothing else shows that a disk has begun to hang.
+    async fn remove_those_not_storing(
+        &self,
+        group: &mut LeaderView,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        let mut metrics = self.router.metrics.clone();
+        let (began, last_before) = (Instant::now(), metrics.borrow_watched().last_log_index);
+        self.commit_empty_entry(deadline).await?;
+        let has_stored = |now: &Metrics, node: &NodeId| stored_index(now, *node) > last_before;
+        let all = metrics.wait_until(|now| group.heard.iter().all(|node| has_stored(now, node)));
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        // However the wait ends, the metrics say who has stored the entry.
+        // After a majority has stored it, the others get the time for a commit, or as long as the majority took.
+        let limit = self
+            .dialer
+            .timing
+            .for_all_members()
+            .commit()
+            .max(began.elapsed());
+        let _ = timeout(limit.min(time_left / 2), all).await;
+        let now = metrics.borrow_watched();
+        group.heard.retain(|node| has_stored(&now, node));
+        Ok(())
+    }
+
+    pub(super) async fn commit_empty_entry(
+        &self,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        match timeout_at(deadline, self.raft.write_blank()).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(MembershipError::NoLeader),
         }
     }
 

@@ -15,9 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
+use super::votes::{answer_pre_vote, answer_vote, take_over};
 use crate::consensus::reads::confirm_read_index;
 use crate::error::ProposeError;
-use crate::liveness::votes::{answer_pre_vote, answer_vote};
 use crate::network::{Caller, Received, Replies, Reply, Request};
 use crate::runtime::blocking;
 use crate::storage::log::LogStore;
@@ -101,7 +101,8 @@ impl PeerRequests {
                 answer.await.map(Reply::Vote)
             }
             Request::TransferLeader(request) => {
-                let handled = raft.handle_transfer_leader(request).await;
+                let handled =
+                    take_over(raft, liveness, &self.coordinator.router.peers, request).await;
                 handled.map(Reply::TransferLeader).map_err(Into::into)
             }
             Request::ReadIndex => {

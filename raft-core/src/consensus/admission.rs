@@ -87,6 +87,12 @@ impl Admission {
         }))
     }
 
+    /// Whether the share of [`Priority::Normal`] is used up.
+    pub fn is_full(&self) -> bool {
+        let (in_flight, limit) = (self.in_flight(), self.limits[Priority::Normal as usize]);
+        in_flight.proposals >= limit.proposals || in_flight.bytes >= limit.bytes
+    }
+
     /// Whether this node has enough disk space to be the leader.
     pub fn has_space(&self) -> bool {
         !self.low_on_space.load(Ordering::Relaxed)
@@ -150,6 +156,7 @@ mod tests {
             };
             let admission = admission(limits.0, limits.1).unwrap();
             let normal = fill(&admission, Priority::Normal, bytes);
+            assert!(admission.is_full());
             let high = fill(&admission, Priority::High, bytes);
             let critical = fill(&admission, Priority::Critical, bytes);
             assert_eq!((normal.len(), high.len(), critical.len()), (75, 13, 12));

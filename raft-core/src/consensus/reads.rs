@@ -56,12 +56,12 @@ async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Opti
     }
 }
 
-/// Like [`read_index`], but gives up when the followers would no longer wait for this leader.
+/// Like [`read_index`], but gives up if no quorum answers.
 pub(crate) async fn confirm_read_index(
     raft: &Raft<TypeConfig, Applier>,
     timing: Timing,
 ) -> Option<u64> {
-    timeout(timing.leader_lease(), read_index(raft))
+    timeout(timing.quorum_answer(), read_index(raft))
         .await
         .ok()?
         .ok()

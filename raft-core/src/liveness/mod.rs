@@ -1,17 +1,14 @@
 //! Decides who should lead, and who is lost.
 //!
-//! `rules` has all decisions, and [`Timing`] all thresholds. `task` gathers the facts and acts, with the help of
-//! `probe`. `votes` answers other candidates.
+//! `rules` has all decisions, and [`Timing`] all thresholds. `cluster::liveness_task` gathers the facts and acts.
+//! `cluster::votes` answers other candidates.
 //!
 //! openraft's timeouts are fixed while it runs, and no value suits both fast and slow machines. So its timer is off, and
 //! its timeouts are long.
 
-mod probe;
-mod rules;
-pub(crate) mod task;
+pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
-pub(crate) mod votes;
 
 use std::time::Duration;
 
@@ -21,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::rules::{Quorum, Rules};
-use crate::status::Metrics;
+use crate::status::{Metrics, Status};
 use crate::timing::{SharedTiming, Timing};
 use crate::types::{NodeId, Vote};
 
@@ -41,9 +38,9 @@ pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
 /// Lets the other parts of a node tell the [`Rules`] what happens, and ask them.
 pub(crate) struct Liveness {
     pub timing: SharedTiming,
-    rules: Mutex<Rules>,
+    pub rules: Mutex<Rules>,
     /// Wakes the task.
-    has_news: Notify,
+    pub has_news: Notify,
 }
 
 impl Liveness {
@@ -68,6 +65,12 @@ impl Liveness {
             self.rules.lock().record_closed_connection();
             self.has_news.notify_one();
         }
+    }
+
+    /// Records that the leader hands over to `successor`. It sends no more heartbeats.
+    pub fn record_handover(&self, successor: NodeId) {
+        let timing = self.timing.for_member(successor);
+        self.rules.lock().record_handover(Instant::now(), timing);
     }
 
     /// For how long no leader has sent anything.
@@ -96,13 +99,19 @@ impl Liveness {
         metrics.current_leader.filter(|_| !is_unanswered)
     }
 
+    /// What openraft knows, without this node's health.
+    pub fn status(&self, metrics: &Metrics) -> Status {
+        Status::new(metrics, self.leader(metrics), &self.timing)
+    }
+
     /// Whether this is a leader that should propose nothing, so that its callers know their outcome and try another node.
     pub fn has_lost_quorum(&self, metrics: &Metrics) -> bool {
         let answered_at = quorum(metrics).and_then(|quorum| quorum.answered_at);
-        answered_at.is_some_and(|at| at.elapsed() > self.timing.get().leader_lease())
+        answered_at.is_some_and(|at| at.elapsed() > self.timing.get().quorum_answer())
     }
 
-    fn is_in_lease(&self, metrics: &Metrics) -> bool {
+    /// See [`Rules::is_in_lease`].
+    pub fn is_in_lease(&self, metrics: &Metrics) -> bool {
         self.rules
             .lock()
             .is_in_lease(Instant::now(), self.timing.get(), quorum(metrics))
@@ -110,7 +119,7 @@ impl Liveness {
 }
 
 /// `None` unless this node leads.
-fn quorum(metrics: &Metrics) -> Option<Quorum> {
+pub(crate) fn quorum(metrics: &Metrics) -> Option<Quorum> {
     let now = Instant::now();
     let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
     let answered_at = metrics.last_quorum_acked.map(|at| now - at.elapsed());

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | sends heartbeats | it leads, after each heartbeat interval |
 //! | probes its leader | the leader has missed three heartbeats, or has closed a connection |
-//! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns |
+//! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns, and wait for a running election or handover |
 //! | steps down | it leads, and is sick while the others can take over, or only a minority answers it |
 //! | calls a member lost | it leads a majority, and the member has been silent for a while |
 //! | reports its leader lost | it has had no leader for longer than most elections take |
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::status::Sickness;
 use crate::timing::Timing;
-use crate::types::{NodeId, Vote};
+use crate::types::NodeId;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
@@ -61,8 +61,8 @@ pub(crate) struct Follower {
     /// Its place among the voters that do not lead. `None` if it has no vote.
     pub turn: Option<u32>,
     pub is_only_voter: bool,
-    /// Its vote in an election that has no winner yet.
-    pub open_vote: Option<Vote>,
+    /// Its term, if it knows no winner of that term's election.
+    pub open_election: Option<u64>,
     /// A random election timeout, which changes after each of its elections.
     pub patience: Duration,
 }
@@ -141,8 +141,10 @@ impl Contact {
 #[derive(Debug)]
 pub(crate) struct Rules {
     contact: Contact,
-    /// The open vote, and since when this node has it.
-    voted: Option<(Vote, Instant)>,
+    /// The term of the open election, and since when this node knows of it.
+    election: Option<(u64, Instant)>,
+    /// Until when the successor of a leader that hands over has the election to itself.
+    handover_ends_at: Option<Instant>,
     /// The last term in which this node was elected, and when.
     elected: Option<(u64, Instant)>,
     /// The last term in which this node stepped down, and when.
@@ -157,7 +159,8 @@ impl Rules {
     pub fn new(now: Instant) -> Self {
         Self {
             contact: Contact::new(now, false),
-            voted: None,
+            election: None,
+            handover_ends_at: None,
             elected: None,
             stepped_down: None,
             heartbeat_at: now,
@@ -207,8 +210,8 @@ impl Rules {
         if (std::mem::take(&mut contact.has_closed) || is_suspected) && contact.gone_at.is_none() {
             decision.actions.push(Action::ProbeLeader);
         }
-        if follower.open_vote != self.voted.map(|(vote, _)| vote) {
-            self.voted = follower.open_vote.map(|vote| (vote, now));
+        if follower.open_election != self.election.map(|(term, _)| term) {
+            self.election = follower.open_election.map(|term| (term, now));
         }
         if let Some(turn) = follower.turn
             && decision.is_due(self.election_at(facts.timing, follower, turn), now)
@@ -221,15 +224,15 @@ impl Rules {
     /// When this voter next runs for election.
     fn election_at(&self, timing: Timing, follower: &Follower, turn: u32) -> Instant {
         let (contact, patience) = (&self.contact, follower.patience);
-        let first = match contact.gone_at {
+        let first = match (contact.gone_at, contact.lease_end(timing)) {
             _ if follower.is_only_voter => contact.at,
-            Some(gone_at) => gone_at + timing.election_turn(turn),
-            None => {
-                let stagger = turn * timing.allow_round_trip(Duration::ZERO);
-                contact.lease_end(timing).unwrap_or(contact.at) + patience + stagger
-            }
+            (Some(gone_at), _) => gone_at + timing.election_turn(turn),
+            (None, Some(end)) => end + timing.election_timeout.0 + timing.election_turn(turn),
+            // It has just started.
+            (None, None) => contact.at + patience,
         };
         let not_before = [
+            self.handover_ends_at,
             // Its last request for pre-votes may still succeed.
             contact
                 .ran_at
@@ -238,7 +241,7 @@ impl Rules {
             // for a candidate that cannot win.
             contact.yielded_at.map(|at| at + 2 * timing.delay()),
             // After split votes, the candidates try again in turns. On slow machines, chance alone is too little.
-            self.voted
+            self.election
                 .map(|(_, at)| at + timing.allow(patience) + 2 * turn * timing.delay()),
         ];
         not_before.into_iter().flatten().fold(first, Instant::max)
@@ -308,7 +311,7 @@ impl Rules {
     /// Whether this node rejects candidates, because its leader's lease or its own still runs.
     pub fn is_in_lease(&self, now: Instant, timing: Timing, quorum: Option<Quorum>) -> bool {
         let end = match quorum {
-            Some(quorum) => quorum.answered_at.map(|at| at + timing.leader_lease()),
+            Some(quorum) => quorum.answered_at.map(|at| at + timing.quorum_answer()),
             None => self.contact.lease_end(timing),
         };
         end.is_some_and(|end| now < end)
@@ -329,6 +332,11 @@ impl Rules {
 
     pub fn record_leader_gone(&mut self, now: Instant) {
         self.contact.gone_at.get_or_insert(now);
+    }
+
+    /// `timing` has the limits for the successor.
+    pub fn record_handover(&mut self, now: Instant, timing: Timing) {
+        self.handover_ends_at = Some(now + timing.quorum_answer());
     }
 
     pub fn record_pre_vote(&mut self, now: Instant) {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::rules::{Action, Decision, Facts, Follower, Leader, Quorum, Role, Rules};
 use crate::status::Sickness;
 use crate::timing::{Delay, Timing};
-use crate::types::{NodeId, Vote};
+use crate::types::NodeId;
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -22,6 +22,7 @@ enum Event {
     LeaderSends,
     LeaderCloses,
     LeaderIsGone,
+    LeaderHandsOver,
     GrantsPreVote,
     Votes,
     Turn(Option<u32>),
@@ -42,7 +43,7 @@ fn follower() -> Role {
     Role::Follower(Follower {
         turn: Some(0),
         is_only_voter: false,
-        open_vote: None,
+        open_election: None,
         patience: ms(300),
     })
 }
@@ -87,8 +88,9 @@ fn play(role: Role, story: Story, is_wanted: impl Fn(&Decision) -> bool) -> Vec<
                 (LeaderSends, _) => rules.record_leaders_message(now),
                 (LeaderCloses, _) => rules.record_closed_connection(),
                 (LeaderIsGone, _) => rules.record_leader_gone(now),
+                (LeaderHandsOver, _) => rules.record_handover(now, facts.timing),
                 (GrantsPreVote, _) => rules.record_pre_vote(now),
-                (Votes, Role::Follower(it)) => it.open_vote = Some(Vote::new(2, NodeId(2))),
+                (Votes, Role::Follower(it)) => it.open_election = Some(2),
                 (Turn(turn), Role::Follower(it)) => it.turn = turn,
                 (IsOnlyVoter, Role::Follower(it)) => it.is_only_voter = true,
                 (QuorumAnswers(answers), _) => is_answered = answers,
@@ -131,14 +133,15 @@ fn voter_runs_for_election_after_the_lease_or_the_probe() {
         (&[], &[300, 600]),
         (&[(0, IsOnlyVoter)], &[0, 300]),
         (&[(0, Turn(None))], &[]),
-        (&[(0, LeaderSends)], &[700, 1_000]),
-        (&[(0, LeaderSends), (500, LeaderSends)], &[1_200, 1_500]),
-        (&[(0, LeaderSends), (0, Sync(300))], &[1_900, 2_200]),
-        (&[(0, LeaderSends), (0, RoundTrip(500)), (0, Turn(Some(1)))], &[3_700, 5_000]),
+        (&[(0, LeaderSends)], &[610, 910]),
+        (&[(0, LeaderSends), (500, LeaderSends)], &[1_110, 1_410]),
+        (&[(0, LeaderSends), (0, Sync(300))], &[610, 910]),
+        (&[(0, LeaderSends), (0, RoundTrip(500)), (0, Turn(Some(1)))], &[3_670, 4_970]),
         (&[(0, LeaderSends), (20, LeaderIsGone), (0, Sync(1_000))], &[30, 330]),
         (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1)))], &[90, 390]),
         (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, RoundTrip(500))], &[1_090, 2_390]),
         (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, Sync(300)), (30, GrantsPreVote)], &[630, 930]),
+        (&[(0, Sync(1_000)), (0, LeaderHandsOver), (50, LeaderSends)], &[4_400, 4_700]),
         (&[(0, Sync(300)), (100, Votes)], &[1_600, 1_900]),
         (&[(0, Sync(300)), (100, Votes), (0, Turn(Some(1)))], &[2_200, 2_500]),
     ]);

@@ -165,13 +165,13 @@ impl Dialer {
         opened.map_err(tls::with_explanation)
     }
 
-    fn spare_timeout(&self) -> Duration {
-        self.timing.get().allow_round_trip(SPARE_TIMEOUT)
+    fn spare_timeout(&self, to: NodeId) -> Duration {
+        self.timing.for_member(to).allow_round_trip(SPARE_TIMEOUT)
     }
 
     /// Like [`use_spare`](Self::use_spare), but fails after [`SPARE_TIMEOUT`].
     pub(super) async fn try_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
-        timeout(self.spare_timeout(), self.use_spare(address, to)).await?
+        timeout(self.spare_timeout(to), self.use_spare(address, to)).await?
     }
 
     /// Waits for a spare connection from node `to`, and prepares it for the requests of this node. If that fails, the
@@ -180,7 +180,7 @@ impl Dialer {
         let stream = self.spares.take_connection(to).await;
         stream.check_host(address)?;
         let handshake = self.handshake(stream, address, Some(to), false);
-        let (node, stream) = timeout(self.spare_timeout(), handshake).await??;
+        let (node, stream) = timeout(self.spare_timeout(to), handshake).await??;
         tracing::debug!(peer = %node, "uses a connection that the peer has opened");
         Ok(Connection::start(node, stream))
     }

@@ -44,7 +44,7 @@ impl PeerLink {
     pub async fn connection(&self) -> Result<Arc<Connection>, CallError> {
         let mut state = self.state.lock().await;
         if let Some(open) = &state.open
-            && open.is_usable(self.dialer.timing.get().reply())
+            && open.is_usable(self.dialer.timing.for_member(self.to).reply())
         {
             return Ok(open.clone());
         }
@@ -102,6 +102,11 @@ impl PeerLinks {
 
     pub fn timing(&self) -> Timing {
         self.dialer.timing.get()
+    }
+
+    /// How long `member` has for a reply.
+    pub fn reply_timeout(&self, member: NodeId) -> Duration {
+        self.dialer.timing.for_member(member).reply()
     }
 
     /// The link to a member; `None` if the node is not a member.

@@ -113,7 +113,7 @@ impl Network {
     }
 
     fn reply_timeout(&self) -> Duration {
-        self.factory.links.timing().reply()
+        self.factory.links.reply_timeout(self.target)
     }
 
     async fn ask_for_vote(&self, request: Request) -> RpcResult<VoteResponse<C>> {
@@ -167,7 +167,7 @@ impl RaftNetworkV2<C> for Network {
             let replies = pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
                 let term = request.vote.leader_id().term;
-                let (is_silent, limit) = (silence.is_silent(term), links.timing().reply());
+                let (is_silent, limit) = (silence.is_silent(term), links.reply_timeout(follower));
                 async move {
                     let sent = if is_silent {
                         let why = io::Error::other("this node gives up the leadership");

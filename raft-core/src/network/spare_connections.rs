@@ -4,12 +4,14 @@
 //! that A has opened a spare connection to B, and B cannot open connections to A. Then B does a second handshake on the
 //! spare connection, and sends its requests through it. A opens a new spare connection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::io;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::channel::Stream;
+use super::tls::TlsError;
 use crate::types::NodeId;
 
 /// The maximum number of spare connections. Without it, a caller could add any number by using a new id each time.
@@ -21,8 +23,8 @@ pub(crate) struct SpareConnections {
     /// The newest spare connection of each member. The member may have closed it already.
     held: Mutex<BTreeMap<NodeId, Stream>>,
     arrived: Notify,
-    /// Members to which this node cannot open connections.
-    cannot_connect_to: Mutex<BTreeSet<NodeId>>,
+    /// Members to which this node cannot open connections, with the reason if it is TLS.
+    cannot_connect_to: Mutex<BTreeMap<NodeId, Option<String>>>,
 }
 
 impl SpareConnections {
@@ -51,22 +53,33 @@ impl SpareConnections {
         self.held.lock().contains_key(&member)
     }
 
-    pub(super) fn set_can_connect(&self, member: NodeId, connects: bool) {
+    /// Records why this node cannot open connections to `member`, or that it can.
+    pub(super) fn set_error(&self, member: NodeId, error: Option<&io::Error>) {
         let mut cannot_connect_to = self.cannot_connect_to.lock();
-        if connects {
-            cannot_connect_to.remove(&member);
-        } else {
-            cannot_connect_to.insert(member);
-        }
+        match error {
+            Some(error) => {
+                let of_tls = error.get_ref().filter(|inner| inner.is::<TlsError>());
+                cannot_connect_to.insert(member, of_tls.map(ToString::to_string))
+            }
+            None => cannot_connect_to.remove(&member),
+        };
     }
 
     /// Forgets a member that has left the cluster.
     pub(super) fn forget_member(&self, member: NodeId) {
-        self.set_can_connect(member, true);
+        self.set_error(member, None);
         self.held.lock().remove(&member);
     }
 
     pub fn cannot_connect_to(&self) -> Vec<NodeId> {
-        self.cannot_connect_to.lock().iter().copied().collect()
+        self.cannot_connect_to.lock().keys().copied().collect()
+    }
+
+    pub fn tls_errors(&self) -> BTreeMap<NodeId, String> {
+        let errors = self.cannot_connect_to.lock();
+        errors
+            .iter()
+            .filter_map(|(member, why)| Some((*member, why.clone()?)))
+            .collect()
     }
 }

@@ -88,8 +88,10 @@ impl SpareKeeper {
                 Reach::None
             };
             reach.log_change(found, opened.as_ref().err(), &me, &member);
-            let connects = reach.logged == Reach::Connects;
-            self.dialer.spares.set_can_connect(to, connects);
+            let has_lasted = reach.logged != Reach::Connects;
+            self.dialer
+                .spares
+                .set_error(to, opened.as_ref().err().filter(|_| has_lasted));
             let pause = if opened.is_ok() {
                 REPLACE_INTERVAL
             } else {

@@ -315,10 +315,15 @@ pub(super) fn with_explanation(error: io::Error) -> io::Error {
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
-        Some(tls) => io::Error::new(error.kind(), explain_tls_error(tls)),
+        Some(tls) => io::Error::new(error.kind(), TlsError(explain_tls_error(tls))),
         None => error,
     }
 }
+
+/// Why a TLS handshake has failed, for operators.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct TlsError(String);
 
 #[cfg(test)]
 mod tests {

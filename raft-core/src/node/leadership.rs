@@ -48,7 +48,7 @@ impl RaftNode {
     }
 
     /// Returns a channel that changes each time this node has had no [leader](Self::has_leader) for longer than most
-    /// elections take. Send waiting clients to another node then: if only this node is cut off, they can go on there.
+    /// elections take, and when it stops. Send waiting clients to another node then: if only this node is cut off, they can go on there.
     pub fn watch_leader_losses(&self) -> watch::Receiver<()> {
         self.news.leader_losses.subscribe()
     }

@@ -9,6 +9,7 @@ mod start;
 pub(crate) mod tests;
 mod watchdog;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -29,6 +30,7 @@ use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::divergence::state_check::StateComparison;
 use crate::cluster::divergence::{Divergence, Finding};
+use crate::cluster::liveness_task::News;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::self_membership::State;
 use crate::config::Config;
@@ -39,7 +41,6 @@ use crate::consensus::reads::Ask;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
 use crate::failure::{NodeFailure, StartError};
 use crate::liveness::Liveness;
-use crate::liveness::task::News;
 use crate::machine::{
     ErasedResponse, MachineFailure, Priority, Stamper, StateMachine, encode_readable,
 };
@@ -53,6 +54,7 @@ use crate::runtime::blocking;
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::log::LogStore;
+use crate::timing::Delay;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
 
@@ -276,16 +278,42 @@ impl RaftNode {
         let limit = self
             .liveness
             .timing
-            .get()
+            .for_all_members()
             .allow_round_trip(limit)
             .min(time_left);
         Box::pin(self.coordinator.health.fresh_view(limit, || self.status()))
     }
 
-    /// A time limit for a proposal or a read: `on_fast_machines`, plus four of the slowest syncs and round trips that
-    /// this node has just measured.
+    /// A time limit for a proposal or a read: `on_fast_machines`, plus four syncs and round trips of the fastest
+    /// majority that could take over from the leader, as this node has just measured them.
     pub fn time_limit(&self, on_fast_machines: Duration) -> Duration {
         self.liveness.timing.get().allow(on_fast_machines)
+    }
+
+    /// Like [`time_limit`](Self::time_limit), for work that needs even the slowest member.
+    pub fn time_limit_for_all(&self, on_fast_machines: Duration) -> Duration {
+        self.liveness
+            .timing
+            .for_all_members()
+            .allow(on_fast_machines)
+    }
+
+    /// How long one sync and one round trip take in the fastest working majority without `member`, as this node has
+    /// just measured them. Elections and commits take a few times as long while that member is stopped.
+    pub fn delay_without(&self, member: NodeId) -> Delay {
+        let (mut delays, view) = (self.liveness.timing.delays(), self.view());
+        delays.0.retain(|node, _| view.sickness(*node).is_none());
+        delays.of_fastest_majority(&view.status.membership.voters, Some(member))
+    }
+
+    /// Whether so many proposals are in flight that one of [`Priority::Normal`] would be rejected now.
+    pub fn is_overloaded(&self) -> bool {
+        self.router.admission.is_full()
+    }
+
+    /// The members to which this node cannot open connections because of TLS, and why.
+    pub fn tls_errors(&self) -> BTreeMap<NodeId, String> {
+        self.coordinator.dialer.spares.tls_errors()
     }
 
     /// Why this node has failed, if it has: see [`wait_for_failure`](Self::wait_for_failure).

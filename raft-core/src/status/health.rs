@@ -26,8 +26,9 @@ pub struct Health {
     pub commits_nothing: bool,
     /// The slowest of the last three syncs of the log and of the one that runs, in milliseconds.
     pub sync_ms: u64,
-    /// Set if this node's syncs or round trips are slower than its time limits follow: an election timeout that would
-    /// do, in milliseconds.
+    /// Set if this node's syncs, or its round trips to the nearest majority, are slower than the time limits follow: an
+    /// election timeout that would do, in milliseconds. Raise the timeout only on the advice of
+    /// [`ClusterView::needed_election_timeout_ms`](crate::ClusterView::needed_election_timeout_ms).
     pub needed_election_timeout_ms: Option<u64>,
     /// What the leader sees of each member, itself included. Empty on other nodes, and on leaders of older builds.
     pub members: Vec<MemberHealth>,

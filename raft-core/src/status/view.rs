@@ -64,6 +64,21 @@ impl ClusterView {
             .collect()
     }
 
+    /// Set if a majority of the voters is slower than the time limits follow: an election timeout for all nodes that
+    /// would do, in milliseconds.
+    pub fn needed_election_timeout_ms(&self) -> Option<u64> {
+        let membership = &self.status.membership;
+        let voters = self
+            .reports
+            .iter()
+            .filter(|(node, _)| membership.is_voter(**node));
+        let slow: BTreeMap<NodeId, u64> = voters
+            .filter_map(|(node, it)| Some((*node, it.progress.health.needed_election_timeout_ms?)))
+            .collect();
+        membership.spare_voters(&slow.keys().copied().collect())?;
+        slow.into_values().max()
+    }
+
     /// The sickness of the node that has this view, if the others can take over and would do better.
     pub(crate) fn curable_sickness(&self) -> Option<Sickness> {
         let own = &self.status.progress;

@@ -119,10 +119,10 @@ pub async fn log_advice(node: Arc<Node<LockMachine>>) {
     let (mut was_slow, mut diverged_before) = (false, BTreeSet::new());
     loop {
         sleep(CHECK_INTERVAL).await;
-        let needed_ms = node.status().progress.health.needed_election_timeout_ms;
+        let needed_ms = node.view().needed_election_timeout_ms();
         if let (false, Some(needed_ms)) = (was_slow, needed_ms) {
             tracing::warn!(
-                "elections and requests can fail. Raise election_timeout_ms to {needed_ms} on all nodes"
+                "a majority is so slow that elections and requests can fail. Raise election_timeout_ms to {needed_ms} on all nodes"
             );
         }
         was_slow = needed_ms.is_some();

@@ -122,7 +122,7 @@ async fn change_and_confirm<T>(
 
 /// Waits until the other members have applied the entry `index`. Returns the names of the members that time out.
 async fn find_late_members(node: &Node<LockMachine>, index: u64) -> Vec<String> {
-    let (status, limit) = (node.status(), node.time_limit(CONFIRM_TIMEOUT));
+    let (status, limit) = (node.status(), node.time_limit_for_all(CONFIRM_TIMEOUT));
     let asked = status
         .members
         .iter()

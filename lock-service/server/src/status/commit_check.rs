@@ -41,9 +41,9 @@ impl CommitCheck {
         // Each step leaves some time for the next.
         let end_of_step = |began: Instant, limit: Duration| {
             let time_left = deadline.saturating_duration_since(began);
-            began + node.time_limit(limit).min(time_left * 3 / 4)
+            began + limit.min(time_left * 3 / 4)
         };
-        let commit_by = end_of_step(Instant::now(), COMMIT_TIMEOUT);
+        let commit_by = end_of_step(Instant::now(), node.time_limit(COMMIT_TIMEOUT));
         let ticked = timeout_at(commit_by.into(), self.tick(service, commit_by)).await;
         let (index, ticked_at) = (ticked.ok().flatten(), Instant::now());
         loop {
@@ -53,7 +53,7 @@ impl CommitCheck {
                 view = node.view();
             }
             // The limit grows if the node learns meanwhile that a disk is slow.
-            let store_by = end_of_step(ticked_at, STORE_TIMEOUT);
+            let store_by = end_of_step(ticked_at, node.time_limit_for_all(STORE_TIMEOUT));
             let checked = Checked { index, view };
             let is_late = |node: &NodeId| checked.lateness(*node).is_some();
             if !checked.view.reports.keys().any(is_late) || Instant::now() >= store_by {

@@ -58,7 +58,7 @@ impl<'a> Checks<'a> {
             is_stuck: self.check_apply(&metrics),
             commits_nothing: self.check_commits(status, leads),
             sync_ms: status.progress.health.sync_ms,
-            needed_election_timeout_ms: self.check_delay(&status.progress.health),
+            needed_election_timeout_ms: self.check_delay(status),
             members: self.check_members(&metrics, &before),
         };
         log_changes(&status.progress.health, &health, status);
@@ -66,19 +66,24 @@ impl<'a> Checks<'a> {
         set_voter_gauges(&self.watch.view(self.watch.status()));
     }
 
-    /// Returns a longer election timeout, if this node's syncs or round trips are slower than the time limits follow.
-    fn check_delay(&self, before: &Health) -> Option<u64> {
+    /// Returns a longer election timeout, if this node's syncs, or its round trips to the nearest majority, are slower than
+    /// the time limits follow.
+    fn check_delay(&self, status: &Status) -> Option<u64> {
+        let round_trips = self
+            .watch
+            .findings
+            .lock()
+            .peers
+            .usual_round_trips(status.node);
         let usual = Delay {
             sync: self.watch.log.usual_sync(),
-            round_trip: self.watch.findings.lock().peers.usual_round_trip(),
+            ..round_trips.of_fastest_majority(&status.membership.voters, None)
         };
         let needed_ms = self.timing.needed_election_timeout_ms(usual);
-        gauge!(names::NEEDED_ELECTION_TIMEOUT_SECONDS)
-            .set(Duration::from_millis(needed_ms.unwrap_or(0)));
-        if let (None, Some(needed_ms)) = (before.needed_election_timeout_ms, needed_ms) {
+        if needed_ms.is_some() && status.progress.health.needed_election_timeout_ms.is_none() {
             tracing::warn!(
-                "a sync takes {} ms here, and a round trip {} ms. Above {} ms, elections and requests can fail. All \
-                 nodes need an election timeout of {needed_ms} ms",
+                "this node is slow: a sync takes {} ms, and a round trip to a majority {} ms. Above {} ms, elections and \
+                 requests that need this node can fail. Check its disk and its network",
                 usual.sync.as_millis(),
                 usual.round_trip.as_millis(),
                 self.timing.slowest().as_millis()
@@ -139,7 +144,7 @@ impl<'a> Checks<'a> {
             let has_work = stored_index < own.last_log_index;
             let lasted = stall.check(has_work, (own.term, stored_index), INTERVAL);
             self.members.insert(node, stall);
-            let has_stalled = lasted >= self.timing.stall();
+            let has_stalled = lasted >= self.watch.timing.for_member(node).stall();
             let report = view.reports.get(&node).filter(|_| node != status.node);
             let sickness = report.and_then(|report| report.progress.health.sickness());
             if let Some(sickness) = sickness {
@@ -205,5 +210,7 @@ fn set_voter_gauges(view: &ClusterView) {
     } else {
         gauge!(names::SPARE_VOTERS).set(f64::NAN);
     }
+    let needed_ms = view.needed_election_timeout_ms().unwrap_or(0);
+    gauge!(names::NEEDED_ELECTION_TIMEOUT_SECONDS).set(Duration::from_millis(needed_ms));
     set(names::VOTERS, status.membership.goal().len() as u64);
 }

@@ -13,7 +13,7 @@ use crate::network::PeerLink;
 use crate::status::{ClusterView, MemberStatus, Role, Status};
 use crate::types::NodeId;
 
-/// How soon a large request is repeated, and how long its answer may take on a fast network.
+/// How soon a large request is repeated.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader sends a large request to a member that has answered the last one.
 const LARGE_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl HealthWatch {
                     due_at: Instant::now(),
                 });
             }
-            let limit = self.timing.get().allow(ASK_INTERVAL);
+            let limit = self.timing.for_all_members().commit();
             join_all(probes.values_mut().map(|probe| probe.send_if_due(limit))).await;
             let failing = probes
                 .iter()

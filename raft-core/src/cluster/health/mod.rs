@@ -30,7 +30,7 @@ use crate::network::{PeerLinks, Reply, Request};
 use crate::status::{ClusterView, Health, MetricsReceiver, Status};
 use crate::storage::log::Backlog;
 use crate::storage::unfinished_writes::UnfinishedWrites;
-use crate::timing::SharedTiming;
+use crate::timing::{Delay, SharedTiming};
 use crate::types::NodeId;
 
 pub(crate) struct HealthWatch {
@@ -90,14 +90,16 @@ impl HealthWatch {
 
     /// What openraft knows, with this node's health.
     pub fn status(&self) -> Status {
-        let mut status = Status::new(&self.metrics.borrow_watched(), &self.liveness);
+        let mut status = self.liveness.status(&self.metrics.borrow_watched());
         status.progress.health = self.health();
         status
     }
 
     /// Adds the last reports of the members that answer to this node's `status`.
     pub fn view(&self, status: Status) -> ClusterView {
-        let (now, max_age) = (Instant::now(), self.timing.get().report_lifetime());
+        let (now, max_age) = (Instant::now(), |node| {
+            self.timing.for_member(node).report_lifetime()
+        });
         let reports = self.findings.lock().peers.reports(now, max_age);
         ClusterView::new(status, reports, now.into_std())
     }
@@ -150,7 +152,7 @@ impl HealthWatch {
 
     /// Each member has one question at a time, so one that is silent does not delay the reports of the others.
     async fn keep_view(&self) {
-        let mut checks = Checks::new(self);
+        let (mut checks, mut leader) = (Checks::new(self), None);
         let (mut questions, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -168,9 +170,32 @@ impl HealthWatch {
                     checks.check();
                 }
             }
-            let own = self.health();
-            let delay = self.findings.lock().peers.delay(&own);
-            self.timing.set_delay(delay);
+            // During an election, the last leader is the one who cannot be counted on.
+            leader = self.metrics.borrow_watched().current_leader.or(leader);
+            self.follow_delays(leader);
         }
+    }
+
+    fn follow_delays(&self, leader: Option<NodeId>) {
+        let (me, voters) = {
+            let metrics = self.metrics.borrow_watched();
+            (
+                metrics.id,
+                metrics
+                    .membership_config
+                    .membership()
+                    .get_joint_config()
+                    .clone(),
+            )
+        };
+        let health = self.health();
+        let delays = self.findings.lock().peers.delays(me, &health);
+        // Whatever the others can do, this node needs its own disk, and its link to the leader.
+        let own = Delay {
+            sync: delays.of(me).sync,
+            round_trip: delays.of(leader.unwrap_or(me)).round_trip,
+        };
+        let delay = delays.of_fastest_majority(&voters, leader).or_slower(own);
+        self.timing.follow(delay, delays);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::status::{Health, NodeProgress, Report};
-use crate::timing::Delay;
+use crate::timing::{Delay, Delays};
 use crate::types::NodeId;
 
 /// How many round trips are kept for each member.
@@ -59,32 +59,46 @@ impl Peers {
     }
 
     /// The reports that are at most `max_age` old.
-    pub fn reports(&self, now: Instant, max_age: Duration) -> BTreeMap<NodeId, Report> {
+    pub fn reports(
+        &self,
+        now: Instant,
+        max_age: impl Fn(NodeId) -> Duration,
+    ) -> BTreeMap<NodeId, Report> {
         self.0
             .iter()
-            .filter(|(_, peer)| now.into_std() - peer.report.at <= max_age)
+            .filter(|(node, peer)| now.into_std() - peer.report.at <= max_age(**node))
             .map(|(node, peer)| (*node, peer.report.clone()))
             .collect()
     }
 
-    /// The slowest recent sync and round trip of all members, with `own` as this node's health. Waiting longer does not
-    /// help a disk that hangs, so such a disk does not count.
-    pub fn delay(&self, own: &Health) -> Delay {
-        let reports = self.0.values().map(|peer| &peer.report.progress.health);
-        let disks = reports.chain([own]).filter(|it| !it.log_hangs);
-        let sync_ms = disks.map(|it| it.sync_ms).max();
-        let round_trips = self.0.values().flat_map(|peer| &peer.round_trips);
-        Delay {
-            sync: Duration::from_millis(sync_ms.unwrap_or(0)),
-            round_trip: round_trips.max().copied().unwrap_or_default(),
-        }
+    /// The slowest recent sync and round trip of each member, and of this node. Waiting longer does not help a disk that
+    /// hangs, so such a member is left out.
+    pub fn delays(&self, me: NodeId, own: &Health) -> Delays {
+        let others = self.0.iter().map(|(node, peer)| {
+            let round_trip = peer.round_trips.iter().max().copied().unwrap_or_default();
+            (*node, &peer.report.progress.health, round_trip)
+        });
+        let all = others.chain([(me, own, Duration::ZERO)]);
+        let delays =
+            all.filter(|(_, health, _)| !health.log_hangs)
+                .map(|(node, health, round_trip)| {
+                    let sync = Duration::from_millis(health.sync_ms);
+                    (node, Delay { sync, round_trip })
+                });
+        Delays(delays.collect())
     }
 
-    /// How long the round trips to the most distant member take at least, so that a busy moment does not count.
-    pub fn usual_round_trip(&self) -> Duration {
-        let known = self.0.values().filter(|it| it.round_trips.len() == SAMPLES);
-        let usual = known.filter_map(|peer| peer.round_trips.iter().min());
-        usual.max().copied().unwrap_or_default()
+    /// How long the round trips to each member take at least, so that a busy moment does not count.
+    pub fn usual_round_trips(&self, me: NodeId) -> Delays {
+        let known = self
+            .0
+            .iter()
+            .filter(|(_, it)| it.round_trips.len() == SAMPLES);
+        let usual = known.filter_map(|(node, peer)| {
+            let (sync, round_trip) = (Duration::ZERO, *peer.round_trips.iter().min()?);
+            Some((*node, Delay { sync, round_trip }))
+        });
+        Delays(usual.chain([(me, Delay::default())]).collect())
     }
 }
 
@@ -109,7 +123,7 @@ mod tests {
         let ms = Duration::from_millis;
         let (start, mut peers) = (Instant::now(), Peers::default());
         let mut now = start;
-        // The event, and after it: who is reachable, the sync, the round trip, and the usual round trip.
+        // The event, and after it: who is reachable, the slowest sync, the round trip, and the usual round trip.
         let story: [(Event, &[u64], u64, u64, u64); 12] = [
             (Answers(2, 1, 2), &[2], 2, 1, 0),
             (Answers(3, 900, 300), &[2, 3], 300, 900, 0),
@@ -121,8 +135,8 @@ mod tests {
             (DiskHangs(2), &[2, 3], 5, 300, 200),
             (Fails(3, 50), &[2, 3], 5, 300, 200),
             (Passes(10), &[2, 3], 5, 300, 200),
-            (Fails(3, 5), &[2], 0, 1, 0),
-            (Passes(1_000), &[], 0, 1, 0),
+            (Fails(3, 5), &[2], 0, 0, 0),
+            (Passes(1_000), &[], 0, 0, 0),
         ];
         for (event, reachable, sync, round_trip, usual) in story {
             let mut report = progress();
@@ -139,15 +153,17 @@ mod tests {
                 Fails(node, ago) => peers.record_failure(NodeId(node), now - ms(ago)),
                 Passes(time) => now += ms(time),
             }
-            let reports = peers.reports(now, ms(1_000));
+            let reports = peers.reports(now, |_| ms(1_000));
             let found: Vec<u64> = reports.keys().map(|node| node.0).collect();
-            let delay = peers.delay(&Health::default());
+            let slowest =
+                |all: Delays| all.0.into_values().fold(Delay::default(), Delay::or_slower);
+            let delay = slowest(peers.delays(NodeId(1), &Health::default()));
             assert_eq!(
                 (
                     &found[..],
                     delay.sync,
                     delay.round_trip,
-                    peers.usual_round_trip()
+                    slowest(peers.usual_round_trips(NodeId(1))).round_trip
                 ),
                 (reachable, ms(sync), ms(round_trip), ms(usual)),
                 "{event:?} at {:?}",

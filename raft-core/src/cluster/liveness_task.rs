@@ -18,16 +18,16 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::probe::{Probe, probe};
-use super::rules::{Action, Facts, Follower, Leader, Quorum, Role};
-use super::{Liveness, quorum};
-use crate::cluster::health::HealthWatch;
-use crate::cluster::self_membership::State;
+use super::health::HealthWatch;
+use super::leader_probe::{Probe, probe};
+use super::self_membership::State;
 use crate::consensus::apply::Applier;
+use crate::liveness::rules::{Action, Facts, Follower, Leader, Quorum, Role};
+use crate::liveness::{Liveness, quorum};
 use crate::network::Silence;
 use crate::simulated_host::random;
 use crate::status::{ClusterView, Metrics};
-use crate::types::{NodeId, TypeConfig, Vote};
+use crate::types::{NodeId, TypeConfig};
 
 /// What the task tells the library's user.
 #[derive(Clone, Default)]
@@ -51,11 +51,16 @@ pub(crate) struct LivenessTask {
 impl Drop for LivenessTask {
     fn drop(&mut self) {
         publish(&self.leading_term, None);
+        publish(&self.news.lost_members, BTreeSet::new());
+        self.news.leader_losses.send_replace(());
     }
 }
 
 fn publish<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
-    sender.send_if_modified(|published| std::mem::replace(published, value) != *published);
+    // Sending waits for receivers that borrow the value, so do it only for a change.
+    if *sender.borrow() != value {
+        sender.send_replace(value);
+    }
 }
 
 impl LivenessTask {
@@ -80,7 +85,7 @@ impl LivenessTask {
                 }
                 if !begun.contains(&action) {
                     begun.push(action);
-                    running.push(self.act(action, metrics.vote, heard_at));
+                    running.push(self.act(action, metrics.current_term, heard_at));
                 }
             }
             tokio::select! {
@@ -137,17 +142,17 @@ impl LivenessTask {
         }
     }
 
-    /// Does `action`, and returns it. `vote` and `heard_at` are those at the time of the decision.
+    /// Does `action`, and returns it. `term` and `heard_at` are those at the time of the decision.
     async fn act(
         &self,
         action: Action,
-        vote: Vote,
+        term: u64,
         heard_at: Instant,
     ) -> Result<Action, Fatal<TypeConfig>> {
         match action {
             Action::SendHeartbeats => self.raft.trigger().heartbeat().await?,
             Action::ProbeLeader => self.probe_leader(heard_at).await,
-            Action::RunForElection => self.run_for_election(vote, heard_at).await?,
+            Action::RunForElection => self.run_for_election(term, heard_at).await?,
             Action::StepDown {
                 term,
                 silence,
@@ -193,15 +198,15 @@ impl LivenessTask {
         }
     }
 
-    /// Asks for pre-votes, unless this node has voted or a leader has spoken since the decision.
+    /// Asks for pre-votes, unless a term has begun or a leader has spoken since the decision.
     async fn run_for_election(
         &self,
-        vote: Vote,
+        term: u64,
         heard_at: Instant,
     ) -> Result<(), Fatal<TypeConfig>> {
         // The metrics are not updated while openraft stores a vote. This call waits for that.
-        let newest = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
-        if newest != vote || self.liveness.rules.lock().heard_at() != heard_at {
+        let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+        if vote.leader_id().term != term || self.liveness.rules.lock().heard_at() != heard_at {
             return Ok(());
         }
         let leader = vote.leader_id().voted_for;
@@ -225,12 +230,13 @@ fn facts_of_follower(metrics: &Metrics, patience: Duration) -> Follower {
     let turn = followers.position(|voter| voter == me);
     let turn = turn.or_else(|| committed.any(|voter| voter == me).then(|| voters().count()));
     let is_only_voter = voters().eq([me]);
-    // The only voter has nobody to wait for, whatever vote it has found on its disk.
-    let is_open = !metrics.vote.is_committed() && (!is_only_voter || metrics.state.is_candidate());
+    // The only voter has nobody to wait for when it starts.
+    let is_open =
+        metrics.current_leader.is_none() && (!is_only_voter || metrics.state.is_candidate());
     Follower {
         turn: turn.map(|turn| turn as u32),
         is_only_voter,
-        open_vote: is_open.then_some(metrics.vote),
+        open_election: is_open.then_some(metrics.current_term),
         patience,
     }
 }
