@@ -223,7 +223,8 @@ pub struct GrantedResponse {
     pub request_id: RequestId,
     /// TTL of the lease, in milliseconds. It can differ from the TTL in the request.
     pub ttl_ms: u64,
-    /// When to renew, in milliseconds after this request was sent: a third of the TTL.
+    /// When to renew, in milliseconds after this request was sent: a third of the TTL, or a sixth while the cluster is
+    /// slow.
     pub renew_after_ms: u64,
     /// Remaining time of the lease when the response was made, in milliseconds. This is only a hint: a client must
     /// count its local deadline from the moment at which it *sent* the request.

@@ -412,6 +412,12 @@ impl<'a> Call<'a> {
         }
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
         if problem.code == ErrorCode::DeadlineExceeded && limit >= NORMAL_ATTEMPT {
+            // Slow answers to earlier calls have lengthened this attempt. After two such attempts, too little time is left.
+            if self.slow_answers == 0
+                && self.transport.adapted_limit(Duration::ZERO) > NORMAL_ATTEMPT
+            {
+                self.slow_answers += 1;
+            }
             self.slow_answers += 1;
             self.ask_again = (self.slow_answers == SLOW_ANSWERS).then_some(self.last_endpoint);
         }

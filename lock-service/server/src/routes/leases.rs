@@ -18,7 +18,7 @@ use crate::auth::{Caller, Role};
 use crate::http::bodies;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field, refused};
-use crate::service::{ttl_warning, unexpected};
+use crate::service::{Service, ttl_warning, unexpected};
 
 /// The limit for the holders and waiters in a page of locks, and for the holds and waits in a page of leases. The first
 /// lock or lease of a page can exceed the limit.
@@ -52,7 +52,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     };
     let mut answers = renewals
         .into_iter()
-        .map(|renewal| (renewal.lease, renewal_result(renewal)));
+        .map(|renewal| (renewal.lease, renewal_result(service, renewal)));
     if call.request.lease.is_some()
         && let Some((lease_id, renewal)) = answers.next()
     {
@@ -80,7 +80,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     Ok(Json::at(position, &response).into_one_of())
 }
 
-fn renewal_result(renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
+fn renewal_result(service: &Service, renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
     let renewed = renewal.result.map_err(|refusal| {
         let mut failure = refused(&refusal, renewal.position);
         failure.0.lease_id = Some(renewal.lease);
@@ -88,7 +88,7 @@ fn renewal_result(renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
     })?;
     Ok(Renewal {
         ttl_ms: renewed.ttl_ms,
-        renew_after_ms: renewed.ttl_ms / 3,
+        renew_after_ms: service.renew_after_ms(renewed.ttl_ms),
         remaining_ms: renewed.remaining_ms,
         holds: bodies::holds(&renewed.holds),
         waits: renewed.waits,
@@ -143,7 +143,7 @@ pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedRespons
         lease_id: lease,
         warning: ttl_warning(ttl_ms),
         ttl_ms,
-        renew_after_ms: ttl_ms / 3,
+        renew_after_ms: call.service()?.renew_after_ms(ttl_ms),
         remaining_ms,
         position,
     };

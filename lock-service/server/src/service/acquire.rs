@@ -147,7 +147,7 @@ impl Service {
         let failure = match answer {
             Ok(Answer::Granted(granted, position)) => {
                 attempt.finish();
-                return Ok(ids.response(&granted, position));
+                return Ok(ids.response(self, &granted, position));
             }
             Ok(Answer::Ended(refusal, position)) => {
                 attempt.finish();
@@ -466,7 +466,12 @@ impl Ids {
         failure
     }
 
-    fn response(&self, granted: &Granted, position: Position) -> GrantedResponse {
+    fn response(
+        &self,
+        service: &Service,
+        granted: &Granted,
+        position: Position,
+    ) -> GrantedResponse {
         let locks = bodies::holds(&granted.grants);
         let single = locks.first().filter(|_| self.is_single);
         GrantedResponse {
@@ -478,7 +483,7 @@ impl Ids {
             lease_id: self.lease_id,
             request_id: self.request_id,
             ttl_ms: granted.ttl_ms,
-            renew_after_ms: granted.ttl_ms / 3,
+            renew_after_ms: service.renew_after_ms(granted.ttl_ms),
             remaining_ms: granted.remaining_ms,
             position,
             queued_position: granted.queued_position,

@@ -19,6 +19,13 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
 impl Service {
+    /// When a client should renew a lease with this TTL. In a slow cluster, a renewal and a failover each take seconds. So
+    /// the client begins earlier, and has time for a second attempt.
+    pub fn renew_after_ms(&self, ttl_ms: u64) -> u64 {
+        let is_slow = self.node.time_limit(Duration::ZERO) > Duration::from_millis(ttl_ms / 6);
+        ttl_ms / if is_slow { 6 } else { 3 }
+    }
+
     /// Renews leases. Returns one answer for each lease, in the order of `secrets`.
     pub async fn renew(
         &self,
