@@ -9,7 +9,7 @@ use serde_with::{DeserializeFromStr, SerializeDisplay, skip_serializing_none};
 use utoipa::ToSchema;
 
 use crate::text::open_enum;
-use crate::{ClusterId, Position};
+use crate::{ClusterId, Position, Verdict};
 
 /// The id of a node: 48 random bits, chosen when its data directory is created. In JSON, the id is 12 lower-case
 /// hexadecimal digits.
@@ -162,7 +162,7 @@ pub struct MemberView {
     /// Why the cluster cannot rely on the member although it answers. Absent if nothing is known against it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sickness: Option<MemberSickness>,
-    /// Present if other voters answer this member too slowly for its election timeout: a value of
+    /// Present if this member and a majority of the voters are too slow for the election timeout: a value of
     /// `election_timeout_ms` that would do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_election_timeout_ms: Option<u64>,
@@ -200,10 +200,13 @@ pub struct ClusterResponse {
     /// tests this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits: Option<bool>,
-    /// How many more voters may fail. A voter counts if it is reachable and has no `sickness`. Absent if there is no
-    /// leader, if the voters that count are no majority, or if `commits` is `false`.
+    /// How many more voters may fail. A voter counts if it is reachable, has no `sickness`, and can talk to the
+    /// others. Absent if there is no leader, if the working voters are no majority, or if `commits` is `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_fail: Option<u32>,
+    /// Whether the cluster grants locks, and what is wrong with it. Absent before 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
     /// Voters and learners, also those that do not answer.
     pub members: Vec<MemberView>,
 }
@@ -226,6 +229,12 @@ pub struct NodeResponse {
     /// A hash of the access tokens in the node's own file. Nodes with the same access tokens have the same hash. Absent
     /// if the node has no such file.
     pub auth_file_hash: Option<String>,
+    /// The slowest of the node's last three syncs, in milliseconds. Absent before 0.4.0.
+    pub sync_ms: Option<u64>,
+    /// The memory that the node's lock table uses. Absent before 0.4.0.
+    pub memory_bytes: Option<u64>,
+    /// The memory that its lock table may use; absent if there is no limit.
+    pub memory_limit_bytes: Option<u64>,
     /// Settings that are usually the same on all nodes.
     pub settings: BTreeMap<String, String>,
 }

@@ -41,6 +41,7 @@ mod settings;
 mod text;
 mod tokens;
 mod trace;
+mod verdict;
 
 pub use acquire::*;
 pub use cluster::*;
@@ -63,3 +64,4 @@ pub use problem::*;
 pub use settings::*;
 pub use tokens::*;
 pub use trace::*;
+pub use verdict::*;

@@ -1,4 +1,5 @@
-//! `palisade status --details`: shows each member's version and certificates, and the settings that differ.
+//! `palisade status --details`: shows each member's version, memory, sync time and certificates, and
+//! the settings that differ.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,9 +65,15 @@ impl<'a> Details<'a> {
                 or_dash(node.and_then(|node| node.commit.as_ref())),
                 left(|node| node.http_certificate_expires),
                 left(|node| node.peer_certificate_expires),
+                or_dash(node.and_then(describe_memory)),
+                or_dash(
+                    node.and_then(|node| node.sync_ms)
+                        .map(|ms| format!("{ms} ms")),
+                ),
             ]
         });
-        let header = "NAME  VERSION  COMMIT  HTTP CERTIFICATE  PEER CERTIFICATE";
+        let header =
+            "NAME  VERSION  COMMIT  HTTP CERTIFICATE  PEER CERTIFICATE  MEMORY FOR LOCKS  SYNC";
         let mut text = output.table(header, rows);
         for member in &self.details {
             if let Some(error) = &member.error {
@@ -123,6 +130,9 @@ async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<Nod
                     http_certificate_expires: None,
                     peer_certificate_expires: None,
                     auth_file_hash: None,
+                    sync_ms: None,
+                    memory_bytes: None,
+                    memory_limit_bytes: None,
                     settings: BTreeMap::new(),
                 })
             }
@@ -133,6 +143,14 @@ async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<Nod
         Ok(answer) => Ok(answer?),
         Err(_) => bail!("it does not answer"),
     }
+}
+
+fn describe_memory(node: &NodeResponse) -> Option<String> {
+    let used = node.memory_bytes?.div_ceil(1 << 20);
+    Some(match node.memory_limit_bytes {
+        Some(limit) => format!("{used} of {} MiB", limit.div_ceil(1 << 20)),
+        None => format!("{used} MiB"),
+    })
 }
 
 /// Describes how long a certificate is still valid. `end` and `now` are Unix times in seconds.

@@ -1,17 +1,17 @@
-//! Asks the cluster to prove that it commits, and judges its members. Used by `status` and by `members may-stop`.
+//! Asks the cluster to prove that it commits, and for its verdict. Used by `status` and by `members may-stop`.
 
 use std::slice;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use itertools::Itertools;
-use lock_api::{ClusterResponse, ErrorCode, LeasesQuery, MemberSickness, MemberView};
+use lock_api::{
+    ClusterResponse, ErrorCode, LeasesQuery, MemberSickness, MemberView, NodeFacts, Verdict,
+};
 use lock_client::{Client, Error};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::Connection;
-use crate::details::members_by_name;
 
 /// A node that has just started knows within this time which members answer. Most elections also end sooner.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -21,14 +21,14 @@ const SECOND_OPINION_TIMEOUT: Duration = Duration::from_secs(4);
 const OLD_COMMIT_TIME: Duration = Duration::from_secs(1);
 const OLD_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the cluster's state, with `commits` set. One node can be cut off or sick. So if it says that no lock can be
-/// granted, all other nodes are asked too.
+/// Returns the cluster's state, with `commits` set. One node can be cut off or sick. So if it says that nothing is
+/// committed, all other nodes are asked too.
 pub(crate) async fn check(
     client: &Client,
     connection: &Connection,
 ) -> Result<ClusterResponse, Error> {
     let first = check_with(client).await?;
-    if can_grant(&first) {
+    if commits(&first) {
         return Ok(first);
     }
     sleep(RETRY_DELAY).await;
@@ -51,14 +51,22 @@ pub(crate) async fn check(
         let Some(answer) = answer.filter(|it| it.cluster_id == first.cluster_id) else {
             continue;
         };
-        if can_grant(&answer) {
+        if commits(&answer) {
             return Ok(answer);
         }
         let answers = best.into_iter().chain([answer]);
-        best = answers.max_by_key(|it| (it.term, count_voters(it).1));
+        best = answers.max_by_key(|it| (it.term, verdict(it).working_voters));
     }
     drop(answers);
     Ok(best.unwrap_or(first))
+}
+
+/// A node that only refuses new locks is not cut off. Another one, with more memory or an older build, must not hide that.
+fn commits(cluster: &ClusterResponse) -> bool {
+    let findings = verdict(cluster).findings;
+    findings
+        .iter()
+        .all(|it| !it.stops_grants || it.topic == "locks")
 }
 
 async fn check_with(client: &Client) -> Result<ClusterResponse, Error> {
@@ -109,21 +117,16 @@ async fn check_older_node(
         member.sickness.get_or_insert(MemberSickness::Behind);
     }
     cluster.commits = Some(is_confirmed && is_committed);
-    let voters = || cluster.members.iter().filter(|member| member.voter);
-    let spare =
-        (voters().filter(|voter| works(voter)).count()).checked_sub(voters().count() / 2 + 1);
-    cluster.may_fail = spare.filter(|_| !cluster.joint).map(|spare| spare as u32);
+    let counted = verdict(&cluster);
+    let spare = counted.working_voters.checked_sub(counted.voters / 2 + 1);
+    cluster.may_fail = spare.filter(|_| !cluster.joint);
     Ok(cluster)
 }
 
-/// Whether locks can be granted, as the member that answered sees it. Ignores the wait after a restore.
-pub(crate) fn can_grant(cluster: &ClusterResponse) -> bool {
-    let has_leader = find_leader(cluster).is_some_and(|leader| leader.reachable);
-    let has_space = |member: &MemberView| member.voter && works(member) && !member.low_on_space;
-    cluster.commits != Some(false)
-        && has_quorum(cluster)
-        && has_leader
-        && cluster.members.iter().any(has_space)
+/// Returns the verdict of the node that has answered. An older node makes none, so it is made here from what that says.
+pub(crate) fn verdict(cluster: &ClusterResponse) -> Verdict {
+    let own = cluster.verdict.clone();
+    own.unwrap_or_else(|| Verdict::new(cluster, &NodeFacts::default()))
 }
 
 pub(crate) fn find_leader(cluster: &ClusterResponse) -> Option<&MemberView> {
@@ -132,126 +135,4 @@ pub(crate) fn find_leader(cluster: &ClusterResponse) -> Option<&MemberView> {
         .members
         .iter()
         .find(|member| member.node_id == leader.node_id)
-}
-
-/// Returns the number of all voters and the number of reachable voters.
-pub(crate) fn count_voters(cluster: &ClusterResponse) -> (usize, usize) {
-    let voters = || cluster.members.iter().filter(|member| member.voter);
-    let reachable = voters().filter(|voter| voter.reachable).count();
-    (voters().count(), reachable)
-}
-
-pub(crate) fn has_quorum(cluster: &ClusterResponse) -> bool {
-    let (all, reachable) = count_voters(cluster);
-    reachable > all / 2
-}
-
-/// Whether the cluster can rely on this member.
-pub(crate) fn works(member: &MemberView) -> bool {
-    member.reachable && member.sickness.is_none()
-}
-
-/// Says why the cluster cannot rely on this member, and what to check. `None` if the member works.
-pub(crate) fn describe_trouble(member: &MemberView) -> Option<String> {
-    let trouble = match &member.sickness {
-        _ if member.diverged => {
-            "has stopped, because its data contradicts the cluster's: changes may be lost. See its log"
-        }
-        _ if !member.reachable => "does not answer",
-        None => return None,
-        Some(MemberSickness::DiskHangs) => "has a disk that hangs: a write does not end",
-        Some(MemberSickness::DropsLargePackets) => {
-            "has a network link that drops large packets: check its MTU"
-        }
-        Some(MemberSickness::CommitsNothing) => {
-            "leads, but commits nothing: check whether the network drops large packets"
-        }
-        Some(MemberSickness::Behind) => {
-            "has not stored the newest entries: unless it is catching up, check its disk and network"
-        }
-        Some(MemberSickness::Stuck) => "does not apply committed entries: see its log",
-        Some(other) => return Some(format!("{} is sick: {other}", member.name)),
-    };
-    Some(format!("{} {trouble}", member.name))
-}
-
-/// Returns the lines of `palisade status` about the cluster's health.
-pub(crate) fn describe(cluster: &ClusterResponse) -> String {
-    let members = members_by_name(cluster);
-    let voters = || members.iter().filter(|member| member.voter);
-    let working = voters().filter(|voter| works(voter)).count();
-    let of_voters = format!("{working} of {} voters work", voters().count());
-    let mut text = match (cluster.commits, cluster.may_fail) {
-        (Some(false), _) => {
-            "commits  NO: a test found that the cluster commits nothing, so no lock is granted or renewed\n"
-                .to_owned()
-        }
-        (_, None | Some(0)) => format!("may fail 0 more nodes: {of_voters}\n"),
-        (_, Some(1)) => format!("may fail 1 more node: {of_voters}\n"),
-        (_, Some(spare)) => format!("may fail {spare} more nodes: {of_voters}\n"),
-    };
-    // The table of members shows those that do not answer.
-    let known = members
-        .iter()
-        .filter(|member| member.reachable || member.diverged);
-    for trouble in known.filter_map(|member| describe_trouble(member)) {
-        text.push_str(&format!("sick     {trouble}\n"));
-    }
-    let needed_ms = members
-        .iter()
-        .filter_map(|it| it.needed_election_timeout_ms);
-    if let Some(needed_ms) = needed_ms.max() {
-        let slow = members
-            .iter()
-            .filter(|it| it.needed_election_timeout_ms.is_some());
-        text.push_str(&format!(
-            "timing   the network or the disks are too slow for the election timeout of {}: raise \
-             election_timeout_ms to {needed_ms} on all nodes\n",
-            slow.map(|member| &member.name).join(", ")
-        ));
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::status::tests::cluster;
-
-    #[test]
-    fn can_grant_needs_a_commit() {
-        let mut cluster = cluster([json!({}), json!({}), json!({})]);
-        cluster.commits = Some(true);
-        assert!(can_grant(&cluster));
-        cluster.commits = Some(false);
-        assert!(!can_grant(&cluster));
-        assert!(describe(&cluster).starts_with("commits  NO"));
-    }
-
-    #[test]
-    fn can_grant_needs_space_on_a_voter_that_works() {
-        let (full, hung) = (
-            json!({"low_on_space": true}),
-            json!({"sickness": "disk_hangs"}),
-        );
-        assert!(can_grant(&cluster([full.clone(), full.clone(), json!({})])));
-        assert!(!can_grant(&cluster([full.clone(), full, hung])));
-    }
-
-    #[test]
-    fn describe_names_sick_members_and_the_setting() {
-        let slow = json!({"needed_election_timeout_ms": 600});
-        let unknown = json!({"sickness": "new_kind"});
-        let text = describe(&cluster([json!({"sickness": "disk_hangs"}), slow, unknown]));
-        for words in [
-            "may fail 0 more nodes: 1 of 3 voters work",
-            "sick     a has a disk that hangs",
-            "sick     c is sick: new_kind",
-            "raise election_timeout_ms to 600",
-        ] {
-            assert!(text.contains(words), "{text}");
-        }
-    }
 }

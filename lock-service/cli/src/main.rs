@@ -6,7 +6,6 @@ mod admin;
 mod arguments;
 mod backup;
 mod bench;
-mod blocked_connections;
 mod bulk_release;
 mod comparison;
 mod connection;
@@ -39,6 +38,7 @@ mod token;
 mod watch;
 mod watchdog;
 mod work;
+mod wrong_clocks;
 
 use std::process::ExitCode;
 

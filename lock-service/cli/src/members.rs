@@ -189,9 +189,9 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
 /// Asks for confirmation if the member is a working voter. That is unusual: most members are removed after a failure.
 async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
-    let (voters, _) = health::count_voters(&cluster);
-    let is_working = |member: &&MemberView| member.voter && health::works(member);
-    let healthy = cluster.members.iter().filter(is_working).count();
+    let verdict = health::verdict(&cluster);
+    let (voters, healthy) = (verdict.voters, verdict.working_voters);
+    let is_working = |it: &MemberView| it.voter && it.reachable && it.sickness.is_none();
     let mut members = cluster.members.iter();
     let is_healthy = |member: &&MemberView| member.node_id == id && is_working(member);
     let Some(member) = members.find(is_healthy) else {

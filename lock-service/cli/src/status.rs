@@ -5,16 +5,16 @@ use std::slice;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lock_api::{ClusterResponse, END_EARLIER, MemberRole, MemberView};
+use lock_api::{ClusterResponse, MemberRole, MemberView, Verdict};
 use lock_client::{Client, Error};
 use tokio::time::timeout;
 
-use crate::blocked_connections::{self, WrongClocks};
 use crate::connection::Connection;
 use crate::details::{Details, members_by_name};
 use crate::exit::{self, Failure, Outcome, say};
-use crate::health::{self, can_grant, count_voters, find_leader, has_quorum};
-use crate::output::{Output, or_dash, time};
+use crate::health::{self, find_leader};
+use crate::output::{Output, or_dash};
+use crate::wrong_clocks::{self, WrongClocks};
 
 /// How long an endpoint may take to say to which cluster it belongs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(crate) async fn run(
         }
         error => error.into(),
     })?;
-    let clocks = blocked_connections::find_wrong_clocks(&cluster, connection).await;
+    let clocks = wrong_clocks::find_wrong_clocks(&cluster, connection).await;
     let shown = if !with_details {
         output.show(&cluster, |cluster| describe(cluster, &clocks, output))
     } else {
@@ -52,7 +52,7 @@ pub(crate) async fn run(
             other_clusters.join(", ")
         ));
     }
-    if can_grant(&cluster) && other_clusters.is_empty() {
+    if health::verdict(&cluster).can_grant && other_clusters.is_empty() {
         Ok(shown)
     } else {
         Ok(ExitCode::from(exit::UNAVAILABLE))
@@ -73,12 +73,12 @@ async fn find_other_clusters<'a>(
 }
 
 fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> String {
-    let has_quorum = has_quorum(cluster);
+    let verdict = health::verdict(cluster);
     let leader = match &cluster.leader {
         Some(leader) => {
             let note = if find_leader(cluster).is_some_and(|leader| !leader.reachable) {
                 ", the last known leader; it does not answer"
-            } else if !has_quorum {
+            } else if !has_quorum(&verdict) {
                 ", the last known leader; it has no quorum"
             } else {
                 ""
@@ -94,40 +94,23 @@ fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> 
     if let Some(version) = describe_version(cluster) {
         text.push_str(&version);
     }
-    if !has_quorum {
-        let (all, reachable) = count_voters(cluster);
+    if cluster.commits != Some(false) {
+        let nodes = if verdict.may_fail == 1 {
+            "node"
+        } else {
+            "nodes"
+        };
         text.push_str(&format!(
-            "quorum   lost: {reachable} of {all} voters answer, {} are needed to grant or renew locks\n",
-            all / 2 + 1
+            "may fail {} more {nodes}: {} of {} voters work\n",
+            verdict.may_fail, verdict.working_voters, verdict.voters
         ));
     }
-    text.push_str(&health::describe(cluster));
-    if cluster.joint {
-        text.push_str(
-            "voters   changing; if this does not end, the change was interrupted: run `palisade \
-             members finish-change`\n",
-        );
-    }
-    if let Some(held_back_ms) = cluster.held_back_ms {
-        text.push_str(&format!(
-            "grants   none for another {}: the cluster was restored from a backup, and locks granted after \
-             the backup may still be held. {END_EARLIER}\n",
-            time(held_back_ms)
-        ));
-    }
-    text.push_str(&blocked_connections::describe(cluster, clocks));
-    let full: Vec<_> = members_by_name(cluster)
-        .into_iter()
-        .filter(|member| member.low_on_space)
-        .map(|member| member.name.as_str())
-        .collect();
-    if !full.is_empty() {
-        text.push_str(&format!(
-            "disk     nearly full: {}. When no voter has space, new locks are refused\n",
-            full.join(", ")
-        ));
-    }
+    text.push_str(&wrong_clocks::describe(cluster, &verdict.findings, clocks));
     text + "\n" + &members(cluster, output)
+}
+
+fn has_quorum(verdict: &Verdict) -> bool {
+    verdict.findings.iter().all(|it| it.topic != "quorum")
 }
 
 /// Names the node with its version, because the other members can have another one during an upgrade.
@@ -141,7 +124,7 @@ fn describe_version(cluster: &ClusterResponse) -> Option<String> {
 }
 
 pub(crate) fn members(cluster: &ClusterResponse, output: Output) -> String {
-    let has_quorum = has_quorum(cluster);
+    let has_quorum = has_quorum(&health::verdict(cluster));
     let rows = members_by_name(cluster).into_iter();
     let header = "NAME  ID  ROLE  VOTER  TERM  LAST LOG  COMMITTED  APPLIED  HTTP  PEER";
     output.table(
@@ -232,20 +215,5 @@ pub(crate) mod tests {
         cluster.version = Some("1.2.3".to_owned());
         let text = describe(&cluster, &WrongClocks::new(), Output::new(false));
         assert!(text.contains("\nversion  1.2.3 on b\n"), "{text}");
-    }
-
-    #[test]
-    fn can_grant_needs_a_reachable_leader_and_a_disk_with_space() {
-        let (well, full) = (json!({}), json!({"low_on_space": true}));
-        let silent = json!({"reachable": false, "voter": false});
-        for (members, expected) in [
-            ([&well, &well], true),
-            ([&full, &well], true),
-            ([&full, &full], false),
-            ([&silent, &well], false),
-        ] {
-            let cluster = cluster(members.map(Value::clone));
-            assert_eq!(can_grant(&cluster), expected, "{members:?}");
-        }
     }
 }

@@ -842,53 +842,27 @@ function drawCluster(data) {
 
 // The sentence at the top
 
-// Names the first member to which others that answer cannot open connections.
-function blockedConnections(members) {
-  const answering = members.filter((member) => member.reachable);
-  for (const to of answering) {
-    const from = answering.filter((member) => member.cannot_connect_to?.includes(to.node_id));
-    if (from.length === 0) continue;
-    const names = from.map((member) => member.name).join(' and ');
-    const eachOther = from.every((member) => to.cannot_connect_to?.includes(member.node_id));
-    if (eachOther) return `${names} and ${to.name} cannot reach each other. Look at the network between them.`;
-    return `${names} cannot open connections to ${to.name} (${to.peer_address}), though ${to.name} can in the other direction. A firewall may block this port.`;
-  }
-  return null;
-}
-
 function health() {
   const { cluster } = state;
   if (state.lostAt !== null) {
     return ['bad', `No node has answered for ${duration(performance.now() - state.lostAt)}. This page tries again by itself. What you see below is old.`];
   }
   if (!cluster) return ['quiet', 'Connecting…'];
-  const voters = cluster.members.filter((member) => member.voter);
-  const majority = Math.floor(voters.length / 2) + 1;
+  const { verdict, leader } = cluster;
+  if (!verdict) return ['quiet', `${leader ? `${leader.name} leads` : 'No node leads'}. This node has an older version, and cannot say more.`];
   const silent = cluster.members.filter((member) => !member.reachable && !member.diverged);
-  const sick = cluster.members.filter(sickness).map((member) => `${member.name} ${sickness(member)}.`);
-  const up = voters.filter((member) => member.reachable && !member.sickness).length;
   const time = (member) => duration(performance.now() - (state.silentSince.get(member.node_id) ?? performance.now()));
-  const [first, ...others] = silent.map((member) => [member.name, time(member)]);
-  const silence = first && `${first[0]} has not answered for ${first[1]}${others.map(([name, silent]) => `, ${name} for ${silent}`).join('')}.`;
-  const troubles = [...sick, silence].filter(Boolean).join(' ');
-  if (up < majority) {
-    return ['bad', `${troubles} Nobody can acquire, renew or release a lock until ${majority} of ${voters.length} nodes ${sick.length > 0 ? 'work' : 'answer'}.`];
+  const lines = [
+    ...silent.map((member) => h('div', null, `${member.name} has not answered for ${time(member)}.`)),
+    ...verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic), ` ${text}`)),
+  ];
+  if (!verdict.can_grant) return ['bad', [h('div', null, 'No new lock is granted.'), ...lines]];
+  if (lines.length > 0) {
+    const spare = verdict.may_fail === 0 ? 'If one more node fails, nobody can acquire, renew or release a lock.' : `${count(verdict.may_fail, 'more node', 'more nodes')} may fail.`;
+    return ['warn', [...lines, h('div', null, spare)]];
   }
-  if (!cluster.leader) return ['warn', `${troubles} The nodes are choosing a leader. Until then, locks cannot be acquired or released.`];
-  if (state.status?.restore_hold_ms > 0) {
-    return ['warn', `The cluster was restored from a backup. It grants nothing for another ${duration(left(state.status.restore_hold_ms, state.status.at))}.`];
-  }
-  const spare = up - majority;
-  if (troubles) {
-    const then = spare === 0 ? 'If one more fails, nobody can acquire, renew or release a lock.' : `Locks work, and would with ${count(spare, 'more failure', 'more failures')}.`;
-    return ['warn', `${troubles} ${then}`];
-  }
-  const blocked = blockedConnections(cluster.members);
-  if (blocked) return ['warn', blocked];
-  const full = cluster.members.filter((member) => member.low_on_space).map((member) => member.name).join(', ');
-  if (full) return ['warn', `The disk is nearly full: ${full}. When no node has space, new locks are refused.`];
-  if (voters.length === 1) return ['good', `${cluster.leader.name} works. It is alone: if it fails, locks stop.`];
-  return ['good', `All ${cluster.members.length} nodes work. ${cluster.leader.name} leads.`];
+  if (verdict.voters === 1) return ['good', `${leader.name} works. It is alone: if it fails, locks stop.`];
+  return ['good', `All ${cluster.members.length} nodes work. ${leader.name} leads.`];
 }
 
 function movedFrom() {

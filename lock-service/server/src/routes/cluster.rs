@@ -3,7 +3,8 @@
 use axum::extract::State;
 use lock_api::{
     ClockResponse, ClusterId, ClusterResponse, Consistency, END_EARLIER, ErrorCode, LeaderView,
-    MemberRole, MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
+    MemberRole, MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, Verdict,
+    VersionResponse,
 };
 use raft_core::Sickness;
 use raft_core::simulated_host::spawn_blocking;
@@ -17,13 +18,14 @@ use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
 use crate::status::commit_check::Checked;
+use crate::status::facts;
 
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
     let view = service.node().view();
     let unchecked = Checked { index: None, view };
-    Ok(Json::new(&describe_cluster(service, &unchecked)))
+    Ok(Json::new(&describe_cluster(service, &unchecked, None)))
 }
 
 /// `GET /v1/cluster/health`: like `GET /v1/cluster`, after an attempt to commit an entry.
@@ -35,13 +37,15 @@ pub async fn health(
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
     let checked = app.commit_check.run(service, options.deadline()).await;
-    let mut body = describe_cluster(service, &checked);
-    body.commits = Some(checked.index.is_some());
-    body.may_fail = body.may_fail.filter(|_| checked.index.is_some());
-    Ok(Json::new(&body))
+    let commits = Some(checked.index.is_some());
+    Ok(Json::new(&describe_cluster(service, &checked, commits)))
 }
 
-fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
+fn describe_cluster(
+    service: &Service,
+    checked: &Checked,
+    commits: Option<bool>,
+) -> ClusterResponse {
     let node = service.node();
     let status = &checked.view.status;
     let is_leader = status.progress.role == raft_core::Role::Leader;
@@ -50,6 +54,7 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
     working.retain(|node| checked.sickness(*node).is_none());
     let diverged = node.diverged_members();
     let spare_voters = status.membership.spare_voters(&working);
+    let is_majority_slow = checked.view.needed_election_timeout_ms().is_some();
     let members = status.members.iter().map(|member| {
         let report = checked.view.reports.get(&member.node);
         let progress = report.map(|report| &report.progress);
@@ -81,11 +86,12 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
             }),
             sickness: checked.sickness(member.node).map(sickness),
             needed_election_timeout_ms: progress
-                .and_then(|progress| progress.health.needed_election_timeout_ms),
+                .and_then(|progress| progress.health.needed_election_timeout_ms)
+                .filter(|_| is_majority_slow),
             diverged: diverged.contains(&member.node),
         }
     });
-    ClusterResponse {
+    let mut cluster = ClusterResponse {
         cluster_id: ClusterId(node.cluster_id().0.to_be_bytes()),
         answered_by: NodeId(status.node.0),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
@@ -97,16 +103,26 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
         membership_version: status.membership.version.map(membership::version),
         joint: status.membership.is_joint(),
         held_back_ms: service.restore_hold_ms(),
-        commits: None,
-        may_fail: status.progress.leader.and(spare_voters).map(|it| it as u32),
+        commits,
+        may_fail: status
+            .progress
+            .leader
+            .and(spare_voters)
+            .filter(|_| commits != Some(false))
+            .map(|it| it as u32),
+        verdict: None,
         members: members.collect(),
-    }
+    };
+    let verdict = Verdict::new(&cluster, &facts::gather(service, &checked.view));
+    cluster.may_fail = cluster.may_fail.map(|_| verdict.may_fail);
+    cluster.verdict = Some(verdict);
+    cluster
 }
 
 pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse> {
     caller.check_somewhere(Role::Read)?;
-    let id = NodeId(app.service()?.node().id().0);
-    let read = spawn_blocking(move || app.details.read(id, &app.auth));
+    let service = app.service()?.clone();
+    let read = spawn_blocking(move || app.details.read(&service, &app.auth));
     let body = read.await.map_err(|error| Failure::internal(&error))?;
     Ok(Json::new(&body))
 }

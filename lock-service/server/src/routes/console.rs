@@ -89,7 +89,6 @@ async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
 
 async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Failure> {
     let table = app.service()?.table();
-    let restore_hold = table.restore_hold_until();
     let earlier = table.events().nth_back(RECENT_EVENTS);
     Ok(Json(json!({
         // `null` if this node requires no authentication. Otherwise the caller's name, and the prefixes of the locks
@@ -102,8 +101,6 @@ async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Fail
                 "admin": owner.prefixes(Role::Admin).collect::<Vec<_>>(),
             }),
         },
-        // After a restore: for how much longer the cluster grants no locks.
-        "restore_hold_ms": restore_hold.map_or(0, |until| table.clock().ms_until(until)),
         // The position after which the page shows events.
         "recent_events": earlier.map_or(table.oldest_event_position(), |event| event.position),
     }))

@@ -5,7 +5,6 @@ use axum::http::header;
 use axum::response::IntoResponse;
 
 use super::App;
-use super::settings::quota_usage;
 use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 use crate::telemetry::metrics::{set_memory_gauges, set_request_gauges, set_table_gauges};
@@ -19,7 +18,7 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         let node = service.node();
         let oldest_lock_ms = app.oldest_lock.held_ms(node).await;
         let table = service.table();
-        set_table_gauges(&table, &quota_usage(&table), oldest_lock_ms);
+        set_table_gauges(&table, oldest_lock_ms);
         let limit = &service.memory_limit;
         set_memory_gauges(&table, limit.table_bytes(), limit.access_token_bytes());
         set_request_gauges(service.waiters.len(), service.events.watches());

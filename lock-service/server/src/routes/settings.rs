@@ -98,7 +98,7 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
     Ok(Json::at(changed.position, &changed))
 }
 
-pub(super) fn quota_usage(table: &LockTable) -> QuotaResponse {
+fn quota_usage(table: &LockTable) -> QuotaResponse {
     let usage = table.usage().map(|(name, usage)| QuotaUsage {
         name: name.clone(),
         leases: usage.leases,

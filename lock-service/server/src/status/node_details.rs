@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lock_api::{NodeId, NodeResponse};
+use lock_model::LockTable;
 use raft_core::{
     MutualTls, PeerSecurity, Pem, certificate_validity, certificates_with_key,
     check_peer_certificates, read_certificate_file,
@@ -12,7 +13,9 @@ use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::COMMIT;
 use crate::auth::Auth;
+use crate::cluster_clock::unix_ms;
 use crate::connections::certificate::Certificate;
+use crate::service::Service;
 use crate::settings::config::ServeConfig;
 
 #[derive(Default)]
@@ -38,9 +41,9 @@ impl NodeDetails {
     }
 
     /// Returns the details. Reads the certificate for peers from disk, as each new peer connection does. Blocking.
-    pub fn read(&self, node_id: NodeId, auth: &Auth) -> NodeResponse {
+    pub fn read(&self, service: &Service, auth: &Auth) -> NodeResponse {
         NodeResponse {
-            node_id,
+            node_id: NodeId(service.node().id().0),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             commit: COMMIT.map(str::to_owned),
             http_certificate_expires: self
@@ -52,23 +55,27 @@ impl NodeDetails {
                 .as_ref()
                 .and_then(|tls| certificate_expiry(tls, &self.peer_address)),
             auth_file_hash: auth.file_fingerprint(),
+            sync_ms: Some(service.node().status().progress.health.sync_ms),
+            memory_bytes: Some(service.read(LockTable::memory_bytes)),
+            memory_limit_bytes: service.memory_limit.table_bytes(),
             settings: self.settings.clone(),
         }
     }
 }
 
-/// Returns when the certificate for peers expires, in Unix time, or `None` if its files cannot be used.
+/// Returns when the certificate for peers expires, in Unix time, or `None` if its files cannot be used for another
+/// reason.
 fn certificate_expiry(tls: &MutualTls, address: &str) -> Option<u64> {
     // Turn logging off, because this call would repeat a warning of the start.
-    with_default(NoSubscriber::default(), || {
+    let checked = with_default(NoSubscriber::default(), || {
         check_peer_certificates(tls, address)
-    })
-    .ok()?;
+    });
     let read = |pem: &Pem| match pem {
         Pem::Text(text) => Some(text.clone()),
         Pem::File(path) => read_certificate_file("", path).ok(),
     };
     let (chain, key) = (read(&tls.certificate)?, read(&tls.key)?);
     let (certificates, _) = certificates_with_key(("", &chain), ("", &key)).ok()?;
-    Some(certificate_validity(certificates.first()?)?.end.as_secs())
+    let end = certificate_validity(certificates.first()?)?.end.as_secs();
+    (checked.is_ok() || end < unix_ms() / 1_000).then_some(end)
 }

@@ -10,8 +10,8 @@ use ::metrics::{
 };
 use axum::extract::MatchedPath;
 use axum::response::Response;
-use lock_api::{ErrorCode, QuotaResponse, QuotaUsage};
-use lock_model::{EventKind, LockTable};
+use lock_api::ErrorCode;
+use lock_model::{EventKind, LockTable, Usage};
 use metrics_exporter_prometheus::{
     BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
@@ -155,7 +155,7 @@ impl Exposition {
 
 /// Sets the gauges of the lock table. They name no access token: `GET /v1/cluster/quota` shows who uses a quota.
 #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
-pub(crate) fn set_table_gauges(table: &LockTable, quota: &QuotaResponse, oldest_lock_ms: u64) {
+pub(crate) fn set_table_gauges(table: &LockTable, oldest_lock_ms: u64) {
     let counts = table.counts();
     gauge!(LEASES).set(counts.leases as f64);
     gauge!(LOCKS).set(counts.locks as f64);
@@ -178,20 +178,34 @@ pub(crate) fn set_table_gauges(table: &LockTable, quota: &QuotaResponse, oldest_
     ] {
         gauge!(name).set(Duration::from_millis(ms));
     }
-    let QuotaResponse { quota, usage, .. } = quota;
-    let set = |name: &'static str, max: u64, used: fn(&QuotaUsage) -> u64| {
-        let most = usage.iter().map(used).max().unwrap_or(0);
-        gauge!(QUOTA_USED, "quota" => name).set(most as f64 / max.max(1) as f64);
+    for (name, ratio) in quota_ratios(table) {
+        gauge!(QUOTA_USED, "quota" => name).set(ratio);
+    }
+}
+
+/// For each quota, the largest part of it that an access token uses.
+#[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
+pub(crate) fn quota_ratios(table: &LockTable) -> [(&'static str, f64); 4] {
+    let quota = table.quota();
+    let ratio = |max: u64, used: fn(Usage) -> u64| {
+        let most = table.usage().map(|(_, usage)| used(usage)).max();
+        most.unwrap_or(0) as f64 / max.max(1) as f64
     };
-    let places = quota.queue_places_max;
-    set("leases_max", quota.leases_max, |it| it.leases);
-    set("tombstones_max", quota.tombstones_max, |it| {
-        it.leases + it.tombstones
-    });
-    set("queue_places_max", places, |it| it.queue_places);
-    set("locks_max", quota.locks_max, |it| {
-        it.queue_places + it.locks
-    });
+    [
+        ("leases_max", ratio(quota.leases_max, |it| it.leases)),
+        (
+            "tombstones_max",
+            ratio(quota.tombstones_max, |it| it.leases + it.tombstones),
+        ),
+        (
+            "queue_places_max",
+            ratio(quota.queue_places_max, |it| it.queue_places),
+        ),
+        (
+            "locks_max",
+            ratio(quota.locks_max, |it| it.queue_places + it.locks),
+        ),
+    ]
 }
 
 /// Sets the gauges of the lock table's memory. The limits are those of the whole table and of one access token.

@@ -9,7 +9,7 @@ use test_support::Writer;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{Acquire, Value, holder, json, millis, until};
+use super::{Acquire, Value, eventually, holder, json, millis, until};
 use crate::simulation::http::{HttpClient, Response};
 use crate::simulation::judge::{Hold, Mode};
 use crate::simulation::world::{ADMIN_TOKEN, World};
@@ -222,6 +222,18 @@ impl Client {
     /// What the node says of the cluster.
     pub async fn view(&self) -> Value {
         self.get(path::CLUSTER).await.expect(200)
+    }
+
+    /// Waits until the node's verdict has a finding with this topic and these words. Returns the verdict.
+    pub async fn until_finding(&self, topic: &str, words: &str) -> Value {
+        let is_it =
+            |it: &Value| it["topic"] == topic && it["text"].as_str().unwrap().contains(words);
+        eventually(words, async || {
+            let verdict = self.view().await["verdict"].take();
+            let is_found = verdict["findings"].as_array().unwrap().iter().any(is_it);
+            is_found.then_some(verdict)
+        })
+        .await
     }
 
     pub async fn members(&self) -> Vec<Value> {

@@ -40,6 +40,7 @@ fn leader_that_nobody_has_answered_says_that_it_has_no_majority() {
         let ((), _cut) = tokio::join!(cluster.stop(old), cut);
         cluster.until_logged(new, "is not part of a majority").await;
         assert!(!cluster.log(new).contains("a majority answers"));
+        assert_eq!(cluster.at(new).metric("raft_is_leader").await, Some(0.0));
     });
 }
 

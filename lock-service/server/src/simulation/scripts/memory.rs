@@ -84,12 +84,36 @@ fn access_token_that_leaks_is_refused_and_others_work_on() {
 
         let admin = cluster.at(0);
         admin.acquire(&Acquire::new("job")).await.expect(200);
+        assert_eq!(
+            admin.until_finding("quota", "memory").await["can_grant"],
+            true
+        );
         let limit = admin.metric("palisade_table_memory_limit_bytes").await;
         assert_eq!(limit, Some(TABLE_BYTES));
         let quota = admin
             .metric("palisade_quota_used_ratio{quota=\"memory\"}")
             .await;
         assert!(quota > Some(0.99) && quota <= Some(1.0), "{quota:?}");
+    });
+}
+
+#[test]
+fn verdict_names_a_limit_that_refuses_every_new_lock() {
+    script(3, async |cluster| {
+        let client = cluster.at(0);
+        client
+            .post(path::SETTINGS, &json!({"leases_max": 2}))
+            .await
+            .expect(200);
+        let held = client.take("job", 2).await;
+        assert_eq!(
+            client.until_finding("locks", "leases_max").await["can_grant"],
+            false
+        );
+        client.release(&held[0]).await;
+        assert_eq!(client.view().await["verdict"]["can_grant"], true);
+        // The verdict has taken no room.
+        client.take("next", 1).await;
     });
 }
 
@@ -105,6 +129,8 @@ fn full_table_refuses_only_what_grows_and_recovers() {
         let (_, refusal) = fill(&client).await;
         refusal.expect_problem(503, "limit_reached");
         assert!(table_bytes(&client).await <= TABLE_BYTES);
+        let verdict = client.until_finding("locks", "bytes of memory").await;
+        assert_eq!(verdict["can_grant"], false);
 
         let update = json!({"lease": held.lease, "token": held.token, "value": "v".repeat(4_096)});
         for (path, body) in [

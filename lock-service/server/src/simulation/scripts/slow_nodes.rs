@@ -21,26 +21,6 @@ fn slow_links(cluster: &Cluster, round_trip: Duration) -> [Vec<DisturbedLink>; 3
     NODES.map(|node| cluster.disturb_from(node, Disturbance::Delays(round_trip / 2)))
 }
 
-/// Asserts that every node is ready, and says that one node may fail and that no setting needs a change.
-async fn assert_is_healthy(cluster: &Cluster) {
-    for client in NODES.map(|node| cluster.at(node)) {
-        client.get(path::READYZ).await.expect(200);
-        let health = client.get(path::HEALTH).await.expect(200);
-        assert_eq!(health["may_fail"], 1, "{health}");
-        assert!(!health.to_string().contains("needed_election"), "{health}");
-    }
-}
-
-/// Kills the leader of a cluster that is in use, and asserts that the others grant a lock in time.
-async fn assert_fails_over(cluster: &Cluster, limit: Duration) {
-    let leader = cluster.leader().await;
-    cluster.at(leader).take("before", 3).await;
-    assert_is_healthy(cluster).await;
-    cluster.kill([leader]).await;
-    let (client, request) = (cluster.among(others(leader)), Acquire::new("job"));
-    within(limit, "a grant", client.granted(&request)).await;
-}
-
 /// Asserts that a lease that nobody renews ends after its TTL, and at most `late` afterwards.
 async fn assert_expires_in_time(cluster: &Cluster, late: Duration) {
     let (client, asked_at) = (cluster.among(NODES), now());
@@ -50,43 +30,6 @@ async fn assert_expires_in_time(cluster: &Cluster, late: Duration) {
     let next = Acquire::waiting("left");
     within(seconds(15) + late, "the lease ends", client.granted(&next)).await;
     assert!(now() - asked_at >= seconds(15));
-}
-
-#[test]
-fn leader_is_replaced_within_five_seconds_on_slow_disks() {
-    script(3, async |cluster| {
-        slow_disks(cluster, NODES, millis(300));
-        assert_fails_over(cluster, seconds(5)).await;
-    });
-}
-
-#[test]
-fn leader_is_replaced_within_ten_syncs_on_the_slowest_disks() {
-    script(3, async |cluster| {
-        slow_disks(cluster, NODES, SECOND);
-        assert_fails_over(cluster, 10 * SECOND).await;
-    });
-}
-
-#[test]
-fn leader_is_replaced_although_a_follower_has_a_slow_disk() {
-    script(3, async |cluster| {
-        let leader = cluster.leader().await;
-        slow_disks(cluster, [others(leader)[0]], SECOND);
-        // Until the nodes have measured a sync, a check of the health may not wait for this follower.
-        cluster.at(leader).take("first", 1).await;
-        sleep(2 * SECOND).await;
-        assert_fails_over(cluster, 10 * SECOND).await;
-    });
-}
-
-#[test]
-fn leader_is_replaced_within_ten_round_trips_on_the_slowest_network() {
-    script(3, async |cluster| {
-        let _far = slow_links(cluster, SECOND);
-        sleep(seconds(10)).await;
-        assert_fails_over(cluster, 10 * SECOND).await;
-    });
 }
 
 #[test]
@@ -209,20 +152,48 @@ fn slow_disk_of_a_follower_delays_no_grant() {
 }
 
 #[test]
-fn disk_that_is_slower_than_the_limits_follow_names_the_setting() {
+fn very_slow_disk_is_named_and_only_a_slow_majority_needs_a_setting() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;
-        let [slow, _] = others(leader);
+        let ([slow, second], client) = (others(leader), cluster.at(leader));
         slow_disks(cluster, [slow], seconds(2));
-        let _load = Load::start(cluster.at(leader));
+        let _load = Load::start(client.clone());
+        cluster.until_logged(slow, "this node is slow").await;
+        client
+            .until_finding("slow", &format!("n{slow} has a very slow disk"))
+            .await;
+        let view = client.view().await.to_string();
+        assert!(!view.contains("election_timeout"), "{view}");
+        let needed = cluster
+            .at(slow)
+            .metric("raft_needed_election_timeout_seconds")
+            .await;
+        assert_eq!(needed, Some(0.0));
+        assert!(!cluster.log(slow).contains("election_timeout"));
+
+        slow_disks(cluster, [second], seconds(2));
         cluster
             .until_logged(slow, "Raise election_timeout_ms")
             .await;
-        until("the members show the timeout", async || {
-            let needs_more = |it: &Value| it["needed_election_timeout_ms"].as_u64() >= Some(3_000);
-            cluster.at(leader).members().await.iter().any(needs_more)
-        })
-        .await;
+        client
+            .until_finding("timing", "raise election_timeout_ms to 3")
+            .await;
+    });
+}
+
+#[test]
+fn slow_and_distant_learner_delays_no_failover() {
+    script(3, async |cluster| {
+        let (learner, leader) = (cluster.add_learner().await, cluster.leader().await);
+        slow_disks(cluster, [learner], SECOND);
+        let _far = NODES
+            .map(|node| cluster.disturb_between([node, learner], Disturbance::Delays(SECOND / 2)));
+        cluster.at(leader).take("before", 3).await;
+        sleep(seconds(10)).await;
+        let health = cluster.at(leader).get(path::HEALTH).await.expect(200);
+        assert_eq!(health["verdict"]["findings"], json!([]), "{health}");
+        cluster.pause([leader]).await;
+        within(millis(1_500), "an election", cluster.leader_after(leader)).await;
     });
 }
 

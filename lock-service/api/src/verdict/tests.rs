@@ -1,0 +1,111 @@
+use serde_json::{Value, json};
+
+use super::{NodeFacts, Verdict};
+use crate::{ClusterResponse, NodeId};
+
+type Change = fn(&mut ClusterResponse, &mut NodeFacts);
+
+const A: NodeId = NodeId(0xa);
+
+/// Judges a cluster that `a` leads and answers for. Each word is a member, from `a` on: how it is, or `-` and the members
+/// to which it cannot connect.
+fn judge(members: &str, change: Change) -> Verdict {
+    let id = |name: char| format!("00000000000{name}");
+    let members = Vec::from_iter(('a'..).zip(members.split(' ')).map(|(name, state)| {
+        let blocked = state.strip_prefix('-').unwrap_or_default().chars().map(id);
+        json!({
+            "node_id": id(name), "name": name, "http_address": "h:1", "peer_address": format!("{name}:1"),
+            "voter": state != "learner", "reachable": state != "down", "low_on_space": state == "full",
+            "sickness": (state.contains('_')).then_some(state), "cannot_connect_to": blocked.collect::<Value>(),
+        })
+    }));
+    let voters = || members.iter().filter(|it| it["voter"] == true);
+    let working = voters().filter(|it| it["reachable"] == true && it["sickness"].is_null());
+    let cluster = json!({
+        "cluster_id": "c0ffee00000000000000000000000000", "answered_by": id('a'), "term": 3, "members": members,
+        "leader": {"node_id": id('a'), "name": "a"}, "may_fail": working.count().checked_sub(voters().count() / 2 + 1),
+    });
+    let (mut cluster, mut facts) = (
+        serde_json::from_value(cluster).unwrap(),
+        NodeFacts::default(),
+    );
+    change(&mut cluster, &mut facts);
+    Verdict::new(&cluster, &facts)
+}
+
+const NOTHING: Change = |_, _| {};
+const NO_COMMITS: Change = |cluster, _| cluster.commits = Some(false);
+const NO_MEMORY: Change = |_, facts| facts.refusal = Some("no memory".to_owned());
+const SHORT_LEASE: Change =
+    |_, it| (it.needed_ttl_ms, it.shortest_ttl_ms) = ([(A, 20_000)].into(), Some(15_000));
+const JOINT: Change = |cluster, _| cluster.joint = true;
+
+#[test]
+#[rustfmt::skip]
+fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
+    let expired: Change = |_, facts| facts.tls_errors = [0xb, 0xc].map(|id| (NodeId(id), "expired".to_owned())).into();
+    // The members, what else is the case, `can_grant`, `may_fail`, and how each finding begins.
+    let table: [(&str, Change, bool, u32, &[&str]); 23] = [
+        ("ok ok ok", NOTHING, true, 1, &[]),
+        ("ok ok down", NOTHING, true, 0, &[]),
+        ("ok down down", NOTHING, false, 0, &["quorum lost: 1 of 3 voters answer"]),
+        ("down ok ok", NOTHING, false, 0, &["election running"]),
+        ("ok disk_hangs down", NOTHING, false, 0, &["quorum lost: 1 of 3 voters work", "sick b has a disk that hangs"]),
+        ("ok ok new_kind", NOTHING, true, 0, &["sick c is sick: new_kind"]),
+        ("ok ok ok", NO_COMMITS, false, 1, &["commits NO"]),
+        ("full full ok", NOTHING, true, 1, &["disk nearly full: a, b"]),
+        ("full full disk_hangs", NOTHING, false, 0, &["locks refused", "sick c", "disk nearly full"]),
+        ("ok ok ok", NO_MEMORY, false, 1, &["locks refused: no memory"]),
+        ("ok -a -a", NOTHING, true, 1, &["network b and c cannot open connections to a (a:1), though a can"]),
+        ("ok -c -b", NOTHING, true, 0, &["network b (b:1) and c (c:1) cannot reach each other"]),
+        ("ok ok ok -e -d", NOTHING, true, 2, &["network d"]),
+        ("ok -e -e -e -bcd", NOTHING, true, 1, &["network b", "network c", "network d"]),
+        ("-bc -ac -ab", expired, true, 0, &["tls a cannot open connections to b: expired", "tls a"]),
+        ("ok ok ok", |_, it| it.slow_members = [(A, 2_000)].into(), true, 1, &["slow a has a very slow disk"]),
+        ("ok ok ok", |it, _| it.members[0].needed_election_timeout_ms = Some(600), true, 1, &["timing"]),
+        ("ok ok ok", JOINT, true, 1, &["voters changing"]),
+        ("ok ok ok", |it, _| it.held_back_ms = Some(3_599_000), true, 1, &["grants none for another 60m"]),
+        ("ok ok ok", |_, it| it.is_overloaded = true, true, 1, &["load too high"]),
+        ("ok ok ok", |_, it| it.unfinished_upgrade = Some((8, 9)), true, 1, &["upgrade not finished"]),
+        ("ok ok ok", |_, it| it.used_up_quotas = vec!["memory"], true, 1, &["quota used up"]),
+        ("ok learner", NOTHING, true, 0, &[]),
+    ];
+    for (members, change, can_grant, may_fail, beginnings) in table {
+        let verdict = judge(members, change);
+        let found = (verdict.can_grant, verdict.may_fail, verdict.findings.len());
+        assert_eq!(found, (can_grant, may_fail, beginnings.len()), "{members}: {verdict:?}");
+        for (finding, beginning) in verdict.findings.iter().zip(beginnings) {
+            assert!(format!("{} {}", finding.topic, finding.text).starts_with(beginning), "{finding:?}");
+        }
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
+    let long_lease: Change = |_, it| (it.needed_ttl_ms, it.shortest_ttl_ms) = ([(A, 20_000)].into(), Some(20_000));
+    // The answer is for the first member.
+    let table: [(&str, Change, bool, &str); 17] = [
+        ("ok ok ok", NOTHING, true, "2 of 3 voters work"),
+        ("disk_hangs ok ok", NOTHING, true, "2 of 3 voters work"),
+        ("learner ok down", NOTHING, true, "learner"),
+        ("ok ok down", NOTHING, false, "c does not answer"),
+        ("ok disk_hangs ok", NOTHING, false, "b has a disk that hangs"),
+        ("ok ok learner", NOTHING, false, "two voters"),
+        ("ok learner learner", NOTHING, false, "only voter"),
+        ("ok full full", NOTHING, false, "nearly full"),
+        ("ok -c ok", NOTHING, true, "2 of 3 voters work"),
+        ("ok -c -b", NOTHING, false, "each other"),
+        ("disk_hangs ok down", NO_COMMITS, true, "grants no locks now"),
+        ("ok ok ok", NO_COMMITS, false, "grants no locks now"),
+        ("ok ok ok", JOINT, false, "changing"),
+        ("ok ok ok", NO_MEMORY, true, "2 of 3 voters work"),
+        ("ok ok ok", SHORT_LEASE, false, "a TTL of at least 20s, and a lease has 15s"),
+        ("down ok ok", |it, facts| { SHORT_LEASE(it, facts); it.leader.as_mut().unwrap().node_id = NodeId(0xb) }, true, "2 of 3"),
+        ("ok ok ok", long_lease, true, "the default TTL may not survive"),
+    ];
+    for (members, change, may_stop, words) in table {
+        let stop = &judge(members, change).stops[0];
+        assert!(stop.may_stop == may_stop && stop.reason.contains(words), "{members}: {stop:?}");
+    }
+}

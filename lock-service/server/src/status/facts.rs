@@ -1,0 +1,111 @@
+//! Collects what this node adds to the verdict on the cluster.
+
+use std::time::Duration;
+
+use lock_api::{LeaseId, LockName, Mode, NodeFacts, NodeId, Owner, RequestId};
+use lock_model::{
+    Acquire, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion, Refusal, Response,
+    Settings,
+};
+use raft_core::{ClusterView, Delay};
+
+use crate::cluster_clock::whole_ms;
+use crate::service::{MemoryLimit, Service};
+use crate::telemetry::metrics::quota_ratios;
+
+/// The memory of a lock and its lease, with an owner, metadata and a short value.
+const USUAL_LOCK_BYTES: u64 = 4_096;
+
+pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
+    let (node, table) = (service.node(), service.table());
+    let reports = || {
+        view.reports
+            .iter()
+            .map(|(id, report)| (NodeId(id.0), &report.progress.health))
+    };
+    let slow = reports().filter(|(_, health)| health.needed_election_timeout_ms.is_some());
+    let members = view.status.members.iter().map(|member| member.node);
+    let needed_ttls =
+        members.map(|id| (NodeId(id.0), whole_ms(ttl_for_stop(node.delay_without(id)))));
+    // The command line has this default, whatever the cluster's is.
+    let default_ttl_ms = table
+        .settings()
+        .ttl_default_ms
+        .min(Settings::default().ttl_default_ms);
+    let mut facts = NodeFacts {
+        refusal: try_acquire(&table, &service.memory_limit),
+        is_overloaded: node.is_overloaded(),
+        used_up_quotas: find_used_up_quotas(&table, &service.memory_limit),
+        tls_errors: node
+            .tls_errors()
+            .into_iter()
+            .map(|(id, why)| (NodeId(id.0), why))
+            .collect(),
+        slow_members: slow.map(|(id, health)| (id, health.sync_ms)).collect(),
+        unfinished_upgrade: table
+            .model_version()
+            .filter(|used| *used < ModelVersion::LATEST)
+            .map(|used| (used.into(), ModelVersion::LATEST.into())),
+        needed_ttl_ms: needed_ttls.filter(|(_, ms)| *ms > default_ttl_ms).collect(),
+        shortest_ttl_ms: None,
+    };
+    if !facts.needed_ttl_ms.is_empty() {
+        facts.shortest_ttl_ms = table.lease_summaries().map(|lease| lease.ttl_ms).min();
+    }
+    facts
+}
+
+/// The TTL that survives a planned stop, if the other voters have this delay. The factors come from the measurements of
+/// `failover_table.rs`, which also checks them.
+fn ttl_for_stop(delay: Delay) -> Duration {
+    Duration::from_secs(1) + 13 * delay.sync + 24 * delay.round_trip
+}
+
+fn find_used_up_quotas(table: &LockTable, memory_limit: &MemoryLimit) -> Vec<&'static str> {
+    let most_bytes = table.largest_memory_user().map_or(0, |(_, bytes)| bytes);
+    let lacks_memory = most_bytes + USUAL_LOCK_BYTES > memory_limit.access_token_bytes();
+    let full = quota_ratios(table)
+        .into_iter()
+        .filter(|(_, ratio)| *ratio >= 1.0);
+    full.map(|(name, _)| name)
+        .chain(lacks_memory.then_some("share of the memory"))
+        .collect()
+}
+
+/// Returns why a new lock would be refused. It tries one on a copy of the table, so that no limit can be forgotten here.
+fn try_acquire(table: &LockTable, memory_limit: &MemoryLimit) -> Option<String> {
+    let mut name = format!("{:032x}", rand::random::<u128>());
+    name.truncate(table.settings().name_max_bytes as usize);
+    let (lock, mode) = (LockName::new(name).ok()?, Mode::Exclusive);
+    let trial = Command::Acquire(Acquire {
+        lease: LeaseId(rand::random()),
+        request: RequestId::new("trial").ok()?,
+        body: BodyHash([0; 16]),
+        locks: vec![LockRequest { lock, mode }],
+        ttl_ms: None,
+        owner: Owner::default(),
+        wait_ms: 0,
+        value: None,
+        lock_delay_ms: 0,
+    });
+    let used = table.memory_bytes();
+    if let Some(max) = memory_limit
+        .table_bytes()
+        .filter(|max| used + USUAL_LOCK_BYTES > *max)
+    {
+        return Some(format!(
+            "the lock table uses {used} of the {max} bytes of memory that this node allows. Stop the program that leaks, force \
+             its locks, or give the nodes more memory"
+        ));
+    }
+    let (index, now) = (table.last_position().index + 1, table.clock());
+    match table.clone().apply(Entry { index, now }, &trial).response {
+        // The verdict knows of a restore already, and a short name may be taken.
+        Response::Refused(Refusal::RestoreHold { .. } | Refusal::LockHeld { .. }) => None,
+        Response::Refused(refusal @ Refusal::LimitReached { .. }) => Some(format!(
+            "{refusal}. Release locks that are not needed, or raise the limit"
+        )),
+        Response::Refused(refusal) => Some(refusal.to_string()),
+        _ => None,
+    }
+}
