@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::status::default_if_absent;
+    use crate::types::format::default_if_absent;
 
     fn refusal<T: Serialize + DeserializeOwned>(value: T) -> String {
         encode_readable(&value).unwrap_err().to_string()

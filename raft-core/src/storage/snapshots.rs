@@ -19,10 +19,10 @@ use tempfile::NamedTempFile;
 
 use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
-use crate::status::default_if_absent;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
 use crate::storage::unfinished_writes::UnfinishedWrites;
+use crate::types::format::default_if_absent;
 use crate::types::{FIRST_COMMAND_VERSION, SnapshotMeta, format};
 
 const MAGIC: &checksummed_file::Magic = b"PALISNAP";

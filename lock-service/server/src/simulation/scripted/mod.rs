@@ -19,6 +19,7 @@
 mod client;
 mod cluster;
 mod disks;
+mod real_client;
 
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 mod availability;
 mod dead_clients;
 mod failover;
+mod failover_table;
 mod health;
 mod jobs;
 mod late_copies;
