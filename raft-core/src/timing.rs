@@ -42,18 +42,21 @@ pub(crate) const DEFAULT_ELECTION_TIMEOUT: (Duration, Duration) =
 
 /// How slow a member, or the slowest of several, is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Delay {
+#[non_exhaustive]
+pub struct Delay {
+    /// The slowest of its last syncs of the log.
     pub sync: Duration,
+    /// The slowest of the last round trips to it.
     pub round_trip: Duration,
 }
 
 impl Delay {
-    pub fn total(self) -> Duration {
+    fn total(self) -> Duration {
         self.sync + self.round_trip
     }
 
     /// The slower sync, and the slower round trip.
-    pub fn or_slower(self, other: Self) -> Self {
+    pub(crate) fn or_slower(self, other: Self) -> Self {
         Self {
             sync: self.sync.max(other.sync),
             round_trip: self.round_trip.max(other.round_trip),

@@ -54,6 +54,7 @@ use crate::runtime::blocking;
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::log::LogStore;
+use crate::timing::Delay;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
 
@@ -299,12 +300,10 @@ impl RaftNode {
 
     /// How long one sync and one round trip take in the fastest working majority without `member`, as this node has
     /// just measured them. Elections and commits take a few times as long while that member is stopped.
-    pub fn delay_without(&self, member: NodeId) -> Duration {
+    pub fn delay_without(&self, member: NodeId) -> Delay {
         let (mut delays, view) = (self.liveness.timing.delays(), self.view());
         delays.0.retain(|node, _| view.sickness(*node).is_none());
-        delays
-            .of_fastest_majority(&view.status.membership.voters, Some(member))
-            .total()
+        delays.of_fastest_majority(&view.status.membership.voters, Some(member))
     }
 
     /// Whether so many proposals are in flight that one of [`Priority::Normal`] would be rejected now.

@@ -7,7 +7,7 @@ use lock_model::{
     Acquire, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion, Refusal, Response,
     Settings,
 };
-use raft_core::ClusterView;
+use raft_core::{ClusterView, Delay};
 
 use crate::cluster_clock::whole_ms;
 use crate::service::{MemoryLimit, Service};
@@ -55,10 +55,10 @@ pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
     facts
 }
 
-/// The TTL that survives a planned stop, if the other voters need `delay` for a sync and a round trip. It fits the
-/// handbook's table of failovers, as `failover_table.rs` checks.
-fn ttl_for_stop(delay: Duration) -> Duration {
-    Duration::from_secs(1) + 13 * delay
+/// The TTL that survives a planned stop, if the other voters have this delay. The factors fit the handbook's table of
+/// failovers, as `failover_table.rs` checks.
+fn ttl_for_stop(delay: Delay) -> Duration {
+    Duration::from_secs(1) + 13 * delay.sync + 18 * delay.round_trip
 }
 
 fn find_used_up_quotas(table: &LockTable, memory_limit: &MemoryLimit) -> Vec<&'static str> {

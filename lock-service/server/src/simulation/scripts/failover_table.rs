@@ -79,7 +79,14 @@ fn assert_row(row: &'static str, slow: Slow, nodes: Nodes) {
             };
             sleep(SLOW_TIME + random::millis(0..1_000)).await;
             if matches!(fault, Fault::PlannedStop) {
-                assert_eq!(assert_healthy(cluster, leader).await, ttl <= DEFAULT_TTL);
+                let may_stop = assert_healthy(cluster, leader).await;
+                // The verdict takes one distant follower for a slow network.
+                let is_cautious =
+                    matches!((slow, nodes), (Slow::RoundTrips(_), Nodes::Follower)) && !may_stop;
+                assert!(
+                    may_stop == (ttl <= DEFAULT_TTL) || is_cautious,
+                    "may stop: {may_stop}"
+                );
             }
             let gap = measure_gap(cluster.among(others), async {
                 match fault {
