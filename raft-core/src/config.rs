@@ -47,8 +47,8 @@ pub struct Config {
     pub bootstrap_until: Option<SystemTime>,
     /// How often a leader sends heartbeats. Default 50 ms.
     pub heartbeat_interval: Duration,
-    /// The minimum and the maximum time after which a follower without heartbeats starts an election. The follower
-    /// chooses a random time in this range. After a heartbeat, a follower rejects candidates for the maximum time.
+    /// The minimum and the maximum election timeout. After a heartbeat, a follower rejects candidates for the maximum, and
+    /// runs for election after the minimum more. It repeats a failed election after a random time in this range.
     /// Default 200 ms and 400 ms.
     ///
     /// These are the times on fast machines. The node measures syncs and round trips, and waits longer while they are

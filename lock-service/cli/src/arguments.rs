@@ -349,7 +349,7 @@ pub(crate) struct RequestArguments {
     #[arg(long, value_name = "M", requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: Option<u32>,
 
-    /// How long the lock stays held after the last renewal. Palisade renews it after a third of this
+    /// How long the lock stays held after the last renewal. Palisade renews it within a third of this
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
 

@@ -36,7 +36,7 @@ pub struct Attempt {
     pub previous: Option<RunState>,
 }
 
-/// The locks that one request acquired. The client renews them in the background, after a third of their TTL.
+/// The locks that one request acquired. The client renews them in the background, within a third of their TTL.
 ///
 /// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. But a paused process cannot be
 /// told in time. So every use of the guard also reads the clock: [`LockGuard::token`] fails after the local deadline,

@@ -149,8 +149,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The network or the disks are too slow for the election timeout. Elections and requests can fail.
-          description: Raise `election_timeout_ms` on all nodes, so that it is {{ $value | humanizeDuration }}.
+          summary: A majority of the nodes is too slow for the election timeout. Elections and requests can fail.
+          description: Raise `election_timeout_ms` on all nodes to {{ $value | humanizeDuration }}, until they are fast again.
 
       - alert: PalisadeDiskNearlyFull
         expr: raft_free_space_bytes < 2 * raft_free_space_floor_bytes

@@ -121,14 +121,17 @@ impl Judge<'_> {
             found.extend(describe_trouble(member).map(|text| warning("sick", text, &[member])));
         }
         for member in &self.members {
-            if let Some(sync_ms) = self.facts.slow_members.get(&member.node_id) {
-                let text = format!(
-                    "{} has a very slow disk or network, and a sync takes {sync_ms} ms there. Repair or replace it: \
-                     elections and requests that need it can fail",
-                    member.name
-                );
-                found.push(warning("slow", text, &[member]));
-            }
+            let name = &member.name;
+            let text = match self.facts.slow_members.get(&member.node_id) {
+                None => continue,
+                Some(sync_ms @ 1_000..) => format!(
+                    "{name} has a very slow disk: a sync takes {sync_ms} ms. Repair or replace it"
+                ),
+                Some(_) => format!(
+                    "{name} measures very slow round trips to other members. Check the network"
+                ),
+            };
+            found.push(warning("slow", text, &[member]));
         }
         let slow = select(&self.voters, |it| it.needed_election_timeout_ms.is_some());
         if let Some(needed_ms) = slow

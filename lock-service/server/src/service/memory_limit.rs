@@ -59,7 +59,7 @@ impl MemoryLimit {
     }
 
     /// Returns how many bytes the command would add, or why the table has no room for them.
-    fn check(&self, table: &LockTable, command: &Command) -> Result<u64, Failure> {
+    pub fn check(&self, table: &LockTable, command: &Command) -> Result<u64, Failure> {
         let Some(Growth { bytes, principal }) = table.growth(command) else {
             return Ok(0);
         };

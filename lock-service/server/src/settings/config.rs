@@ -171,8 +171,8 @@ pub struct ServeArgs {
     pub snapshot_after_bytes: Option<u64>,
 
     /// On fast machines, a leader that hangs is replaced after three to four times this value. The nodes wait longer by
-    /// themselves while disks or networks are slow. Increase the value only if `palisade status` says so. Allowed values
-    /// are 50 to 60000. Use the same value on every node [default: 200]
+    /// themselves while disks or networks are slow. Increase the value only if `palisade status` says so, and lower it
+    /// again afterwards. Allowed values are 50 to 60000. Use the same value on every node [default: 200]
     #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub election_timeout_ms: Option<u64>,
 

@@ -1,20 +1,21 @@
 //! Collects what this node adds to the verdict on the cluster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_api::{LeaseId, LockName, Mode, NodeFacts, NodeId, Owner, RequestId};
+use lock_api::{LeaseId, LockName, LockValue, Mode, NodeFacts, NodeId, Owner, RequestId};
 use lock_model::{
     Acquire, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion, Refusal, Response,
     Settings,
 };
-use raft_core::{ClusterView, Delay};
+use raft_core::{ClusterView, Delay, RaftNode};
 
 use crate::cluster_clock::whole_ms;
 use crate::service::{MemoryLimit, Service};
 use crate::telemetry::metrics::quota_ratios;
 
-/// The memory of a lock and its lease, with an owner, metadata and a short value.
-const USUAL_LOCK_BYTES: u64 = 4_096;
+/// Most locks have an owner, metadata or a value. The trial has a value of this size instead.
+const TRIAL_VALUE_BYTES: u64 = 2_048;
 
 pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
     let (node, table) = (service.node(), service.table());
@@ -24,14 +25,6 @@ pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
             .map(|(id, report)| (NodeId(id.0), &report.progress.health))
     };
     let slow = reports().filter(|(_, health)| health.needed_election_timeout_ms.is_some());
-    let members = view.status.members.iter().map(|member| member.node);
-    let needed_ttls =
-        members.map(|id| (NodeId(id.0), whole_ms(ttl_for_stop(node.delay_without(id)))));
-    // The command line has this default, whatever the cluster's is.
-    let default_ttl_ms = table
-        .settings()
-        .ttl_default_ms
-        .min(Settings::default().ttl_default_ms);
     let mut facts = NodeFacts {
         refusal: try_acquire(&table, &service.memory_limit),
         is_overloaded: node.is_overloaded(),
@@ -46,13 +39,36 @@ pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
             .model_version()
             .filter(|used| *used < ModelVersion::LATEST)
             .map(|used| (used.into(), ModelVersion::LATEST.into())),
-        needed_ttl_ms: needed_ttls.filter(|(_, ms)| *ms > default_ttl_ms).collect(),
+        needed_ttl_ms: find_needed_ttls(node, view, &table),
         shortest_ttl_ms: None,
     };
     if !facts.needed_ttl_ms.is_empty() {
         facts.shortest_ttl_ms = table.lease_summaries().map(|lease| lease.ttl_ms).min();
     }
     facts
+}
+
+/// Returns the TTL that survives the stop of a member, where the default does not.
+fn find_needed_ttls(
+    node: &RaftNode,
+    view: &ClusterView,
+    table: &LockTable,
+) -> BTreeMap<NodeId, u64> {
+    // The command line has the built-in default, whatever the cluster's is.
+    let default_ms = table
+        .settings()
+        .ttl_default_ms
+        .min(Settings::default().ttl_default_ms);
+    let members = view.status.members.iter().map(|member| member.node);
+    let needed =
+        Vec::from_iter(members.map(|id| (id, whole_ms(ttl_for_stop(node.delay_without(id))))));
+    // A follower's stop causes no election. It matters only if it leaves a slow majority where there was a fast one.
+    let has_fast_majority = needed.iter().any(|(_, ms)| *ms <= default_ms);
+    let matters = |id| has_fast_majority || view.status.progress.leader == Some(id);
+    let too_long = needed
+        .into_iter()
+        .filter(|(id, ms)| *ms > default_ms && matters(*id));
+    too_long.map(|(id, ms)| (NodeId(id.0), ms)).collect()
 }
 
 /// The TTL that survives a planned stop, if the other voters have this delay. The factors fit the handbook's table of
@@ -63,7 +79,7 @@ fn ttl_for_stop(delay: Delay) -> Duration {
 
 fn find_used_up_quotas(table: &LockTable, memory_limit: &MemoryLimit) -> Vec<&'static str> {
     let most_bytes = table.largest_memory_user().map_or(0, |(_, bytes)| bytes);
-    let lacks_memory = most_bytes + USUAL_LOCK_BYTES > memory_limit.access_token_bytes();
+    let lacks_memory = most_bytes + 2 * TRIAL_VALUE_BYTES > memory_limit.access_token_bytes();
     let full = quota_ratios(table)
         .into_iter()
         .filter(|(_, ratio)| *ratio >= 1.0);
@@ -77,6 +93,7 @@ fn try_acquire(table: &LockTable, memory_limit: &MemoryLimit) -> Option<String> 
     let mut name = format!("{:032x}", rand::random::<u128>());
     name.truncate(table.settings().name_max_bytes as usize);
     let (lock, mode) = (LockName::new(name).ok()?, Mode::Exclusive);
+    let value_bytes = TRIAL_VALUE_BYTES.min(table.settings().value_max_bytes);
     let trial = Command::Acquire(Acquire {
         lease: LeaseId(rand::random()),
         request: RequestId::new("trial").ok()?,
@@ -85,18 +102,11 @@ fn try_acquire(table: &LockTable, memory_limit: &MemoryLimit) -> Option<String> 
         ttl_ms: None,
         owner: Owner::default(),
         wait_ms: 0,
-        value: None,
+        value: LockValue::new("v".repeat(value_bytes as usize)).ok(),
         lock_delay_ms: 0,
     });
-    let used = table.memory_bytes();
-    if let Some(max) = memory_limit
-        .table_bytes()
-        .filter(|max| used + USUAL_LOCK_BYTES > *max)
-    {
-        return Some(format!(
-            "the lock table uses {used} of the {max} bytes of memory that this node allows. Stop the program that leaks, force \
-             its locks, or give the nodes more memory"
-        ));
+    if let Err(failure) = memory_limit.check(table, &trial) {
+        return Some(format!("a trial has failed, because {}", failure.0.detail));
     }
     let (index, now) = (table.last_position().index + 1, table.clock());
     match table.clone().apply(Entry { index, now }, &trial).response {

@@ -58,6 +58,14 @@ pub const fn millis(count: u64) -> Duration {
 
 /// Runs `story` on a new cluster of one or three nodes, which are ready and have the default settings.
 pub fn script(nodes: usize, story: impl AsyncFnOnce(&Cluster) + Send + 'static) {
+    script_with_seeds(seeds(CASES), nodes, story);
+}
+
+pub fn script_with_seeds(
+    seeds: impl Iterator<Item = u64>,
+    nodes: usize,
+    story: impl AsyncFnOnce(&Cluster) + Send + 'static,
+) {
     if is_child() {
         return run_child(async move |world| {
             let cluster = Cluster::begin(world, nodes).await;
@@ -66,7 +74,7 @@ pub fn script(nodes: usize, story: impl AsyncFnOnce(&Cluster) + Send + 'static) 
     }
     // The test runner names each thread after its test.
     let thread = std::thread::current();
-    let runs = run_seeds(thread.name().unwrap(), seeds(CASES)).for_each(async |run| {
+    let runs = run_seeds(thread.name().unwrap(), seeds).for_each(async |run| {
         println!("seed {}", run.seed);
         run.assert_passed();
     });
