@@ -852,14 +852,13 @@ function health() {
   if (!verdict) return ['quiet', `${leader ? `${leader.name} leads` : 'No node leads'}. This node has an older version, and cannot say more.`];
   const silent = cluster.members.filter((member) => !member.reachable && !member.diverged);
   const time = (member) => duration(performance.now() - (state.silentSince.get(member.node_id) ?? performance.now()));
-  const lines = [
-    ...silent.map((member) => h('div', null, `${member.name} has not answered for ${time(member)}.`)),
-    ...verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic), ` ${text}`)),
-  ];
-  if (!verdict.can_grant) return ['bad', [h('div', null, 'No new lock is granted.'), ...lines]];
-  if (lines.length > 0) {
-    const spare = verdict.may_fail === 0 ? 'If one more node fails, nobody can acquire, renew or release a lock.' : `${count(verdict.may_fail, 'more node', 'more nodes')} may fail.`;
-    return ['warn', [...lines, h('div', null, spare)]];
+  const sentences = silent.map((member) => `${member.name} has not answered for ${time(member)}. `);
+  const findings = verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic), ` ${text}`));
+  if (!verdict.can_grant) return ['bad', [...sentences, 'No new lock is granted.', ...findings]];
+  if (silent.length + findings.length > 0) {
+    const last = `If one ${silent.length > 0 ? 'more' : 'node'} fails, nobody can acquire, renew or release a lock.`;
+    const spare = verdict.may_fail === 0 ? last : `${count(verdict.may_fail, 'more node', 'more nodes')} may fail.`;
+    return ['warn', [...sentences, spare, ...findings]];
   }
   if (verdict.voters === 1) return ['good', `${leader.name} works. It is alone: if it fails, locks stop.`];
   return ['good', `All ${cluster.members.length} nodes work. ${leader.name} leads.`];
