@@ -137,6 +137,6 @@ fires() {
 
 # has_scraped NODE
 has_scraped() {
-    curl --silent http://127.0.0.1:9090/api/v1/query --data-urlencode "query=up{instance='${ADDRESS[$1]}:7101'} == 1" |
+    curl --silent http://127.0.0.1:9090/api/v1/query --data-urlencode "query=up{job='palisade',instance='${ADDRESS[$1]}:7101'} == 1" |
         jq --exit-status '.data.result[0]' >/dev/null
 }
