@@ -325,7 +325,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // which would cost each election two more syncs. So that flag is written with the winner's first entries. A
         // node that restarts without it only knows no leader yet.
         let stored = self.shared.state.read().vote;
-        let is_stored = stored.is_some_and(|stored| stored.leader_id() == vote.leader_id());
+        // A vote also tells openraft that all earlier writes are durable.
+        let is_stored = stored.is_some_and(|stored| stored.leader_id() == vote.leader_id())
+            && self.writer.backlog.jobs() == 0;
         if !is_stored {
             self.run_job(Job::Vote(*vote)).await?;
         }
