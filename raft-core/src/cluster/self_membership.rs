@@ -336,13 +336,17 @@ impl SelfMembership {
         if self.coordinator.liveness.hears_leader() {
             return None;
         }
-        let given = self.initial_contacts().into_iter();
+        // An initial member can be removed before its first entry arrives.
+        let given = match membership.version {
+            Some(_) => self.initial_contacts(),
+            None => self.bootstrap.members_to_join(),
+        };
         let asked = membership
             .members
             .iter()
             .filter(|(node, _)| **node != me)
             .map(|(node, member)| (Some(*node), member.peer_address.clone()))
-            .chain(given.map(|address| (None, address)));
+            .chain(given.into_iter().map(|address| (None, address)));
         let limit = self.coordinator.timing().allow(REMOVAL_TIMEOUT);
         let answers = ask_for_memberships(&self.coordinator.dialer, asked, limit);
         answers
