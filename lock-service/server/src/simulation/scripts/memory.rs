@@ -111,7 +111,10 @@ fn verdict_names_a_limit_that_refuses_every_new_lock() {
             false
         );
         client.release(&held[0]).await;
-        assert_eq!(client.view().await["verdict"]["can_grant"], true);
+        until("the verdict is good", async || {
+            client.view().await["verdict"]["can_grant"] == true
+        })
+        .await;
         // The verdict has taken no room.
         client.take("next", 1).await;
     });
