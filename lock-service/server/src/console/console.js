@@ -10,7 +10,6 @@ const MAX_EVENTS = 200;
 /** Holders and waiting requests that are shown of one lock. */
 const MAX_HOLDERS = 10;
 const MAX_WAITING = 100;
-const MAX_JOBS = 200;
 /** More events a second than this are not followed one by one: the page then reads the state every 2 s. */
 const MAX_EVENT_RATE = 100;
 const BUSY_MS = 30000;
@@ -53,6 +52,7 @@ function h(tag, properties, ...children) {
     if (name.startsWith('on')) element[name] = value;
     else if (name === 'width') element.style.width = value;
     else if (name === 'grow') element.style.flexGrow = value;
+    else if (name === 'title') element.title = printable(value);
     else element.setAttribute(name, value === true ? '' : value);
   }
   const shown = children.flat(2).filter((child) => child !== null && child !== undefined && child !== false);
@@ -223,27 +223,10 @@ async function getHistory() {
 
 /** Reads about jobs. A node of an older version does not know these routes, and the result is `null`. */
 function getIfKnown(path) {
-  return get(`${path}&consistency=stale`).catch((error) => {
+  return get(path).catch((error) => {
     if (error.status === 404) return null;
     throw error;
   });
-}
-
-/** The first locks with a history whose names begin with the search, as far as the token may read them. */
-async function getJobs() {
-  const text = searched();
-  const readable = state.status.caller?.read ?? [''];
-  const narrowed = new Set(readable.map((prefix) => (text.startsWith(prefix) ? text : prefix)).filter((prefix) => prefix.startsWith(text)));
-  const prefixes = [...narrowed].filter((prefix, _, all) => !all.some((other) => other !== prefix && prefix.startsWith(other)));
-  const rows = [];
-  for (const prefix of prefixes.sort()) {
-    // One more than is shown tells whether there are more.
-    const page = await getIfKnown(`/v1/histories?prefix=${encode(prefix)}&page_size=${MAX_JOBS + 1 - rows.length}`);
-    if (!page) return { rows, isUnknown: true };
-    rows.push(...page.histories.map((job) => ({ ...job, unix_ms: page.unix_ms, at: page.at })));
-    if (page.next_cursor || rows.length > MAX_JOBS) return { rows: rows.slice(0, MAX_JOBS), hasMore: true };
-  }
-  return { rows };
 }
 
 // Events
@@ -357,12 +340,17 @@ const VIEWS = {
       [...answer.holders, ...answer.queue].forEach(remember);
       const inspect = (holder) => get(`/v1/leases/${holder.lease_id}?consistency=stale`).catch(() => null);
       answer.leases = await Promise.all(answer.holders.slice(0, MAX_HOLDERS).map(inspect));
-      answer.history = await getIfKnown(`/v1/history?lock=${encode(name)}`);
+      answer.history = await getIfKnown(`/v1/history?lock=${encode(name)}&consistency=stale`);
       return answer;
     },
     draw: drawLock,
   },
-  jobs: { title: 'Jobs', every: 5000, load: getJobs, draw: drawJobs },
+  jobs: {
+    title: 'Jobs',
+    every: 5000,
+    load: async () => await getIfKnown(`/console/jobs?text=${encode(searched())}`) ?? { rows: [], isUnknown: true },
+    draw: drawJobs,
+  },
   leases: {
     title: 'Leases',
     every: 3000,
@@ -383,6 +371,15 @@ const VIEWS = {
   },
   cluster: { title: 'Cluster', every: 5000, load: getHistory, draw: drawCluster },
 };
+VIEWS.job = VIEWS.lock;
+
+/** The list to which the page of one thing belongs. */
+const LISTS = { lock: '', job: 'jobs', lease: 'leases' };
+
+function backLink() {
+  const list = LISTS[route().name];
+  return h('a', { class: 'back', href: `#/${list}` }, `← ${VIEWS[list].title}`);
+}
 
 function route() {
   const [, kind = '', ...rest] = location.hash.split('/');
@@ -526,8 +523,11 @@ function drawLock(data, name) {
     h('p', { class: 'warn' }, `Nobody ${holder ? 'else ' : ''}can get it for another ${duration(left(data.delay.remaining_ms, data.at))}: it is ${DELAYS[data.delay.reason]}.`),
     mayFree(name) && !holder && data.delay.reason !== 'restored' && h('button', { onclick: () => endDelay(name) }, 'End this delay…'),
   ];
+  // The history already tells when its holds began and ended.
+  const recorded = new Set(data.history?.holds.map((hold) => hold.token));
+  const events = state.events.filter((event) => event.type === 'updated' || !recorded.has(event.token));
   return [
-    h('a', { class: 'back', href: '#/' }, '← Locks'),
+    backLink(),
     h('h1', { class: 'name' }, name),
     h('p', null, state.notice?.lock === name && h('span', { role: 'status' }, state.notice.text, ' '), ...summary),
     delay,
@@ -540,71 +540,112 @@ function drawLock(data, name) {
       data.queue_length > queue.length && h('p', { class: 'quiet' }, `The first ${queue.length} are shown.`),
     ],
     ...drawHistory(data.history),
-    h('h2', null, 'Recent events'),
-    eventTable(false),
+    (events.length > 0 || recorded.size === 0) && [h('h2', null, recorded.size > 0 ? 'Other recent events' : 'Recent events'), eventTable(events, false)],
   ];
 }
 
-/** The ends of a hold without a result, in the words of `palisade history`. */
+/** The ends of a hold without a result, in the words of `palisade history`. A colon comes before the reason. */
 const ENDS = new Map([
-  ['cancel', 'cancelled before it began'],
+  ['cancel', 'cancelled: before it began'],
   ['lease_expired', 'unfinished: the lease expired'],
   ['lease_forced', 'unfinished: released by force'],
   ['lease_revoked_by_id', 'unfinished: released by force'],
   ['restored', 'unfinished: the cluster was restored'],
 ]);
 
+/** How a hold has ended, in short, and why. */
 function holdResult(hold) {
-  const released = `${hold.run ? 'unfinished: stopped, or ' : ''}released without a result`;
-  const text = hold.result ?? (hold.end ? ENDS.get(hold.end) ?? released : 'running');
-  const colour = { succeeded: 'good', failed: 'bad' }[hold.result] ?? (text.startsWith('unfinished') && 'warn');
-  return [h('span', { class: colour }, text), hold.message && `: ${hold.message}`];
+  const released = hold.run ? `unfinished${hold.note ? '' : ': stopped, or released without a result'}` : 'released: without a result';
+  const end = hold.end === 'cancel' && hold.note ? 'not started' : ENDS.get(hold.end) ?? released;
+  const [word, cause] = (hold.result ?? (hold.end ? end : 'running')).split(': ');
+  const colour = { succeeded: 'good', failed: 'bad', 'not started': 'bad', unfinished: 'warn' }[word];
+  return [h('span', { class: colour }, word), [cause, hold.message, hold.note].filter(Boolean).join('; ')];
 }
 
 /** The age of a date by the clock of the node that sent the answer, so that the browser's clock does not matter. */
-const age = (unixMs, answer) => ago(since(answer.unix_ms - unixMs, answer.at));
+const age = (unixMs, answer) => since(answer.unix_ms - unixMs, answer.at);
+
+/** Text that stays on one line. If it is cut, its title has the rest. */
+const oneLine = (classes, text) => text && h('div', { class: `line ${classes}`, title: text }, text);
+
+/** Whether a job is on time, or nothing if it has no schedule. */
+function timeliness(job, answer) {
+  if (job.hanging) return h('b', { class: 'bad' }, 'hanging');
+  if (job.overdue) return h('b', { class: 'bad' }, `overdue for ${duration(age(job.due_unix_ms, answer))}`);
+  if (job.retired) return 'retired';
+  return job.due_unix_ms && `due in ${duration(-age(job.due_unix_ms, answer))}`;
+}
 
 function drawHistory(history) {
   if (!history?.holds.length) return [];
-  const success = history.last_success;
-  const row = (hold) => h('tr', null,
-    h('td', { class: 'whole' }, date(hold.began_unix_ms)),
-    h('td', { class: 'name', 'data-label': hold.run && 'run' }, hold.run),
-    h('td', { 'data-label': hold.attempt && 'attempt' }, hold.attempt?.toString()),
-    h('td', null, hold.owner || '(no name)'),
-    h('td', { class: 'name whole', 'data-label': 'fencing token' }, String(hold.token)),
-    h('td', { class: 'number' }, hold.duration_ms < 1000 ? `${hold.duration_ms} ms` : duration(hold.duration_ms)),
-    h('td', null, holdResult(hold)));
-  const titles = ['Began', 'Run', 'Attempt', 'Owner', 'Fencing token', 'Duration', 'Result'];
+  const success = history.last_success?.ended_unix_ms;
+  const timely = timeliness(history, history);
+  const wholeDate = (unixMs) => h('span', { class: 'whole' }, date(unixMs));
+  const titles = ['Began', 'Result', 'Run', 'Attempt', 'Owner', 'Fencing token', 'Duration'];
+  const wideRow = (kind, text) => h('tr', { class: kind }, h('td', null), h('td', { colspan: titles.length - 1 }, text));
+  const rows = (hold) => {
+    const [word, why] = holdResult(hold);
+    return [
+      h('tr', null,
+        h('td', { class: 'whole' }, date(hold.began_unix_ms)),
+        h('td', { class: 'whole' }, word),
+        h('td', { 'data-label': hold.run && 'run' }, oneLine('name', hold.run)),
+        h('td', { 'data-label': hold.attempt && 'attempt' }, hold.attempt?.toString()),
+        h('td', { class: 'owner' }, oneLine('', hold.owner || '(no name)')),
+        h('td', { class: 'name whole', 'data-label': 'fencing token' }, String(hold.token)),
+        h('td', { class: 'number' }, hold.duration_ms < 1000 ? `${hold.duration_ms} ms` : duration(hold.duration_ms))),
+      why && wideRow('reason', why),
+      hold.follows_missed_run && wideRow('gap', h('b', { class: 'bad' }, 'One or more runs were missed here.')),
+    ].filter(Boolean);
+  };
   return [
     h('h2', null, 'History'),
-    h('p', null, success ? `It last succeeded ${age(success.ended_unix_ms, history)}, on ${date(success.ended_unix_ms)}.` : 'It has no recorded success.'),
-    h('table', { class: 'fold history' },
+    h('p', null, success ? [`It last succeeded ${ago(age(success, history))}, on `, wholeDate(success), '.'] : 'It has no recorded success.',
+      timely && [' It is ', timely, history.due_unix_ms && [' (deadline: ', wholeDate(history.due_unix_ms), ')'], '.']),
+    h('div', { class: 'history' }, h('table', { class: 'fold' },
       h('thead', null, h('tr', null, titles.map((title) => h('th', { class: title === 'Duration' && 'number' }, title)))),
-      h('tbody', null, history.holds.map(row))),
+      h('tbody', null, history.holds.map(rows)))),
   ];
 }
 
+/** What the marks of runs mean. Each has its own shape. */
+const MARKS = { succeeded: 'succeeded', failed: 'failed', unfinished: 'unfinished', running: 'running', released: 'released without a result', missed: 'missed, once or more' };
+
+function mark({ state: kind, run, began_unix_ms: began }) {
+  return h('span', { class: `mark ${kind}`, role: 'img', title: [MARKS[kind] ?? kind, run && `run ${run}`, began && `began ${date(began)}`].filter(Boolean).join(', ') });
+}
+
 function drawJobs(data) {
-  const row = (job) => h('tr', { class: 'link' },
-    h('td', null, lockLink(job.lock)),
-    h('td', { class: 'whole', 'data-label': 'last success:' }, job.last_success_unix_ms ? age(job.last_success_unix_ms, job) : 'never'),
-    h('td', { class: 'whole', 'data-label': job.last_hold && 'last hold:' }, job.last_hold && date(job.last_hold.began_unix_ms)),
-    h('td', null, job.last_hold && holdResult(job.last_hold)));
+  const lastHold = (hold) => {
+    const [word, why] = holdResult(hold);
+    const when = hold.end ? ago(age(hold.ended_unix_ms, data)) : `for ${duration(since(hold.duration_ms, data.at))}`;
+    return h('div', { class: 'line', title: why }, word, ` ${when}`, why && `: ${why}`);
+  };
+  // Marks and cut lines lie above the row's link, or their titles would not show.
+  const onclick = (event) => event.target.closest('a') || event.currentTarget.querySelector('a').click();
+  const row = ({ job, job: { last_hold: hold, last_success_unix_ms: success }, runs }) => h('tr', { class: 'link', onclick },
+    h('td', null, h('a', { href: `#/job/${encode(job.lock)}`, class: 'name' }, job.lock), oneLine('quiet', hold?.owner)),
+    h('td', { class: 'whole' }, runs.map(mark), h('div', { class: 'quiet' }, success ? `last success ${ago(age(success, data))}` : 'no success')),
+    h('td', null, h('div', { class: 'quiet' }, timeliness(job, data)), hold && hold.result !== 'succeeded' && lastHold(hold)));
+  const troubles = ['hanging', 'overdue', 'failed'].filter((kind) => data[kind] > 0);
   return [
-    h('div', { class: 'search' }, searchField('beginning of a lock’s name')),
+    h('div', { class: 'search' }, searchField('lock or last owner'),
+      data.all > 0 && h('div', { class: 'counts' }, count(data.all, 'job', 'jobs'), troubles.map((kind) => h('b', { class: 'bad' }, `${data[kind].toLocaleString('en')} ${kind}`)))),
     data.rows.length > 0
-      ? h('table', { class: 'fold' },
-        h('thead', null, h('tr', null, ['Lock', 'Last success', 'Last hold', 'Result'].map((title) => h('th', null, title)))),
-        h('tbody', null, data.rows.map(row)))
+      ? [
+        h('p', { class: 'legend quiet' }, Object.entries(MARKS).map(([kind, meaning]) => h('span', null, h('span', { class: `mark ${kind}` }), ` ${meaning}`))),
+        h('table', { class: 'fold jobs' },
+          h('thead', null, h('tr', null, ['Lock and last owner', 'Last runs, oldest first', 'State'].map((title) => h('th', null, title)))),
+          h('tbody', null, data.rows.map(row))),
+      ]
       : h('div', { class: 'empty' }, emptyJobs(data)),
-    data.hasMore && h('p', { class: 'quiet' }, `The first ${data.rows.length} are shown. Type the beginning of a name to narrow the list.`),
+    restCount(data.all, data.rows.length),
   ];
 }
 
 function emptyJobs(data) {
-  if (data.isUnknown) return 'This node has an older version, which keeps no histories.';
-  if (searched()) return `No lock with a history begins with “${searched()}”.`;
+  if (data.isUnknown) return 'This node has an older version, and cannot list the jobs.';
+  if (searched()) return `No job’s lock or last owner contains “${searched()}”.`;
   return [h('p', null, 'No lock has a history.'), h('p', null, 'To see one here: ', h('code', null, 'palisade lock demo --record -- true'))];
 }
 
@@ -701,7 +742,7 @@ function drawLease(data) {
   const alive = renewal(data, data.at);
   const metadata = Object.entries(data.metadata ?? {}).map(([key, value]) => `${key}: ${value}`).join('\n');
   return [
-    h('a', { class: 'back', href: '#/leases' }, '← Leases'),
+    backLink(),
     h('h1', null, owner(data.owner)),
     h('div', { class: 'cards' }, h('div', { class: 'card' },
       h('div', { class: 'top' }, h('b', null, 'Lease'), h('span', { class: mood(alive) }, alive.text)),
@@ -729,12 +770,12 @@ const EVENTS = {
   updated: (who, lock) => (lock === 'it' ? [who, ' changed its value'] : [who, ' changed the value of ', lock]),
 };
 
-function eventTable(withLocks) {
+function eventTable(events, withLocks) {
   if (withLocks && isBusy()) {
     return h('p', { class: 'quiet' }, 'More happens than can be shown. The page tries again in a few seconds.');
   }
-  if (state.events.length === 0) return h('p', { class: 'quiet' }, 'No recent events. New ones appear here by themselves.');
-  const firstUndated = state.events.findIndex((event) => !event.unix_ms);
+  if (events.length === 0) return h('p', { class: 'quiet' }, 'No recent events. New ones appear here by themselves.');
+  const firstUndated = events.findIndex((event) => !event.unix_ms);
   const row = (event, place) => {
     const who = state.owners.get(event.lease_id) ?? `Lease ${shortId(event.lease_id)}`;
     const lock = withLocks ? lockLink(event.lock) : 'it';
@@ -743,7 +784,7 @@ function eventTable(withLocks) {
       h('td', { class: 'time quiet' }, event.unix_ms ? date(event.unix_ms) : place === firstUndated && 'earlier'),
       h('td', { class: alarming ? 'warn' : '' }, (EVENTS[event.type] ?? (() => [`${event.type}: `, who, ' ', lock]))(who, lock, event)));
   };
-  return h('table', { class: 'events' }, h('tbody', null, state.events.map(row)));
+  return h('table', { class: 'events' }, h('tbody', null, events.map(row)));
 }
 
 function drawEvents() {
@@ -751,7 +792,7 @@ function drawEvents() {
   return [
     h('div', { class: 'search' }, searchField('beginning of a lock’s name')),
     prefixes.length > 1 && !searched() && h('p', { class: 'quiet' }, `These are the events of ${prefixes[0]}. You may also read ${prefixes.slice(1).join(', ')}.`),
-    eventTable(true),
+    eventTable(state.events, true),
   ];
 }
 
@@ -902,7 +943,7 @@ function draw() {
   const { name, subject, view } = route();
   document.title = [subject || view.title, 'Palisade'].join(' · ');
   if (state.needsToken) return update(document.body, [signIn()]);
-  const tab = (to) => h('a', { href: `#/${to}`, 'aria-current': { lock: '', lease: 'leases' }[name] === to || name === to ? 'page' : null }, VIEWS[to].title);
+  const tab = (to) => h('a', { href: `#/${to}`, 'aria-current': (LISTS[name] ?? name) === to ? 'page' : null }, VIEWS[to].title);
   const [colour, sentence] = health();
   const moved = movedFrom();
   const answer = state.answers.get(location.hash);
@@ -991,8 +1032,8 @@ document.onkeydown = (event) => {
   }
   if (event.key === 'Escape' && !isTyping) document.querySelector('a.back')?.click();
 };
-// Ages and countdowns.
+// Ages and countdowns. The thousands of marks of the jobs are too many to draw each second.
 setInterval(() => {
-  if (!document.hidden && !state.needsToken) draw();
+  if (!document.hidden && !state.needsToken && route().name !== 'jobs') draw();
 }, 1000);
 refresh();
