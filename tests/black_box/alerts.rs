@@ -24,7 +24,7 @@ const DASHBOARD: &str = include_str!("../../lock-service/deploy/grafana/palisade
 /// Only nodes that serve HTTPS export this metric, and the nodes of these tests do not.
 const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
 /// Only `/metrics/jobs` has this metric. Its alert needs days of samples, which `job_alert.yaml` has.
-const JOBS_ONLY: &str = "palisade_last_success_timestamp_seconds";
+const JOBS_ONLY: &str = "palisade_job_due_timestamp_seconds";
 const DAY: f64 = 86_400.0;
 
 #[derive(Clone)]
@@ -47,7 +47,10 @@ impl Recording {
         for node in 0..cluster.len() {
             let target = format!("job=\"palisade\",instance=\"n{}\"", node + 1);
             let runs = cluster.running().contains(&node);
-            series.insert(format!("up{{{target}}}"), f64::from(runs));
+            for job in ["palisade", "palisade-schedules"] {
+                let up = format!("up{{job=\"{job}\",instance=\"n{}\"}}", node + 1);
+                series.insert(up, f64::from(runs));
+            }
             if !runs {
                 continue;
             }
@@ -245,6 +248,7 @@ async fn alerts_fire_only_for_their_outage() {
         table_of(600.0).test("room in memory", ""),
         table_of(720.0).test("a leak", "MemoryNearlyFull"),
         table_of(990.0).test("no memory", "MemoryFull MemoryNearlyFull"),
+        all("palisade_history_memory_ratio", 0.9).test("many histories", "MemoryNearlyFull"),
         all("palisade_quota_used_ratio", 1.0)
             .test("one access token leaks", "MemoryFull QuotaNearlyUsed"),
         all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),

@@ -257,13 +257,20 @@ groups:
           description: >-
             Use fewer clients or faster disks, or raise `--max-in-flight-proposals` and `--max-in-flight-bytes`.
 
-      # One access token is refused at 75%.
+      # One access token is refused at 75% of the table.
       - alert: PalisadeMemoryNearlyFull
-        expr: max by (cluster, namespace, service) (palisade_table_memory_bytes / palisade_table_memory_limit_bytes) > 0.7
+        expr: >
+          max by (cluster, namespace, service) (
+            palisade_table_memory_bytes / palisade_table_memory_limit_bytes > 0.7 or palisade_history_memory_ratio > 0.7
+          )
         labels: {severity: warning}
         annotations:
-          summary: The lock table takes {{ $value | humanizePercentage }} of its memory limit. New locks will soon be refused.
-          description: Look for an access token with many locks in `palisade quota`, or give the nodes more memory.
+          summary: >-
+            The memory for locks, or its share for the jobs' histories, is {{ $value | humanizePercentage }} full. New locks
+            or new jobs will soon be refused.
+          description: >-
+            If `palisade_history_memory_ratio` is high, delete old histories with `palisade forget --prefix P --older-than 30d`.
+            Otherwise look for an access token with many locks in `palisade quota`. Or give the nodes more memory.
 
       - alert: PalisadeQuotaNearlyUsed
         expr: max by (cluster, namespace, service) (palisade_quota_used_ratio) > 0.8
@@ -276,24 +283,34 @@ groups:
 
       # Something is wrong with a lock, and not with the cluster. The console shows which.
 
-      # Watches the locks with the prefix that the job `palisade-jobs` in prometheus.yml names.
-      # A series that vanishes, because its history is lost or the scrape fails, still counts for 3 days.
-      # The value 0 means no success so far. Such a job gets 26 hours from when Prometheus first sees it.
-      # A date far in the future comes from a wrong clock, and must not silence the alert.
+      # Each node answers from its own copy, so nodes that are cut off or stuck do not count.
       # A job that has never started has no series. To notice that, add a line for it at the end of `expr`:
-      #   or absent_over_time(palisade_last_success_timestamp_seconds{lock="nightly/report"}[26h])
+      #   or absent(palisade_job_due_timestamp_seconds{lock="reports/nightly"})
       - alert: PalisadeJobOverdue
         expr: >
-          abs(time() - max by (cluster, namespace, service, lock) (
-            max_over_time(palisade_last_success_timestamp_seconds{job="palisade-jobs"}[3d]) > 0
-            or max_over_time(palisade_last_success_timestamp_seconds{job="palisade-jobs"}[2d] offset 26h)
-          )) > 26 * 3600
+          time() - max by (cluster, namespace, service, lock) (
+            palisade_job_due_timestamp_seconds
+            unless on (cluster, namespace, service, instance) (raft_has_quorum == 0 or raft_apply_stall_seconds > 10)
+          ) > 0
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The job {{ $labels.lock }} has not succeeded for more than 26 hours.
+          summary: The job {{ $labels.lock }} should have succeeded {{ $value | humanizeDuration }} ago.
           description: >-
-            `palisade history` with the lock's name shows its attempts. If it has succeeded, check the scrape job
-            `palisade-jobs`. If the job is no longer needed, `palisade forget` ends this alert within 3 days.
+            `palisade history` with the job's name shows its attempts. If the job is no longer needed, `palisade retire`
+            ends this alert.
+
+      - alert: PalisadeJobsNotWatched
+        expr: >
+          max by (cluster, namespace, service) (up{job="palisade"}) == 1
+          unless max by (cluster, namespace, service) (up{job="palisade-schedules"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus gets the jobs' due dates from no node, so it cannot see an overdue job.
+          description: >-
+            Add or repair the scrape job `palisade-schedules` of prometheus.yml. Its access token must read all locks,
+            and at most 10,000 jobs may have a due date.
 
       - alert: PalisadeLongWait
         expr: max by (cluster, namespace, service) (palisade_longest_wait_seconds) > 3600

@@ -14,11 +14,11 @@ scrape_configs:
     static_configs:
       - targets: ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]
 
-  # For the alert PalisadeJobOverdue, which expects a success every day from each lock that has this prefix and a history.
-  - job_name: palisade-jobs     # the rule expects this name
+  # The due dates of all jobs that have a schedule, for the alert PalisadeJobOverdue.
+  - job_name: palisade-schedules    # the rules expect this name
     metrics_path: /metrics/jobs
-    params: {prefix: [nightly/]}                           # the prefix of your daily jobs
-    # The rest is as above.
+    params: {scheduled: ["true"]}
+    # The rest must be as above, also the labels of the targets.
     scheme: https
     tls_config: {ca_file: http-ca.crt}
     authorization: {credentials_file: prometheus.token}

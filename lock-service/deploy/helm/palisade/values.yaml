@@ -75,7 +75,7 @@ safeStop:
 serviceMonitor:
   enabled: false
   interval: 15s
-  # The alert PalisadeJobOverdue watches the locks that begin with this.
+  # The scrape job `palisade-jobs` gets the last success of the locks that begin with this. Only the alerts of 0.3.0 need it.
   jobsPrefix: nightly/
   # What your Prometheus selects, for example {release: prometheus}.
   labels: {}
