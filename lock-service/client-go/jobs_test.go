@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
 )
@@ -32,6 +33,7 @@ func TestWrongArgumentsOfAJobSendNothing(t *testing.T) {
 		{c.Record(background, "a", doNothing, palisade.Or("b")), "one exclusive lock"},
 		{c.Record(background, "a", doNothing, palisade.RetryFailed()), "only with Once"},
 		{c.WithLock(background, "a", doNothing, palisade.MaxAttempts(2)), "only with Once"},
+		{c.WithLock(background, "a", doNothing, palisade.NextDue(time.Now())), "only with Once and Record"},
 	} {
 		if wrong.err == nil || !strings.Contains(wrong.err.Error(), wrong.text) {
 			t.Errorf("got %v, want %q", wrong.err, wrong.text)
@@ -47,6 +49,21 @@ func TestAnOldClusterIsNamedAsTheReasonWhyAJobIsRefused(t *testing.T) {
 	err := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: patience}).Record(background, "a", doNothing)
 	if !errors.Is(err, palisade.ErrRefused) || !strings.Contains(err.Error(), "upgrade its nodes") {
 		t.Error(err)
+	}
+}
+
+func TestAJobHasItsDueDateAndTheNotesOfItsHolds(t *testing.T) {
+	s := nodes(t, 1, func(received) (int, string) {
+		return http.StatusOK, `{"position":"1.1","lock":"a","due_unix_ms":1798491600123,"overdue":true,
+			"holds":[{"token":9,"note":"SIGKILL"},{"token":8}],"last_success":{"token":7,"note":"by hand"}}`
+	})
+	job, err := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: patience}).Job(background, "a", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	notes := job.Note(job.Holds[0]) + "," + job.Note(job.Holds[1]) + "," + job.Note(*job.LastSuccess)
+	if job.Due.UnixMilli() != 1798491600123 || !job.Overdue || notes != "SIGKILL,,by hand" {
+		t.Error(job)
 	}
 }
 

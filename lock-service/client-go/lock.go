@@ -35,6 +35,7 @@ type order struct {
 	Once        string  `json:"once,omitempty"`
 	MaxAttempts *int    `json:"max_attempts,omitempty"`
 	RetryFailed bool    `json:"retry_failed,omitempty"`
+	NextDue     *int64  `json:"next_due_unix_ms,omitempty"`
 
 	// Whether the hold is recorded.
 	isJob                            bool

@@ -17,6 +17,7 @@ import sys
 import threading
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any, Callable, TypeVar
 
@@ -161,6 +162,9 @@ class User:
         ttl = request["ttl_ms"] / 1000
         options = {name: request[name] for name in ("max_attempts", "retry_failed") if name in request}
         options |= {"ttl": ttl, "stop_time": min(1.0, ttl / 8), "timeout": request["timeout_ms"] / 1000}
+        if "next_due_unix_ms" in request:
+            not_utc = timezone(timedelta(hours=9))
+            options["next_due"] = datetime.fromtimestamp(request["next_due_unix_ms"] / 1000, not_utc)
         once = functools.partial(self.client.once, request["name"], request["run"], **options)
         return {"ran": await call(once, work if IS_BLOCKING else work_in_task), **attempt}
 

@@ -8,6 +8,7 @@ import pickle
 import threading
 import unittest
 from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import date, datetime
 from typing import Any, Callable
 
 import palisade
@@ -209,6 +210,8 @@ class WithoutJobs(unittest.TestCase):
             ({"run": None}, "run must be a string"),
             ({"run": ""}, "run is empty"),
             ({"max_attempts": 0}, "max_attempts"),
+            ({"next_due": datetime(2027, 1, 1)}, "next_due has no time zone"),
+            ({"next_due": date(2027, 1, 1)}, "next_due must be a datetime"),
             ({"work": None}, "work must be a function"),
             ({"work": coroutine}, "use `AsyncClient`"),
         ]

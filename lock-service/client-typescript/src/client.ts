@@ -6,7 +6,7 @@ import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
 import { LockLostError, RefusedError } from "./errors.js";
 import { createNodes } from "./gateway.js";
-import { endJob, runFields, type Failure } from "./jobs.js";
+import { dueField, endJob, runFields, type Failure } from "./jobs.js";
 import type { Json } from "./json.js";
 import type { Attempt, ConnectionOptions, History, Holder, LockEvent, Observer, OnceResult } from "./types.js";
 import { smallestTtl } from "./lease.js";
@@ -89,6 +89,11 @@ export interface LeadOptions extends LockOptions {
 export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "limit"> {
   /** Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. */
   readonly signal?: AbortSignal | undefined;
+  /**
+   * When the job's next success is due, if this call succeeds: the next scheduled start, plus the time that the job may
+   * take. After this date, the job is shown as overdue.
+   */
+  readonly nextDue?: Date | undefined;
 }
 
 /** The options of `once`. */
@@ -202,11 +207,12 @@ export class Client {
   ): Promise<OnceResult<Awaited<T>>> {
     const [all, work] = rest.length === 1 ? [{} as OnceOptions, rest[0]] : rest;
     if (typeof work !== "function") throw new TypeError("once needs a lock, a run, and a function that does the work");
-    rejectUnknownOptions(all, [...LOCK_OPTIONS, "maxAttempts", "retryFailed"]);
-    const { maxAttempts, retryFailed, ...options } = all;
+    rejectUnknownOptions(all, [...LOCK_OPTIONS, "nextDue", "maxAttempts", "retryFailed"]);
+    const { nextDue, maxAttempts, retryFailed, ...options } = all;
+    const job = { ...runFields(run, maxAttempts, retryFailed), ...dueField(nextDue) };
     let lock: Lock;
     try {
-      lock = await this.checkAndAcquire(name, options, { job: runFields(run, maxAttempts, retryFailed) });
+      lock = await this.checkAndAcquire(name, options, { job });
     } catch (error) {
       if (error instanceof RefusedError && error.code === "run_done") return { ran: false };
       throw error;
@@ -219,9 +225,11 @@ export class Client {
   record<T>(name: string, work: (lock: Lock) => T): Promise<Awaited<T>>;
   record<T>(name: string, options: JobOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
   async record<T>(name: string, ...rest: [(lock: Lock) => T] | [JobOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
-    const [options, work] = rest.length === 1 ? [{} as JobOptions, rest[0]] : rest;
+    const [all, work] = rest.length === 1 ? [{} as JobOptions, rest[0]] : rest;
     if (typeof work !== "function") throw new TypeError("record needs a function that does the work");
-    const lock = await this.checkAndAcquire(name, options, { job: {} });
+    rejectUnknownOptions(all, [...LOCK_OPTIONS, "nextDue"]);
+    const { nextDue, ...options } = all;
+    const lock = await this.checkAndAcquire(name, options, { job: dueField(nextDue) });
     return this.runAndRelease(lock, work, endJob.bind(undefined, lock, options.signal));
   }
 

@@ -1,5 +1,7 @@
 /** Jobs are holds that the cluster records, together with the result of their work. */
 
+import { types } from "node:util";
+
 import { LockLostError } from "./errors.js";
 import type { Json } from "./json.js";
 import type { Lock } from "./lock.js";
@@ -19,6 +21,13 @@ export function runFields(run: unknown, maxAttempts: number | undefined, retryFa
     throw new RangeError(`\`maxAttempts\` must be a whole number from 1, not ${maxAttempts}`);
   }
   return { once: run, max_attempts: maxAttempts, retry_failed: retryFailed };
+}
+
+/** Checks the option `nextDue`, and returns it as a field of the request. */
+export function dueField(nextDue: unknown): Json {
+  if (nextDue === undefined) return {};
+  if (!types.isDate(nextDue) || Number.isNaN(nextDue.getTime())) throw new TypeError("`nextDue` must be a valid Date");
+  return { next_due_unix_ms: nextDue.getTime() };
 }
 
 /** Reports the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */

@@ -57,6 +57,8 @@ export interface RecordedHold {
   /** What the holder has reported, if anything. */
   readonly result?: "succeeded" | "failed" | undefined;
   readonly message?: string | undefined;
+  /** Why the hold has ended without a result, or the reason that a person gave. */
+  readonly note?: string | undefined;
 }
 
 /** What the cluster has recorded for a lock. */
@@ -68,6 +70,10 @@ export interface History {
   readonly last_success?: RecordedHold | undefined;
   /** The run that you asked for, with the fencing token of its last attempt. Absent if it has had no attempt. */
   readonly run?: { readonly state: RunState; readonly attempts: number; readonly token: number } | undefined;
+  /** When the next success is due: see the option `nextDue`. Absent if the job has no such date. */
+  readonly due_unix_ms?: number | undefined;
+  /** Whether that date has passed without a newer success. Old nodes leave it out. */
+  readonly overdue?: boolean | undefined;
   /** The date at the node that has answered. */
   readonly unix_ms: number;
 }

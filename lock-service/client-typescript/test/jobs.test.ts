@@ -22,6 +22,10 @@ void test("wrong arguments of a job send nothing", async (t) => {
   }
   await assert.rejects(client.once("a", undefined as unknown as string, work), /TypeError: .* name of a run/);
   await assert.rejects(client.record("a", { retryFailed: true } as JobOptions, work), /unknown option `retryFailed`/);
+  for (const nextDue of [new Date(NaN), Date.now(), null] as Date[]) {
+    await assert.rejects(client.once("a", "v1", { nextDue }, work), /TypeError: `nextDue` must be a valid Date/);
+    await assert.rejects(client.record("a", { nextDue }, work), /TypeError: `nextDue` must be a valid Date/);
+  }
   for (const maxAttempts of [0, 1.5, NaN])
     await assert.rejects(client.once("a", "v1", { maxAttempts }, work), RangeError);
   assert.deepEqual(nodes.requests, []);

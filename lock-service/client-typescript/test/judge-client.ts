@@ -40,6 +40,7 @@ interface Request {
   run: string;
   max_attempts?: number;
   retry_failed?: boolean;
+  next_due_unix_ms?: number;
   fails?: boolean;
   owner?: string;
   metadata?: Record<string, string>;
@@ -116,10 +117,11 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     }
   },
 
-  async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, fails }) {
+  async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, next_due_unix_ms, fails }) {
     if (!client) throw new TypeError("open comes first");
     const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: ttl_ms / 8 };
-    const options = { ...times, maxAttempts: max_attempts, retryFailed: retry_failed };
+    const nextDue = next_due_unix_ms === undefined ? undefined : new Date(next_due_unix_ms);
+    const options = { ...times, maxAttempts: max_attempts, retryFailed: retry_failed, nextDue };
     const result = await client.once(name, run, options, (_, { number, previous = null }) => {
       if (fails) throw new WorkFailed("the work has failed");
       return { attempt: number, previous };

@@ -471,6 +471,18 @@ def once_tells_the_attempt_and_reports_the_result(user: User) -> None:
 
 
 @case(nodes=2)
+def next_due_date_is_sent_only_if_it_is_given(user: User) -> None:
+    date = 1_798_491_600_123
+    user.open(at_first((START,), reply(DROP)))
+    assert "ok" in user.once(next_due_unix_ms=date)
+    dated = user.nodes.to(START)
+    assert len(dated) > 1 and all(it.body.get("next_due_unix_ms") == date for it in dated), dated
+    # Before its upgrade is finished, a cluster refuses the field.
+    assert "ok" in user.once()
+    assert "next_due_unix_ms" not in user.nodes.to(START)[-1].body
+
+
+@case(nodes=2)
 def run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
     user.open(at_first((START,), reply(DROP), reply(problem(409, "run_done"))))
     answer = user.once()

@@ -34,8 +34,9 @@ type request struct {
 	Token     int64
 
 	Run         string
-	MaxAttempts *int `json:"max_attempts"`
-	RetryFailed bool `json:"retry_failed"`
+	MaxAttempts *int   `json:"max_attempts"`
+	RetryFailed bool   `json:"retry_failed"`
+	NextDue     *int64 `json:"next_due_unix_ms"`
 	Fails       bool
 
 	RequestTimeoutMS int64 `json:"request_timeout_ms"`
@@ -263,6 +264,9 @@ func (u *user) once(r request) any {
 	}
 	if r.RetryFailed {
 		options = append(options, palisade.RetryFailed())
+	}
+	if r.NextDue != nil {
+		options = append(options, palisade.NextDue(time.UnixMilli(*r.NextDue)))
 	}
 	answer := message{}
 	ran, err := u.client.Once(context.Background(), name, r.Run, func(_ context.Context, lock *palisade.Lock) error {

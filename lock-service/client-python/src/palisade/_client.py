@@ -11,6 +11,7 @@ import numbers
 import os
 import socket
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
@@ -218,7 +219,7 @@ class BaseClient(Generic[L]):
         )
         return self._lock_type(Lease(self._cluster, options), lost)
 
-    def _job_lock(self, name: str, work: object, job: Json, options: dict[str, Any]) -> L:
+    def _job_lock(self, name: str, work: object, job: Json, next_due: datetime | None, options: dict[str, Any]) -> L:
         """Creates a lock object whose hold is recorded. `job` has the fields of the request that name its run."""
         if not isinstance(name, str):
             raise TypeError(f"a job needs the name of one lock, not {name!r}")
@@ -230,7 +231,7 @@ class BaseClient(Generic[L]):
         if inspect.iscoroutinefunction(work) and isinstance(self, Client):
             raise TypeError("work is a coroutine function: use `AsyncClient`")
         lock = self.lock(name, **options)
-        lock._lease.options.job = job
+        lock._lease.options.job = job | _due_field(next_due)
         return lock
 
 
@@ -360,6 +361,7 @@ class Client(BaseClient[Lock]):
         *,
         max_attempts: int = 3,
         retry_failed: bool = False,
+        next_due: datetime | None = None,
         **options: Any,
     ) -> bool:
         """Calls `work` with the lock, unless this run has succeeded. Returns whether it has called `work`.
@@ -374,16 +376,18 @@ class Client(BaseClient[Lock]):
         run: the name of the run, such as a date or a version.
         max_attempts: how many attempts the run may have, by all callers together.
         retry_failed: also try again after a failure, and not only after an unfinished attempt.
+        next_due: when the job's next success is due, if this call succeeds: the next scheduled start, plus the time
+            that the job may take. After this date, the job is shown as overdue. It must have a time zone.
         options: the same options as for `lock`, for one exclusive lock.
         """
-        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), options)
+        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             lock._do_job(work)
         return bool(lock._lease.tokens)
 
-    def record(self, name: str, work: Callable[[Lock], T], **options: Any) -> T:
+    def record(self, name: str, work: Callable[[Lock], T], *, next_due: datetime | None = None, **options: Any) -> T:
         """Like `once` without a run: always calls `work`, records how it has ended, and returns its result."""
-        return self._job_lock(name, work, {}, options)._do_job(work)
+        return self._job_lock(name, work, {}, next_due, options)._do_job(work)
 
     def history(self, name: str, run: str | None = None) -> History:
         """Returns the holds of `once` and `record`. With `run`, it returns only those of this run, and its state."""
@@ -495,17 +499,25 @@ class AsyncClient(BaseClient[AsyncLock]):
         *,
         max_attempts: int = 3,
         retry_failed: bool = False,
+        next_due: datetime | None = None,
         **options: Any,
     ) -> bool:
         """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
-        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), options)
+        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             await lock._do_job(work)
         return bool(lock._lease.tokens)
 
-    async def record(self, name: str, work: Callable[[AsyncLock], Coroutine[Any, Any, T]], **options: Any) -> T:
+    async def record(
+        self,
+        name: str,
+        work: Callable[[AsyncLock], Coroutine[Any, Any, T]],
+        *,
+        next_due: datetime | None = None,
+        **options: Any,
+    ) -> T:
         """Like `Client.record`. Cancels the work when the lock is lost."""
-        return await self._job_lock(name, work, {}, options)._do_job(work)
+        return await self._job_lock(name, work, {}, next_due, options)._do_job(work)
 
     async def history(self, name: str, run: str | None = None) -> History:
         """Like `Client.history`."""
@@ -544,6 +556,16 @@ def _run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:
     if not isinstance(max_attempts, int) or max_attempts < 1:
         raise ValueError(f"max_attempts must be a whole number from 1 on, not {max_attempts!r}")
     return {"once": run, "max_attempts": max_attempts, "retry_failed": retry_failed}
+
+
+def _due_field(next_due: datetime | None) -> Json:
+    if next_due is None:
+        return {}
+    if not isinstance(next_due, datetime):
+        raise TypeError(f"next_due must be a datetime, not {next_due!r}")
+    if next_due.utcoffset() is None:
+        raise ValueError("next_due has no time zone: give it one, as in `datetime.now(timezone.utc)`")
+    return {"next_due_unix_ms": round(next_due.timestamp() * 1000)}
 
 
 @contextlib.contextmanager

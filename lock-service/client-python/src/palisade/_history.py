@@ -22,6 +22,7 @@ class RecordedHold(TypedDict, total=False):
     end: str
     result: str
     message: str
+    note: str
 
 
 class Run(TypedDict):
@@ -33,12 +34,14 @@ class Run(TypedDict):
 
 
 class History(TypedDict, total=False):
-    """The last 100 `holds`, newest first. `last_success` and `run` are absent if there is none."""
+    """The last 100 `holds`, newest first. Fields without a value are absent, and old nodes have no `overdue`."""
 
     lock: str
     holds: list[RecordedHold]
     last_success: RecordedHold
     run: Run
+    due_unix_ms: int
+    overdue: bool
     unix_ms: int
 
 

@@ -7,6 +7,7 @@ import static palisade.client.ScriptedNodes.GRANT;
 import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -29,8 +30,18 @@ class JobsTest {
             assertThrows(IllegalArgumentException.class, () -> client.lock("a").maxAttempts(0));
             assertThrows(IllegalArgumentException.class, () -> client.lock("a").maxAttempts(2).acquire());
             assertThrows(IllegalArgumentException.class, () -> client.lock("a").retryFailed().record(HeldLock::check));
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").nextDue(null));
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").nextDue(Instant.now()).acquire());
             assertEquals(List.of(), nodes.paths());
         }
+    }
+
+    @Test
+    void a_history_has_the_due_date_and_notes_if_the_node_knows_them() {
+        History history = History.of(Map.of("due_unix_ms", 7L, "overdue", true, "holds", List.of(Map.of("note", "SIGKILL"))));
+        assertEquals(List.of(Instant.ofEpochMilli(7), true, "SIGKILL"),
+                List.of(history.due(), history.overdue(), history.holds().get(0).note()));
+        assertEquals(new History(List.of(), null, null), History.of(Map.of("holds", List.of())));
     }
 
     @Test

@@ -10,6 +10,7 @@ import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
@@ -237,6 +238,9 @@ final class JudgeProgram {
         }
         if (Boolean.TRUE.equals(request.get("retry_failed"))) {
             wanted.retryFailed();
+        }
+        if (request.get("next_due_unix_ms") != null) {
+            wanted.nextDue(Instant.ofEpochMilli(Json.number(request, "next_due_unix_ms")));
         }
         Map<String, Object> answer = new HashMap<>();
         boolean ran = wanted.once(Json.text(request, "run"), held -> {

@@ -3,6 +3,7 @@ package palisade.client;
 import static palisade.client.BootClock.now;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
@@ -194,6 +195,18 @@ public final class LockRequest {
         return this;
     }
 
+    /**
+     * For {@link #once} and {@link #record}: when the job's next success is due, if this call succeeds. Give the next
+     * scheduled start, plus the time that the job may take. After this date, the job is shown as overdue.
+     */
+    public LockRequest nextDue(Instant date) {
+        if (date == null) {
+            throw new IllegalArgumentException("the date of nextDue(...) cannot be null");
+        }
+        options.put("next_due_unix_ms", date.toEpochMilli());
+        return this;
+    }
+
     /** A text that everybody can read while the lock is held, such as the holder's address. */
     public LockRequest value(String text) {
         options.put("value", text);
@@ -299,6 +312,9 @@ public final class LockRequest {
         }
         if (!options.containsKey("once") && (options.containsKey("max_attempts") || options.containsKey("retry_failed"))) {
             throw new IllegalArgumentException("maxAttempts(...) and retryFailed() work only with once(...)");
+        }
+        if (!isJob && options.containsKey("next_due_unix_ms")) {
+            throw new IllegalArgumentException("nextDue(...) works only with once(...) and record(...)");
         }
         Reporter reporter = new Reporter(client, lockNames());
         reporter.reportWait();
