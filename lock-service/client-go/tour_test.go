@@ -37,16 +37,16 @@ func takeBoth(ctx context.Context, client *palisade.Client) error {
 	return lock.Unlock(ctx)
 }
 
-func makeReport(ctx context.Context, client *palisade.Client) error {
-	today := time.Now().UTC().Format("2006-01-02")
-	ran, err := client.Once(ctx, "reports/nightly", today, func(ctx context.Context, lock *palisade.Lock) error {
+func makeReport(ctx context.Context, client *palisade.Client, scheduled, next time.Time) error {
+	run := scheduled.UTC().Format("2006-01-02T15:04Z")
+	ran, err := client.Once(ctx, "reports/nightly", run, func(ctx context.Context, lock *palisade.Lock) error {
 		if lock.PreviousAttempt() == palisade.Unfinished {
 			log.Print("attempt ", lock.Attempt(), " takes over")
 		}
 		return work(ctx, lock.Token())
-	}, palisade.Wait(2*time.Hour), palisade.MaximumHold(time.Hour))
+	}, palisade.Wait(2*time.Hour), palisade.MaximumHold(time.Hour), palisade.NextDue(next.Add(2*time.Hour)))
 	if err == nil && !ran {
-		log.Print("today's report is already done")
+		log.Print("the report was already made")
 	}
 	return err
 }
@@ -129,7 +129,11 @@ func TestAMiddlewareLetsOneRequestThroughAtATime(t *testing.T) {
 // The examples of the handbook's page are lines of this module, which is compiled and tested.
 func TestTheExamplesOfTheHandbookAreTested(t *testing.T) {
 	c, _ := client(t)
-	for _, example := range []func(context.Context, *palisade.Client) error{takeBoth, makeReport, makeReport, serveAndLead} {
+	scheduled := time.Now()
+	report := func(ctx context.Context, client *palisade.Client) error {
+		return makeReport(ctx, client, scheduled, scheduled.AddDate(0, 0, 1))
+	}
+	for _, example := range []func(context.Context, *palisade.Client) error{takeBoth, report, report, serveAndLead} {
 		ctx, cancel := context.WithTimeout(background, patience)
 		if err := example(ctx, c); err != nil {
 			t.Error(err)

@@ -10,6 +10,7 @@ import { Cluster } from "./cluster.js";
 /** Definitions that the examples use, but that the page does not show. */
 const DEFINITIONS = `
 const work = async (signal: AbortSignal, token: number) => { signal.throwIfAborted(); console.log("token", token); };
+const [scheduled, next] = [new Date(), new Date(Date.now() + 86_400_000)];
 const left = [true, true, false];
 const workToDo = () => left.shift();
 const queries: unknown[][] = [];
