@@ -110,6 +110,7 @@ test-library: programs
 test-protocols: programs
 	@scripts/set-up clients
 	tests/openapi/schemathesis '$(target_dir)/debug/palisaded'
+	tests/schedules/run '$(target_dir)/debug'
 	tests/redis-clients/test-redis-clients '$(target_dir)/debug/palisaded' -q test_generated_commands.py test_generated_scripts.py
 test-deployment: programs
 	@scripts/set-up package deploy
