@@ -194,30 +194,6 @@ type RecordedHold struct {
 
 // History returns the recorded holds of a lock. Unless run is empty, it returns only those of this run, and its state.
 func (c *Client) History(ctx context.Context, name, run string) (*History, error) {
-	job, err := c.Job(ctx, name, run)
-	if err != nil {
-		return nil, err
-	}
-	return &job.History, nil
-}
-
-// Job is a History with further facts. New fields go here, because they would break unkeyed literals of History and
-// RecordedHold.
-type Job struct {
-	History
-	// Due is when the next success is due: see [NextDue]. It is zero if the job has no such date.
-	Due time.Time
-	// Overdue reports whether Due has passed without a newer success.
-	Overdue bool
-
-	notesByToken map[int64]string
-}
-
-// Note returns why a hold of this job has ended without a result, or the reason that a person gave. It may be empty.
-func (j *Job) Note(hold RecordedHold) string { return j.notesByToken[hold.Token] }
-
-// Job is like [Client.History], and also returns the due date and the notes.
-func (c *Client) Job(ctx context.Context, name, run string) (*Job, error) {
 	query := url.Values{"lock": {name}}
 	if run != "" {
 		query.Set("run", run)
@@ -226,27 +202,9 @@ func (c *Client) Job(ctx context.Context, name, run string) (*Job, error) {
 	if err != nil {
 		return nil, err
 	}
-	type notedHold struct {
-		Token int64
-		Note  string
+	var history History
+	if err := json.Unmarshal(answer.text, &history); err != nil {
+		return nil, &Error{kind: ErrUnavailable, detail: "the history cannot be read", cause: err}
 	}
-	var more struct {
-		Holds       []notedHold
-		LastSuccess notedHold `json:"last_success"`
-		DueUnixMS   int64     `json:"due_unix_ms"`
-		Overdue     bool
-	}
-	job := &Job{notesByToken: map[int64]string{}}
-	for _, target := range []any{&job.History, &more} {
-		if err := json.Unmarshal(answer.text, target); err != nil {
-			return nil, &Error{kind: ErrUnavailable, detail: "the history cannot be read", cause: err}
-		}
-	}
-	if more.DueUnixMS != 0 {
-		job.Due, job.Overdue = time.UnixMilli(more.DueUnixMS), more.Overdue
-	}
-	for _, hold := range append(more.Holds, more.LastSuccess) {
-		job.notesByToken[hold.Token] = hold.Note
-	}
-	return job, nil
+	return &history, nil
 }

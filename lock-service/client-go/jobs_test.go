@@ -52,21 +52,6 @@ func TestAnOldClusterIsNamedAsTheReasonWhyAJobIsRefused(t *testing.T) {
 	}
 }
 
-func TestAJobHasItsDueDateAndTheNotesOfItsHolds(t *testing.T) {
-	s := nodes(t, 1, func(received) (int, string) {
-		return http.StatusOK, `{"position":"1.1","lock":"a","due_unix_ms":1798491600123,"overdue":true,
-			"holds":[{"token":9,"note":"SIGKILL"},{"token":8}],"last_success":{"token":7,"note":"by hand"}}`
-	})
-	job, err := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: patience}).Job(background, "a", "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	notes := job.Note(job.Holds[0]) + "," + job.Note(job.Holds[1]) + "," + job.Note(*job.LastSuccess)
-	if job.Due.UnixMilli() != 1798491600123 || !job.Overdue || notes != "SIGKILL,,by hand" {
-		t.Error(job)
-	}
-}
-
 func TestALeaseWithMetadataEndsWithItsJob(t *testing.T) {
 	c, name := client(t)
 	if err := c.Record(background, name, doNothing, palisade.Metadata(map[string]string{"zone": "b"}), palisade.TTL(10*patience)); err != nil {

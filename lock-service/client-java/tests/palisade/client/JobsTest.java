@@ -37,14 +37,6 @@ class JobsTest {
     }
 
     @Test
-    void a_history_has_the_due_date_and_notes_if_the_node_knows_them() {
-        History history = History.of(Map.of("due_unix_ms", 7L, "overdue", true, "holds", List.of(Map.of("note", "SIGKILL"))));
-        assertEquals(List.of(Instant.ofEpochMilli(7), true, "SIGKILL"),
-                List.of(history.due(), history.overdue(), history.holds().get(0).note()));
-        assertEquals(new History(List.of(), null, null), History.of(Map.of("holds", List.of())));
-    }
-
-    @Test
     void after_a_result_only_a_lease_that_was_created_first_is_revoked() throws Exception {
         List<Kind> seen = new ArrayList<>();
         try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, GRANT));

@@ -12,15 +12,8 @@ import java.util.Map;
  * @param lastSuccess the last hold of any run that has reported a success, even if it is no longer in {@code holds}; may
  *     be null
  * @param run the run that you asked for; null if it has had no attempt
- * @param due when the next success is due, see {@link LockRequest#nextDue}; null if the job has no such date
- * @param overdue whether that date has passed without a newer success
  */
-public record History(List<Hold> holds, Hold lastSuccess, Run run, Instant due, boolean overdue) {
-    /** A history without a due date. */
-    public History(List<Hold> holds, Hold lastSuccess, Run run) {
-        this(holds, lastSuccess, run, null, false);
-    }
-
+public record History(List<Hold> holds, Hold lastSuccess, Run run) {
     /**
      * A hold of {@link LockRequest#once} or {@link LockRequest#record}. Its dates come from the nodes' clocks.
      *
@@ -34,24 +27,16 @@ public record History(List<Hold> holds, Hold lastSuccess, Run run, Instant due, 
      * @param end how the hold has ended, such as {@code release} or {@code lease_expired}; null while the lock is held
      * @param state what the holder has reported, or that it has not
      * @param message the holder's words about its result; may be null
-     * @param note why the hold has ended without a result, or the reason that a person gave; may be null
      */
     public record Hold(String owner, long token, String run, long attempt, Instant began, Instant ended,
-            Duration duration, String end, RunState state, String message, String note) {
-        /** A hold without a note. */
-        public Hold(String owner, long token, String run, long attempt, Instant began, Instant ended,
-                Duration duration, String end, RunState state, String message) {
-            this(owner, token, run, attempt, began, ended, duration, end, state, message, null);
-        }
-
+            Duration duration, String end, RunState state, String message) {
         static Hold of(Map<String, Object> hold) {
             String end = Json.text(hold, "end");
             RunState result = RunState.of(Json.text(hold, "result"));
             RunState state = result != null ? result : end == null ? RunState.RUNNING : RunState.UNFINISHED;
             return new Hold(Json.text(hold, "owner"), Json.number(hold, "token"), Json.text(hold, "run"),
                     Json.number(hold, "attempt"), date(hold, "began_unix_ms"), date(hold, "ended_unix_ms"),
-                    Duration.ofMillis(Json.number(hold, "duration_ms")), end, state, Json.text(hold, "message"),
-                    Json.text(hold, "note"));
+                    Duration.ofMillis(Json.number(hold, "duration_ms")), end, state, Json.text(hold, "message"));
         }
     }
 
@@ -72,8 +57,7 @@ public record History(List<Hold> holds, Hold lastSuccess, Run run, Instant due, 
         Map<String, Object> success = Json.object(reply.get("last_success"));
         Map<String, Object> run = Json.object(reply.get("run"));
         return new History(Json.objects(reply.get("holds")).stream().map(Hold::of).toList(),
-                success.isEmpty() ? null : Hold.of(success), run.isEmpty() ? null : Run.of(run),
-                date(reply, "due_unix_ms"), Boolean.TRUE.equals(reply.get("overdue")));
+                success.isEmpty() ? null : Hold.of(success), run.isEmpty() ? null : Run.of(run));
     }
 
     private static Instant date(Map<String, Object> object, String name) {
