@@ -36,7 +36,7 @@ help:
 	@echo '  make test             the Rust tests, the console, and the interfaces of the programs'
 	@echo '  make test-clients     the clients for Python, Go, TypeScript and Java'
 	@echo '  make test-library     raft-core as a package, and the interfaces of the Rust libraries'
-	@echo '  make test-protocols   generated HTTP requests, Redis commands and Lua scripts'
+	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules'
 	@echo '  make test-deployment  the chart, the manifests, the package, the recipes for cron, systemd and CI, and set-up'
 	@echo 'Long tests and benchmarks, for an idle machine:'
 	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat"

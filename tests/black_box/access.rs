@@ -152,6 +152,8 @@ fn rules(lease: &Value) -> Vec<Rule> {
     let stale = json!({"lease": secret, "token": 1});
     let update = json!({"lease": secret, "token": 1, "value": null});
     let finish = json!({"lock": "jobs/held", "lease": secret, "token": 1, "result": "failed"});
+    let note = json!({"lock": "jobs/held", "lease": secret, "token": 1, "note": "why"});
+    let old = |prefix| json!({"prefix": prefix, "ended_before_unix_ms": 0});
     let lease_path = path::LEASE.replace("{id}", lease_id.as_str().unwrap());
     let inspect = Rule {
         sent: Some(lease_path),
@@ -187,7 +189,11 @@ fn rules(lease: &Value) -> Vec<Rule> {
         get(path::HISTORIES, "prefix=jobs/", OnTheLock("read")),
         get(path::JOB_METRICS, "", Everywhere("read")),
         get(path::JOB_METRICS, "prefix=jobs/", OnTheLock("read")),
+        post(path::NOTE, note, OnTheLock("lock")),
         post(path::FORGET, one("jobs/f"), OnTheLock("admin")),
+        post(path::RETIRE, one("jobs/f"), OnTheLock("admin")),
+        post(path::FORGET_OLD, old(""), Everywhere("admin")),
+        post(path::FORGET_OLD, old("jobs/"), OnTheLock("admin")),
         post(path::LEASES, json!({"ttl_ms": 60_000}), Somewhere("lock")),
         get(path::LEASES, "", Everywhere("read")),
         inspect,

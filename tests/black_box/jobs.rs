@@ -36,6 +36,33 @@ async fn until_queued(cluster: &Cluster, count: usize) {
     until("the candidates wait", is_queued).await;
 }
 
+/// Its latest run is long ago, and the next one is far away.
+const LEAP_DAY: &str = "0 0 29 2 *";
+const HOUR_MS: u64 = 3_600_000;
+
+fn scheduled(cluster: &Cluster, script: &str) -> Command {
+    let mut command = cluster.palisade("lock job --ttl 10m --retry-failed --schedule");
+    command.args([LEAP_DAY, "--", "sh", "-c", script]);
+    command.env("TZ", "Asia/Tokyo");
+    command
+}
+
+/// Runs `palisade`, and returns standard output.
+async fn print(cluster: &Cluster, line: &str, status: i32) -> String {
+    run_to_end(&mut cluster.palisade(line), status).await.0
+}
+
+/// Records a success over HTTP.
+async fn succeed(cluster: &Cluster, start: Value) {
+    let grant = cluster.http(0).post(path::START, &start).await.expect(200);
+    let finish = json!({"lock": grant["lock"], "lease": grant["lease"], "token": grant["token"], "result": "succeeded"});
+    cluster
+        .http(0)
+        .post(path::FINISH, &finish)
+        .await
+        .expect(200);
+}
+
 async fn results(cluster: &Cluster) -> Vec<Value> {
     let history = cluster.http(0).get("/v1/history?lock=job").await;
     let holds = history.expect(200)["holds"].take();
@@ -66,6 +93,11 @@ async fn one_waiter_takes_over_from_a_job_that_was_told_to_stop() {
     assert_eq!(end_of(third).await, (Some(0), String::new()));
     assert_eq!(results(&cluster).await, [Value::Null, json!("succeeded")]);
     assert_eq!(end_of(first).await.0, Some(143));
+    let history = print(&cluster, "history job", 0).await;
+    assert!(
+        history.contains("unfinished: palisade was stopped by SIGTERM"),
+        "{history}"
+    );
 }
 
 #[tokio::test]
@@ -111,6 +143,162 @@ async fn release_frees_the_lock_even_if_its_result_cannot_be_recorded() {
 }
 
 #[tokio::test]
+async fn release_takes_the_words_of_ci_systems() {
+    let cluster = Cluster::pooled().await;
+    for word in ["success", "FAILURE", "canceled"] {
+        let hold = print(&cluster, "acquire job --try --record --reason repair", 0).await;
+        let mut release = cluster.palisade(&format!("release --result {word}"));
+        run_to_end(release.env("PALISADE_HOLD", hold.trim()), 0).await;
+    }
+    assert_eq!(
+        results(&cluster).await,
+        [json!("succeeded"), json!("failed"), Value::Null]
+    );
+    let history = print(&cluster, "history job", 0).await;
+    assert_eq!(history.matches(": repair\n").count(), 3, "{history}");
+}
+
+#[tokio::test]
+async fn history_says_why_an_attempt_has_no_result() {
+    let cluster = Cluster::pooled().await;
+    print(&cluster, "lock job --once v1 -- no-such-program", 127).await;
+    run_to_end(&mut job(&cluster, "--record", "kill -KILL $$"), 137).await;
+    run_to_end(
+        &mut job(&cluster, "--once v1 --maximum-hold 1ms", "sleep 600"),
+        70,
+    )
+    .await;
+    let history = print(&cluster, "history job", 0).await;
+    let reasons = [
+        "longer than --maximum-hold",
+        "unfinished: killed by SIGKILL",
+        "not started: cannot run no-such-program",
+    ];
+    for (row, reason) in reasons.iter().enumerate() {
+        assert!(
+            history.lines().nth(row + 1).unwrap().contains(reason),
+            "{history}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn quiet_hides_no_wait_in_vain() {
+    let cluster = Cluster::pooled().await;
+    print(&cluster, "acquire job", 0).await;
+    for (options, is_silent) in [
+        ("--quiet --try", true),
+        ("--quiet --once v1 --wait 100ms", false),
+    ] {
+        let (_, said) = run_to_end(&mut job(&cluster, options, "true"), 75).await;
+        assert_eq!(said.is_empty(), is_silent, "{options}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn job_is_overdue_until_its_scheduled_run_succeeds() {
+    let cluster = Cluster::pooled().await;
+    let (run, _) = run_to_end(&mut scheduled(&cluster, "echo $PALISADE_RUN; exit 3"), 3).await;
+    assert!(run.ends_with("-02-28T15:00Z\n"), "{run}");
+    let (list, said) = run_to_end(&mut cluster.palisade("history"), 1).await;
+    assert!(
+        list.contains("overdue") && list.contains("-02-28T16:00:00Z"),
+        "{list}"
+    );
+    assert_eq!(said, "palisade: overdue: \"job\"\n");
+    print(&cluster, "history --prefix other", 0).await;
+
+    for output in [run.as_str(), ""] {
+        assert_eq!(
+            run_to_end(&mut scheduled(&cluster, "echo $PALISADE_RUN"), 0)
+                .await
+                .0,
+            output
+        );
+    }
+    assert!(print(&cluster, "history", 0).await.contains("on time"));
+}
+
+#[tokio::test]
+async fn missed_run_is_shown_and_a_retired_job_is_not_due() {
+    let cluster = Cluster::pooled().await;
+    let hour = |number: u64| (300_000 + number) * HOUR_MS;
+    for number in [1, 2, 4] {
+        let start = json!({
+            "lock": "job", "once": format!("run-{number}"), "scheduled_unix_ms": hour(number),
+            "next_scheduled_unix_ms": hour(number + 1), "next_due_unix_ms": hour(number + 3),
+        });
+        succeed(&cluster, start).await;
+    }
+    succeed(&cluster, json!({"lock": "plain"})).await;
+    let history = print(&cluster, "history job", 0).await;
+    let is_missed = Vec::from_iter(history.lines().map(|row| row.contains("missed")));
+    assert_eq!(
+        is_missed,
+        [false, false, true, false, false, false],
+        "{history}"
+    );
+    let scrape = async || {
+        let text = cluster.http(0).get("/metrics/jobs?scheduled=true").await;
+        text.expect(200).as_str().unwrap().to_owned()
+    };
+    let (text, due) = (scrape().await, hour(7) / 1_000);
+    assert!(
+        text.contains(&format!(
+            "palisade_job_due_timestamp_seconds{{lock=\"job\"}} {due}\n"
+        )),
+        "{text}"
+    );
+    assert!(!text.contains("plain"), "{text}");
+
+    print(&cluster, "retire unknown", 1).await;
+    print(&cluster, "retire job", 0).await;
+    assert!(print(&cluster, "history", 0).await.contains("retired"));
+    until("the series ends", async || {
+        !scrape().await.contains("lock=")
+    })
+    .await;
+    assert_eq!(
+        run_to_end(&mut job(&cluster, "--once run-4", "echo ran"), 0)
+            .await
+            .0,
+        ""
+    );
+}
+
+#[tokio::test]
+async fn forget_takes_old_histories_of_a_prefix_but_no_scheduled_job() {
+    let cluster = Cluster::pooled().await;
+    for lock in ["invoice/1", "invoice/2", "other"] {
+        succeed(&cluster, json!({"lock": lock})).await;
+    }
+    succeed(
+        &cluster,
+        json!({"lock": "invoice/all", "next_due_unix_ms": 300_000 * HOUR_MS}),
+    )
+    .await;
+    print(&cluster, "acquire invoice/3 --record", 0).await;
+    let forget = "forget --prefix invoice/ --older-than";
+    assert!(
+        print(&cluster, &format!("{forget} 1h --yes"), 0)
+            .await
+            .starts_with("forgot 0 ")
+    );
+    let (_, said) = run_to_end(&mut cluster.palisade(&format!("{forget} 0")), 2).await;
+    assert!(said.contains("Forget 2 histories"), "{said}");
+    let done = print(&cluster, &format!("{forget} 0 --yes"), 0).await;
+    assert!(
+        done.starts_with("forgot 2 ") && done.contains("kept 1 "),
+        "{done}"
+    );
+    let left = cluster.http(0).list("histories").await;
+    assert_eq!(
+        Vec::from_iter(left.iter().map(|it| &it["lock"])),
+        ["invoice/3", "invoice/all", "other"]
+    );
+}
+
+#[tokio::test]
 async fn period_has_one_success() {
     let cluster = Cluster::pooled().await;
     // In this zone it is noon, so the day does not end during the test.
@@ -142,6 +330,14 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
             "max_attempts",
         ),
         (json!({"lock": "job", "retry_failed": true}), "retry_failed"),
+        (
+            json!({"lock": "job", "next_due_unix_ms": 1_800_000_000}),
+            "next_due_unix_ms",
+        ),
+        (
+            json!({"lock": "job", "scheduled_unix_ms": 300_000 * HOUR_MS}),
+            "next_scheduled_unix_ms",
+        ),
         (json!({"lock": "job", "mode": "shared"}), "mode"),
     ] {
         let refused = http.post(path::START, &body).await;
@@ -154,6 +350,9 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
         ("--once v1 --shared", "cannot be used with"),
         ("--once-per 7h", "divides a day"),
         ("--once-per 1d --time-zone Mars", "--time-zone"),
+        ("--schedule 03:00", "five fields"),
+        ("--schedule @daily --once v1", "cannot be used with"),
+        ("--once v1 --overdue-after 1h", "cannot be used with"),
         ("--retry-failed", "--once"),
     ] {
         let (_, said) = run_to_end(&mut job(&cluster, options, "true"), 2).await;
@@ -161,7 +360,7 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
     }
     assert!(http.list("histories").await.is_empty());
     let (_, said) = run_to_end(&mut job(&cluster, "--once 1d --quiet", "true"), 0).await;
-    assert!(said.contains("use --once-per 1d"), "{said}");
+    assert!(said.contains("use --schedule"), "{said}");
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! The bodies of the routes for jobs: holds that the cluster records, and runs that succeed at most once.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::{IntoParams, ToSchema};
@@ -13,6 +15,8 @@ use crate::{
 
 /// How many attempts a run gets, unless a request allows another number.
 pub const DEFAULT_MAX_ATTEMPTS: u32 = 3;
+/// The dates that a request may have. A date in seconds or microseconds is outside.
+const DATES: RangeInclusive<u64> = 1_000_000_000_000..=253_402_300_799_999;
 
 /// Body of `POST /v1/start`: acquires one exclusive lock like `POST /v1/acquire`, and records the hold in the lock's
 /// history.
@@ -32,6 +36,20 @@ pub struct StartRequest {
     pub max_attempts: Option<u32>,
     /// With `once`: whether to try again after an attempt that has reported a failure; `false` when absent.
     pub retry_failed: Option<bool>,
+    /// If this hold succeeds, the job's next success is due by this date, in milliseconds since 1970. After that, the job
+    /// is overdue. The date is only for people and alerts.
+    #[serde(default, deserialize_with = "optional")]
+    #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
+    pub next_due_unix_ms: Option<u64>,
+    /// With `next_due_unix_ms` and `next_scheduled_unix_ms`: when this run was meant to start. Then this run is due as
+    /// long after its start as the next one.
+    #[serde(default, deserialize_with = "optional")]
+    #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
+    pub scheduled_unix_ms: Option<u64>,
+    /// With `scheduled_unix_ms`: when the next run is meant to start.
+    #[serde(default, deserialize_with = "optional")]
+    #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
+    pub next_scheduled_unix_ms: Option<u64>,
     /// As for `POST /v1/acquire`.
     pub lease: Option<LeaseSecret>,
     /// As for `POST /v1/acquire`.
@@ -76,6 +94,9 @@ impl StartRequest {
             max_attempts: once.as_ref().map(|once| once.max_attempts),
             retry_failed: once.as_ref().map(|once| once.retry_failed),
             once: once.map(|once| once.run),
+            next_due_unix_ms: None,
+            scheduled_unix_ms: None,
+            next_scheduled_unix_ms: None,
             lease: acquire.lease,
             ttl_ms: acquire.ttl_ms,
             owner: acquire.owner,
@@ -87,11 +108,46 @@ impl StartRequest {
         })
     }
 
-    /// The opposite of [`Self::new`].
+    fn check_dates(&self) -> Result<(), InvalidRequest> {
+        let invalid = |field: &str, why: &str| Err(InvalidRequest::field(field, why));
+        let (this, next, due) = (
+            self.scheduled_unix_ms,
+            self.next_scheduled_unix_ms,
+            self.next_due_unix_ms,
+        );
+        for (field, date) in [
+            ("scheduled_unix_ms", this),
+            ("next_scheduled_unix_ms", next),
+            ("next_due_unix_ms", due),
+        ] {
+            if date.is_some_and(|date| !DATES.contains(&date)) {
+                return invalid(
+                    field,
+                    "expected milliseconds since 1970, between the years 2001 and 9999",
+                );
+            }
+        }
+        match (this, next) {
+            (None, None) => Ok(()),
+            (None, Some(_)) => invalid("scheduled_unix_ms", "needed with `next_scheduled_unix_ms`"),
+            _ if next <= this => invalid(
+                "next_scheduled_unix_ms",
+                "expected a date after `scheduled_unix_ms`",
+            ),
+            _ if due < next => invalid(
+                "next_due_unix_ms",
+                "expected a date from `next_scheduled_unix_ms` on",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// The opposite of [`Self::new`]. The dates are checked, and left out.
     ///
     /// # Errors
-    /// If `max_attempts` is 0, or if it or `retry_failed` stands without `once`.
+    /// If `max_attempts` is 0, if it or `retry_failed` stands without `once`, or if the dates are wrong.
     pub fn into_parts(self) -> Result<(AcquireRequest, Option<Once>), InvalidRequest> {
+        self.check_dates()?;
         let invalid = |field: &str, why: &str| Err(InvalidRequest::field(field, why));
         let once = match (self.once, self.max_attempts, self.retry_failed) {
             (_, Some(0), _) => return invalid("max_attempts", "must be at least 1"),
@@ -223,6 +279,33 @@ pub struct RecordedHold {
     pub result: Option<JobResult>,
     /// The holder's words about its result.
     pub message: Option<ResultMessage>,
+    /// Why the lock was taken, or why there is no result.
+    pub note: Option<ResultMessage>,
+    /// As in the request.
+    pub next_due_unix_ms: Option<u64>,
+    /// As in the request.
+    pub scheduled_unix_ms: Option<u64>,
+    /// As in the request.
+    pub next_scheduled_unix_ms: Option<u64>,
+    /// `true` if at least one run was missed just before this hold; absent otherwise, and outside of `holds`.
+    pub follows_missed_run: Option<bool>,
+}
+
+/// Whether a job keeps its schedule, by the date at the node that answers. Nodes before 0.4.0 send none of this.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobHealth {
+    /// When the next success is due, in milliseconds since 1970; absent without a schedule, and for a retired job.
+    pub due_unix_ms: Option<u64>,
+    /// Whether that date has passed.
+    pub overdue: bool,
+    /// Whether the holder has run past that date. Without such a date: whether it has run for more than an hour, and
+    /// twice as long as the slowest success in the history.
+    pub hanging: bool,
+    /// Whether an administrator has retired the job.
+    pub retired: bool,
 }
 
 /// What the cluster remembers of a run.
@@ -248,6 +331,9 @@ pub struct HistoryResponse {
     pub last_success: Option<RecordedHold>,
     /// The run of the query; absent if it has had no attempt, or is forgotten.
     pub run: Option<RunView>,
+    /// Whether the job keeps its schedule.
+    #[serde(flatten)]
+    pub health: JobHealth,
     /// The date at the node that answers, in milliseconds since 1970.
     pub unix_ms: u64,
     /// Position of this response.
@@ -280,6 +366,9 @@ pub struct HistorySummary {
     pub last_hold: Option<RecordedHold>,
     /// The date of its last success, in milliseconds since 1970.
     pub last_success_unix_ms: Option<u64>,
+    /// Whether the job keeps its schedule.
+    #[serde(flatten)]
+    pub health: JobHealth,
 }
 
 /// 200 response of `GET /v1/histories`.
@@ -311,6 +400,74 @@ pub struct ForgetRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ForgetResponse {
     /// Whether there was such a history or run until this request.
+    pub existed: bool,
+    /// Position of the change.
+    pub position: Position,
+}
+
+/// Body of `POST /v1/histories/forget`: deletes old histories, whose runs can then run again. One request looks at up to
+/// 500 histories. It keeps those that are in use, and those of jobs that have a due date.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ForgetOldRequest {
+    /// Only locks whose names have this prefix.
+    pub prefix: String,
+    /// Only histories whose last hold has ended before this date, in milliseconds since 1970.
+    pub ended_before_unix_ms: u64,
+    /// With `true`, nothing is deleted, and the response says what would be.
+    pub dry_run: Option<bool>,
+    /// `next_cursor` of the previous response.
+    pub cursor: Option<LockName>,
+}
+
+/// 200 response of `POST /v1/histories/forget`.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ForgetOldResponse {
+    /// The locks whose histories this request has deleted.
+    pub forgotten: Vec<LockName>,
+    /// How many old histories were kept, because they are in use or have a due date.
+    pub kept: u64,
+    /// The `cursor` of the next request; absent after the last history.
+    pub next_cursor: Option<LockName>,
+    /// Position of this response.
+    pub position: Position,
+}
+
+/// Body of `POST /v1/history/note`: sets the note of a recorded hold that has no result. The hold may have ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NoteRequest {
+    /// The lock of the hold.
+    pub lock: LockName,
+    /// Secret of the lease of the hold.
+    pub lease: LeaseSecret,
+    /// Fencing token of the grant.
+    pub token: FencingToken,
+    /// A few words for people, such as `killed by SIGKILL`.
+    pub note: ResultMessage,
+}
+
+/// 200 response of `POST /v1/history/note`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NoteResponse {
+    /// Position of the change.
+    pub position: Position,
+}
+
+/// Body of `POST /v1/history/retire`: no success of the job is due, until a request has `next_due_unix_ms` again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RetireRequest {
+    /// The lock of the job. Its history and its runs stay.
+    pub lock: LockName,
+}
+
+/// 200 response of `POST /v1/history/retire`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RetireResponse {
+    /// Whether the lock has a history. If not, nothing was changed.
     pub existed: bool,
     /// Position of the change.
     pub position: Position,

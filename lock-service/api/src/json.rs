@@ -56,7 +56,7 @@ request_bodies! {
     EndRestoreHoldRequest, ReleaseRequest, RemoveTokenRequest, RenewRequest, ReplaceRequest, RevokeLeaseRequest,
     RotateTokenRequest, SnapshotRequest,
     CompareRequest, TransferRequest, UpdateRequest,
-    FinishRequest, ForgetRequest, StartRequest,
+    FinishRequest, ForgetOldRequest, ForgetRequest, NoteRequest, RetireRequest, StartRequest,
 }
 
 response_bodies! {
@@ -65,7 +65,8 @@ response_bodies! {
     LockPage, LockResponse, MembershipResponse, ModelVersionResponse, NodeResponse, Problem,
     CompareResponse, ReadyResponse, ReleaseResponse, RenewManyResponse, RenewResponse, RevokeLeaseResponse,
     SettingsResponse, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferResponse, UpdateResponse, VersionResponse,
-    DatedEvent, FinishResponse, ForgetResponse, HistoryPage, HistoryResponse, StartedResponse,
+    DatedEvent, FinishResponse, ForgetOldResponse, ForgetResponse, HistoryPage, HistoryResponse, NoteResponse,
+    RetireResponse, StartedResponse,
 }
 
 // The server encodes and hashes an acquire request to recognise a repeat of that request.

@@ -20,9 +20,15 @@ pub mod path {
     pub const HISTORY: &str = "/v1/history";
     /// `POST`: delete the history of a lock, or forget one run, as administrator.
     pub const FORGET: &str = "/v1/history/forget";
+    /// `POST`: say why a recorded hold was taken, or why it has no result.
+    pub const NOTE: &str = "/v1/history/note";
+    /// `POST`: end the due date of a job, as administrator.
+    pub const RETIRE: &str = "/v1/history/retire";
+    /// `POST`: delete old histories, as administrator.
+    pub const FORGET_OLD: &str = "/v1/histories/forget";
     /// `GET`: list the locks that have a history.
     pub const HISTORIES: &str = "/v1/histories";
-    /// `GET`: the dates of the jobs' last successes, in Prometheus's text format.
+    /// `GET`: the jobs' due dates and last successes, in Prometheus's text format.
     pub const JOB_METRICS: &str = "/metrics/jobs";
     /// `POST`: create a lease that can exist without locks. `GET`: list leases.
     pub const LEASES: &str = "/v1/leases";

@@ -145,7 +145,7 @@ pub(crate) async fn acquire(
         exit::NOT_ACQUIRED => arguments.conflict_exit_code,
         status => status,
     };
-    if arguments.quiet && is_held_by_others(&error) {
+    if arguments.quiet && wait.is_zero() && is_held_by_others(&error) {
         return Err(NotAcquired::Reported(ExitCode::from(status)));
     }
     let message = match error.code() {
@@ -214,16 +214,7 @@ fn quote_names(arguments: &RequestArguments) -> String {
 
 /// Whether the error means that somebody else holds the lock. During the wait after a restore, nobody holds it.
 fn is_held_by_others(error: &Error) -> bool {
-    let Error::Refused { problem } = error else {
-        return false;
-    };
-    let is_taken = match problem.code {
-        ErrorCode::LockHeld => true,
-        // Otherwise an outage has ended the request's lease, or its grant.
-        ErrorCode::WaitTimeout => problem.lease_end.is_none() && problem.token.is_none(),
-        _ => false,
-    };
-    is_taken && exit::status_of(error) == exit::NOT_ACQUIRED
+    error.code() == Some(&ErrorCode::LockHeld) && exit::status_of(error) == exit::NOT_ACQUIRED
 }
 
 async fn why_waiting(client: &Client, arguments: &RequestArguments) -> Option<String> {
@@ -326,6 +317,11 @@ fn describe_error(
         Error::Refused { problem } => {
             let outside = |flag, value, setting| outside_limits(problem, flag, value, setting);
             match problem.field.as_deref() {
+                Some("next_due_unix_ms" | "scheduled_unix_ms" | "next_scheduled_unix_ms") => {
+                    format!(
+                        "{error}. --schedule needs a cluster of version 0.4.0 or later, and a clock that is set."
+                    )
+                }
                 Some("ttl_ms") => outside("--ttl", arguments.ttl, "ttl_max_ms"),
                 Some("one_of") => problem.detail.replacen("`one_of`", "--one-of", 1),
                 Some("minimum_hold_ms") => {

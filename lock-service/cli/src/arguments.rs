@@ -8,10 +8,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use chrono_tz::Tz;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use itertools::Itertools;
+use jiff::tz::TimeZone;
 use lock_api::{MembershipVersion, Principal, TokenRole};
 use lock_client::{
     DEFAULT_ENDPOINTS, Endpoint, FencingToken, LeaseId, LockName, LockValue, Metadata, Owner,
@@ -21,6 +21,7 @@ use user_input::unquote;
 
 use crate::duration;
 use crate::period::Period;
+use crate::schedule::{Schedule, parse_zone};
 
 /// The help heading for the options that all commands share. It makes a command's own options appear first.
 const COMMON: &str = "Options of all commands";
@@ -131,12 +132,19 @@ pub(crate) enum Command {
         #[command(flatten)]
         hold: HoldArguments,
 
-        /// The result to record, after `acquire --record`
-        #[arg(long, value_parser = ["succeeded", "failed"])]
-        result: Option<String>,
+        /// The result to record, after `acquire --record`. The words of CI systems work too, such as success and failure
+        #[arg(long, ignore_case = true)]
+        result: Option<ResultWord>,
     },
     History(HistoryArguments),
     Forget(ForgetArguments),
+    /// Stop expecting a job, so that it is no longer overdue
+    ///
+    /// Its history and its runs stay. It is expected again when it next starts with a schedule.
+    Retire {
+        /// Name of the job's lock
+        name: LockName,
+    },
     /// Show the state of the cluster and its members
     Status {
         /// Also show each member's version and certificates, and where settings differ
@@ -229,6 +237,17 @@ Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger th
     Man(ManArguments),
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum ResultWord {
+    #[value(aliases = ["success", "successful", "passed", "SucceededWithIssues"])]
+    Succeeded,
+    #[value(aliases = ["failure", "unstable", "timed_out", "timedout"])]
+    Failed,
+    /// No result is recorded
+    #[value(aliases = ["canceled", "aborted", "skipped", "not_built"])]
+    Cancelled,
+}
+
 /// Store how to reach a cluster, so that other commands need no options
 ///
 /// Reads the access token from standard input, or asks for it, unless --token-file or PALISADE_TOKEN gives it. Checks
@@ -253,18 +272,21 @@ pub(crate) struct LoginArguments {
 /// the grace period, SIGKILL, before the cluster can grant the lock to anybody else. When the command exits, palisade
 /// stops its remaining descendants before it releases the lock.
 ///
-/// With --once or --once-per, exit status 0 of the command is recorded as the run's success. If a holder dies before
+/// With --schedule or --once, exit status 0 of the command is recorded as the run's success. If a holder dies before
 /// that, even just before, the next one runs the command again. The command also gets PALISADE_RUN, PALISADE_ATTEMPT,
 /// and PALISADE_PREVIOUS_ATTEMPT (unfinished, failed, or empty).
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    after_help = "Example: palisade lock reports/nightly --schedule '0 3 * * *' -- ./make-report"
+)]
+#[command(after_long_help = "\
 Example: palisade lock reports/nightly --ttl 30s -- ./make-report
 
 Exit status: that of the command (128+N if signal N ended it), or
   2    wrong arguments          69   cluster unreachable
   70   lock lost while the command ran, or its output cut off after --linger
   75   lock not acquired in time (or --conflict-exit-code)
-  76   the run of --once or --once-per has failed, and is not tried again
+  76   the run of --schedule or --once has failed, and is not tried again
   126  command cannot be run    127  command not found
 
 If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock \
@@ -280,8 +302,9 @@ pub(crate) struct LockArguments {
     #[command(flatten)]
     pub(crate) once: OnceArguments,
 
-    /// Stop the command if it runs for longer than this, as if the lock was lost, and release the lock. Then a job that
-    /// hangs does not block other jobs
+    /// Stop the command after this time
+    ///
+    /// It is stopped as if the lock was lost, and the lock is released. Then a job that hangs does not block the next one.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
@@ -349,12 +372,16 @@ pub(crate) struct RequestArguments {
     #[arg(long, value_name = "M", requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: Option<u32>,
 
-    /// How long the lock stays held after the last renewal. Palisade renews it within a third of this
+    /// How long the lock outlives a crash
+    ///
+    /// How long the lock stays held after the last renewal. Palisade renews it within a third of this.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
 
+    /// How long to wait
+    ///
     /// How long to wait for the lock, also while the cluster is down. Without this option, palisade waits 30s for
-    /// the lock, and 5s for the cluster
+    /// the lock, and 5s for the cluster.
     #[arg(
         long,
         short,
@@ -365,11 +392,13 @@ pub(crate) struct RequestArguments {
     )]
     pub(crate) wait: Option<Duration>,
 
-    /// Do not wait: fail if the lock is not free
+    /// Fail if the lock is not free
     #[arg(long = "try", short = 'n', visible_alias = "nonblock")]
     pub(crate) try_once: bool,
 
-    /// Print nothing if somebody else has the lock
+    /// Be silent if there is nothing to do
+    ///
+    /// Print nothing if the run is done, or if --try finds the lock taken. Errors are still printed.
     #[arg(long, short)]
     pub(crate) quiet: bool,
 
@@ -393,7 +422,7 @@ pub(crate) struct RequestArguments {
     #[arg(long, value_name = "TEXT", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
 
-    /// Record the hold and its result, for `palisade history`
+    /// Record the result, for `palisade history`
     #[arg(long, conflicts_with_all = NOT_ONE_LOCK)]
     pub(crate) record: bool,
 }
@@ -404,21 +433,37 @@ const ONCE: &str = "Run once";
 
 #[derive(Debug, Args)]
 #[command(about = None, long_about = None)]
-#[command(group = ArgGroup::new("run").args(["once", "once_per"]).conflicts_with_all(NOT_ONE_LOCK))]
+#[command(group = ArgGroup::new("run").args(["schedule", "once", "once_per"]).conflicts_with_all(NOT_ONE_LOCK))]
+#[command(group = ArgGroup::new("calendar").args(["schedule", "once_per"]))]
 pub(crate) struct OnceArguments {
-    /// Run the command only if no holder has succeeded with this run, such as a version. Otherwise exit with 0. Waits
-    /// for up to a day, unless --wait or --try is given. Implies --record
+    /// Succeed once for each scheduled time
+    ///
+    /// Like --once, and the run is the latest time of this schedule. Copy it from the crontab: '0 22 * * 1-5', or @monthly.
+    /// Palisade starts nothing, but knows when the job is overdue. Waits for up to the time between two runs.
+    #[arg(long, value_name = "CRON", help_heading = ONCE, value_parser = Schedule::parse)]
+    pub(crate) schedule: Option<Schedule>,
+
+    /// How long after its scheduled time a run must have succeeded [default: 1h or --maximum-hold, whichever is longer,
+    /// but at most the time between two runs]
+    #[arg(long, value_name = "DURATION", help_heading = ONCE, requires = "schedule", conflicts_with_all = ["once", "once_per"], value_parser = duration::parse)]
+    pub(crate) overdue_after: Option<Duration>,
+
+    /// Succeed once for this name
+    ///
+    /// Run the command only if no holder has succeeded with this run. Otherwise exit with 0. Waits
+    /// for up to a day, unless --wait or --try is given. Implies --record.
     #[arg(long, value_name = "RUN", help_heading = ONCE, value_parser = parse_new_run)]
     pub(crate) once: Option<RunName>,
 
     /// Like --once, and the run is the current period by this machine's clock, such as today for 1d. Waits for up to
-    /// one period
+    /// one period. Prefer --schedule
     #[arg(long, value_name = "PERIOD", help_heading = ONCE, value_parser = Period::parse)]
     pub(crate) once_per: Option<Period>,
 
-    /// Where periods begin at midnight, such as Europe/Berlin. All machines must give the same [default: UTC]
-    #[arg(long, value_name = "ZONE", help_heading = ONCE, requires = "once_per", conflicts_with = "once", value_parser = parse_zone)]
-    pub(crate) time_zone: Option<Tz>,
+    /// The scheduler's time zone, such as Europe/Berlin. It must be the same on all machines [default: CRON_TZ, TZ, or the
+    /// machine's zone. For --once-per: UTC]
+    #[arg(long, value_name = "ZONE", help_heading = ONCE, requires = "calendar", conflicts_with = "once", value_parser = parse_zone)]
+    pub(crate) time_zone: Option<TimeZone>,
 
     /// How many attempts the run may have, on all machines together [default: 3]
     #[arg(long, value_name = "N", help_heading = ONCE, requires = "run", value_parser = clap::value_parser!(u32).range(1..))]
@@ -438,12 +483,12 @@ pub(crate) struct OnceArguments {
 Example: palisade acquire deploy/prod --ttl 30m --reason 'release 7' --file deploy.hold
 
 Exit status: 0 acquired, 2 wrong arguments, 69 cluster unreachable, 75 lock not acquired in time.")]
-#[command(mut_arg("ttl", |ttl| ttl.default_value("15m").help("How long the lock stays held, from now and from each `palisade renew`")))]
+#[command(mut_arg("ttl", |ttl| ttl.default_value("15m").long_help(None).help("How long the lock stays held, from now and from each `palisade renew`")))]
 pub(crate) struct AcquireArguments {
     #[command(flatten)]
     pub(crate) request: RequestArguments,
 
-    /// Why you hold the lock. Others see it as the lock's value
+    /// Why you hold the lock. Others see it as the lock's value, and with --record in the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<LockValue>,
 
@@ -459,16 +504,16 @@ pub(crate) struct HoldArguments {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Show who held a lock when, and with which result
+/// List the jobs, or show who held a lock when, and with which result
 ///
-/// Only holds with --record, --once or --once-per are recorded. A lock keeps its last 100. Dates are in UTC.
+/// Only holds with --schedule, --once or --record are recorded. A lock keeps its last 100. Dates are in UTC.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example: palisade history reports/nightly --max-age 26h || send-alert
+Example: palisade history >/dev/null || send-alert
 
-Exit status: 0, or 1 if the last success is older than --max-age, 69 if the cluster is unreachable.")]
+Exit status: 0, or 1 if the list has an overdue job or the last success is older than --max-age, 69 if the cluster is unreachable.")]
 pub(crate) struct HistoryArguments {
-    /// Name of the lock [default: list the locks that have a history]
+    /// Name of the lock [default: list the jobs]
     pub(crate) name: Option<LockName>,
 
     /// List only locks whose names begin with this
@@ -484,13 +529,24 @@ pub(crate) struct HistoryArguments {
     pub(crate) max_age: Option<Duration>,
 }
 
-/// Forget a run so that it can run again, or delete the history of a lock
+/// Forget a run so that it can run again, or delete histories
 #[derive(Debug, Args)]
-#[command(after_help = "Example: palisade forget reports/nightly --run 2026-12-28")]
-#[command(group = ArgGroup::new("what").args(["run", "all"]).required(true))]
+#[command(after_help = "\
+Examples: palisade forget reports/nightly --run 2026-12-28T03:00Z
+          palisade forget --prefix invoice/ --older-than 90d")]
+#[command(group = ArgGroup::new("what").args(["run", "all", "prefix"]).required(true))]
 pub(crate) struct ForgetArguments {
     /// Name of the lock
-    pub(crate) name: LockName,
+    #[arg(required_unless_present = "prefix", conflicts_with_all = ["prefix", "older_than"])]
+    pub(crate) name: Option<LockName>,
+
+    /// Delete the old histories of all locks whose names begin with this, except for jobs with a schedule
+    #[arg(long, requires = "older_than")]
+    pub(crate) prefix: Option<String>,
+
+    /// With --prefix: how long ago the last hold must have ended
+    #[arg(long, value_name = "DURATION", requires = "prefix", value_parser = duration::parse)]
+    pub(crate) older_than: Option<Duration>,
 
     /// The run to forget. Its holds stay in the history
     #[arg(long, value_parser = parse_run)]
@@ -993,11 +1049,6 @@ fn parse_new_run(text: &str) -> anyhow::Result<RunName> {
         "no shell has replaced `$(...)`, so the run would always have the same name. Start palisade with sh -c"
     );
     parse_run(text)
-}
-
-fn parse_zone(text: &str) -> Result<Tz, &'static str> {
-    text.parse()
-        .map_err(|_| "expected the name of a time zone, such as Europe/Berlin or UTC")
 }
 
 fn parse_entry(text: &str) -> anyhow::Result<(String, String)> {

@@ -1,5 +1,5 @@
 //! Groups the commands in `palisade --help`. Clap has only one list of commands, so this module writes further lists
-//! before it. A command that no group names stays in clap's own list.
+//! before it. A command that no group names stays in clap's own list. It also keeps `palisade lock -h` short.
 
 use clap::{Command, CommandFactory};
 
@@ -31,6 +31,7 @@ const GROUPS: [(&str, &[&str]); 2] = [
             "settings",
             "quota",
             "force-release",
+            "retire",
             "forget",
             "backup",
             "end-restore-hold",
@@ -39,10 +40,33 @@ const GROUPS: [(&str, &[&str]); 2] = [
     ),
 ];
 
+/// What `palisade lock -h` shows. `--help` has the rest.
+const SHORT_HELP_OF_LOCK: [&str; 10] = [
+    "name",
+    "command",
+    "ttl",
+    "wait",
+    "try_once",
+    "quiet",
+    "record",
+    "maximum_hold",
+    "schedule",
+    "once",
+];
+
+fn shorten_help(lock: Command) -> Command {
+    lock.mut_args(|arg| {
+        let is_shown = SHORT_HELP_OF_LOCK.contains(&arg.get_id().as_str());
+        arg.hide_short_help(!is_shown)
+    })
+}
+
 /// Returns the parser of the command line. It marks the grouped commands as hidden, so completions and manual pages
 /// must use `Arguments::command` instead.
 pub(crate) fn parser() -> Command {
     let mut root = Arguments::command();
+    let common = Vec::from_iter(root.get_arguments().cloned());
+    root = root.mut_subcommand("lock", |lock| shorten_help(lock.args(common)));
     let mut lists = String::new();
     for (heading, names) in GROUPS {
         let mut list = Command::new("palisade")

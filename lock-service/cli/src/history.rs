@@ -1,21 +1,23 @@
-//! `palisade history` and `forget`: show and delete what the cluster has recorded about jobs.
+//! `palisade history`: shows what the cluster has recorded about jobs, and tells scripts whether one is overdue.
 
 use std::time::Duration;
 
+use itertools::Itertools;
 use lock_api::{
-    EndReason, ForgetRequest, HistoriesQuery, HistoryResponse, HistorySummary, RecordedHold,
+    EndReason, HistoriesQuery, HistoryResponse, HistorySummary, JobHealth, RecordedHold,
 };
 use lock_client::{Client, JobResult};
 
-use crate::admin::confirm;
-use crate::arguments::{ForgetArguments, HistoryArguments};
+use crate::arguments::HistoryArguments;
 use crate::duration;
 use crate::exit::{Failure, Outcome};
 use crate::output::{Output, or_dash, time};
 use crate::text::date;
 
-/// The exit status if the last success is too old, or if there is nothing to forget.
+/// The exit status if a job is overdue, or if its last success is too old.
 const NO: u8 = 1;
+/// How many overdue jobs the message names.
+const NAMED_JOBS: usize = 10;
 
 pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: Output) -> Outcome {
     let Some(name) = &arguments.name else {
@@ -25,7 +27,7 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
     let shown = output.show(&history, |history| {
         match (history.holds.as_slice(), &arguments.run) {
             ([], None) => {
-                "no hold is recorded. Use `palisade lock` with --record, --once or --once-per\n"
+                "no hold is recorded. Use `palisade lock` with --schedule, --once or --record\n"
                     .to_owned()
             }
             ([], Some(run)) => match &history.run {
@@ -38,13 +40,13 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
             (holds, run) => {
                 let table = output.table(
                     "BEGAN  RUN  ATTEMPT  OWNER  TOKEN  DURATION  RESULT",
-                    holds.iter().map(row),
+                    holds.iter().flat_map(|hold| rows(hold, run.is_none())),
                 );
                 match run.as_ref().filter(|_| history.run.is_none()) {
                     Some(run) => {
                         format!("{table}the run \"{run}\" is forgotten, and can run again\n")
                     }
-                    None => table,
+                    None => table + &describe_due_date(&history.health),
                 }
             }
         }
@@ -53,6 +55,22 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
         .max_age
         .map_or(Ok(()), |age| check_age(&history, age))?;
     shown
+}
+
+fn describe_due_date(health: &JobHealth) -> String {
+    match health.due_unix_ms.map(date) {
+        Some(due) if health.overdue => format!("OVERDUE: a success was due by {due}\n"),
+        Some(due) => format!("the next success is due by {due}\n"),
+        None if health.retired => "the job is retired\n".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// The row of a hold, and then one for the runs that were missed before it.
+fn rows(hold: &RecordedHold, shows_missed: bool) -> impl Iterator<Item = [String; 7]> {
+    let missed = (shows_missed && hold.follows_missed_run == Some(true))
+        .then(|| ["-", "-", "-", "-", "-", "-", "missed: one run or more"].map(str::to_owned));
+    [row(hold)].into_iter().chain(missed)
 }
 
 fn row(hold: &RecordedHold) -> [String; 7] {
@@ -72,22 +90,26 @@ fn result_of(hold: &RecordedHold) -> String {
         (Some(JobResult::Succeeded), _) => "succeeded",
         (Some(JobResult::Failed), _) => "failed",
         (None, None) => "running",
+        (None, Some(EndReason::Cancel)) if hold.note.is_some() => "not started",
         (None, Some(EndReason::Cancel)) => "cancelled before it began",
         (None, Some(EndReason::LeaseExpired)) => "unfinished: the lease expired",
         (None, Some(EndReason::LeaseForced | EndReason::LeaseRevokedById)) => {
             "unfinished: released by force"
         }
         (None, Some(EndReason::Restored)) => "unfinished: the cluster was restored",
+        (None, Some(EndReason::Release)) if hold.note.is_some() => "unfinished",
         (None, Some(_)) if hold.run.is_some() => {
             "unfinished: stopped, or released without a result"
         }
         (None, Some(_)) => "released without a result",
     };
-    match &hold.message {
-        // A message can have line ends.
-        Some(message) => format!("{result}: {}", message.as_str().escape_debug()),
-        None => result.to_owned(),
-    }
+    // These texts can have line ends.
+    let texts = hold
+        .message
+        .iter()
+        .chain(&hold.note)
+        .map(|it| it.as_str().replace('\n', "\\n"));
+    [result.to_owned()].into_iter().chain(texts).join(": ")
 }
 
 /// Compares two dates of the cluster, so this machine's clock does not matter.
@@ -135,41 +157,44 @@ async fn list(client: &Client, prefix: Option<String>, output: Output) -> Outcom
     let row = |it: &HistorySummary| {
         [
             it.lock.to_string(),
+            state_of(&it.health).to_owned(),
             or_dash(it.last_success_unix_ms.map(date)),
-            or_dash(it.last_hold.as_ref().map(|hold| date(hold.began_unix_ms))),
+            or_dash(it.health.due_unix_ms.map(date)),
             or_dash(it.last_hold.as_ref().map(result_of)),
         ]
     };
-    output.show(&all, |all| match all.as_slice() {
+    let shown = output.show(&all, |all| match all.as_slice() {
         [] => "no lock has a history\n".to_owned(),
-        all => output.table("LOCK  LAST SUCCESS  LAST HOLD  RESULT", all.iter().map(row)),
-    })
+        all => output.table(
+            "JOB  STATE  LAST SUCCESS  NEXT DUE  LAST RESULT",
+            all.iter().map(row),
+        ),
+    });
+    let mut overdue = all.iter().filter(|it| it.health.overdue);
+    let named = overdue
+        .by_ref()
+        .take(NAMED_JOBS)
+        .map(|it| format!("\"{}\"", it.lock))
+        .join(", ");
+    match overdue.count() {
+        _ if named.is_empty() => shown,
+        0 => Err(Failure::new(NO, format_args!("overdue: {named}"))),
+        more => Err(Failure::new(
+            NO,
+            format_args!("overdue: {named}, and {more} more"),
+        )),
+    }
 }
 
-pub(crate) async fn forget(client: &Client, arguments: ForgetArguments, output: Output) -> Outcome {
-    let (lock, run) = (arguments.name, arguments.run);
-    let what = match &run {
-        Some(run) => format!("the run \"{run}\" of \"{lock}\""),
-        None => format!("the history of \"{lock}\""),
-    };
-    // The answer to a repeated request cannot tell a wrong name from a success, so look first.
-    let history = client.history(&lock, run.as_ref()).await?;
-    if run.is_some() && history.run.is_none() {
-        return Err(Failure::new(
-            NO,
-            format_args!("{what} is not known; nothing was changed"),
-        ));
+fn state_of(health: &JobHealth) -> &'static str {
+    match health {
+        JobHealth { hanging: true, .. } => "hanging",
+        JobHealth { overdue: true, .. } => "overdue",
+        JobHealth { retired: true, .. } => "retired",
+        JobHealth {
+            due_unix_ms: Some(_),
+            ..
+        } => "on time",
+        _ => "-",
     }
-    confirm(
-        arguments.yes,
-        &format!("What is forgotten can run again. Forget {what}?"),
-    )?;
-    let forgotten = client.forget(&ForgetRequest { lock, run }).await?;
-    if !forgotten.existed && history.run.is_none() && history.holds.is_empty() {
-        return Err(Failure::new(
-            NO,
-            format_args!("{what} is not known; nothing was changed"),
-        ));
-    }
-    output.show(&forgotten, |_| format!("{what} is forgotten\n"))
 }

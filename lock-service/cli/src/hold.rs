@@ -13,8 +13,8 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use user_input::{decode_text, read_file, unquote};
 
-use crate::acquisition::{self, NotAcquired};
-use crate::arguments::{AcquireArguments, HoldArguments};
+use crate::acquisition::{self, HOLDER_TIMEOUT, NotAcquired};
+use crate::arguments::{AcquireArguments, HoldArguments, ResultWord};
 use crate::exit::{self, Failure, Outcome, say};
 use crate::output::Output;
 use crate::signals::{END, Signals};
@@ -49,6 +49,18 @@ pub(crate) async fn acquire(
             Err(NotAcquired::Reported(status)) => return Ok(status),
             Err(NotAcquired::RunOver(problem)) => return Err(Error::Refused { problem }.into()),
         };
+    if let Some(reason) = arguments
+        .reason
+        .as_ref()
+        .filter(|_| arguments.request.record)
+    {
+        let noted = tokio::time::timeout(HOLDER_TIMEOUT, held.note(reason.as_str())).await;
+        if !matches!(noted, Ok(Ok(_))) {
+            say(
+                "warning: the history may lack the reason, because the cluster is slow, or older than 0.4.0",
+            );
+        }
+    }
     let (locks, ttl) = (held.holds().to_vec(), held.ttl());
     let secret = LockGuard::into_secret(held);
     let mut result = json!({"locks": locks, "token": locks.first().map(|it| it.token), "ttl_ms": ttl.as_millis()});
@@ -177,14 +189,18 @@ pub(crate) async fn renew(client: &Client, hold: &HoldArguments, output: Output)
     })
 }
 
-/// `result` is the word that the user has given.
 pub(crate) async fn release(
     client: &Client,
     hold: &HoldArguments,
-    result: Option<&str>,
+    result: Option<ResultWord>,
     output: Output,
 ) -> Outcome {
     let secret = find_secret(hold)?;
+    let result = match result {
+        Some(ResultWord::Succeeded) => Some(JobResult::Succeeded),
+        Some(ResultWord::Failed) => Some(JobResult::Failed),
+        Some(ResultWord::Cancelled) | None => None,
+    };
     // The answer to a repeated release cannot tell whether the lock was held to the end, but a renewal can.
     let was_held = match client.renew(&secret).await {
         Ok(renewed) => end_hold(client, secret, &renewed.response, result)
@@ -219,7 +235,7 @@ async fn end_hold(
     client: &Client,
     lease: LeaseSecret,
     renewed: &RenewResponse,
-    result: Option<&str>,
+    result: Option<JobResult>,
 ) -> Result<(), Error> {
     let (Some(result), Some(hold)) = (result, renewed.renewal.holds.first()) else {
         return client.revoke_lease(&lease).await.map(drop);
@@ -228,11 +244,7 @@ async fn end_hold(
         lock: hold.lock.clone(),
         lease,
         token: hold.token,
-        result: if result == "succeeded" {
-            JobResult::Succeeded
-        } else {
-            JobResult::Failed
-        },
+        result,
         message: None,
     };
     match client.finish(&request).await {

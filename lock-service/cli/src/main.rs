@@ -12,6 +12,7 @@ mod connection;
 mod details;
 mod duration;
 mod exit;
+mod forget;
 mod health;
 mod help;
 mod history;
@@ -28,6 +29,7 @@ mod output;
 mod period;
 mod private_file;
 mod process_table;
+mod schedule;
 mod settings;
 mod shell_hook;
 mod sidecar;
@@ -109,15 +111,14 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
         Connection::new(&arguments.connection, has_given_endpoints()).map_err(Failure::usage)?;
     let client = connection.client().map_err(Failure::usage)?;
     match arguments.command {
-        Command::Lock(arguments) => lock::run(client, *arguments).await,
+        Command::Lock(arguments) => Box::pin(lock::run(client, *arguments)).await,
         Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
         Command::Acquire(arguments) => hold::acquire(&client, &arguments, output).await,
         Command::Renew(hold) => hold::renew(&client, &hold, output).await,
-        Command::Release { hold, result } => {
-            hold::release(&client, &hold, result.as_deref(), output).await
-        }
+        Command::Release { hold, result } => hold::release(&client, &hold, result, output).await,
         Command::History(arguments) => history::show(&client, arguments, output).await,
-        Command::Forget(arguments) => history::forget(&client, arguments, output).await,
+        Command::Forget(arguments) => forget::run(&client, arguments, output).await,
+        Command::Retire { name } => forget::retire(&client, name, output).await,
         Command::Status { details } => status::run(&client, &connection, details, output).await,
         Command::Locks { prefix } => inspect::show_locks(&client, &prefix, output).await,
         Command::LockInfo { name } => inspect::show_lock(&client, &name, output).await,

@@ -1,22 +1,17 @@
 //! The periods of `--once-per`, and the names of their runs.
-//!
-//! A machine names the run by its own clock, which is also the clock that has started the job. So machines agree on the
-//! name, however much their clocks differ.
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, NaiveDateTime, Offset, TimeDelta, TimeZone, Utc};
-use chrono_tz::Tz;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use crate::duration;
+use crate::schedule::EARLY_START;
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
 /// Periods are counted from this Monday, in seconds since 1970.
 const FIRST_MONDAY: i64 = 4 * DAY;
-/// A job that is planned for the beginning of a period belongs to it, even if its clock is a little behind that of its
-/// scheduler. This is half a minute, so that no time in a crontab is close to the boundary.
-const EARLY_START_SECONDS: i64 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Period {
@@ -32,10 +27,8 @@ impl Period {
         if fits_days && length.subsec_nanos() == 0 {
             return Ok(Self { seconds });
         }
-        // The advice has no `%`, because cron and systemd replace it.
         Err(
-            "expected a time that divides a day, such as 15m or 6h, or up to 28 whole days. For months, use \
-             this in a shell: --once \"$(date -u -I | cut -c1-7)\"",
+            "expected a time that divides a day, such as 15m or 6h, or up to 28 whole days. For months, use --schedule @monthly",
         )
     }
 
@@ -45,53 +38,52 @@ impl Period {
 
     /// The name of the run at this moment: the beginning of its period, and its length unless that is one day. Periods
     /// of up to an hour are always counted in UTC, because a local hour can occur twice.
-    pub(crate) fn run_at(self, now: DateTime<Utc>, zone: Option<Tz>) -> String {
+    pub(crate) fn run_at(self, now: Timestamp, zone: Option<&TimeZone>) -> String {
         let zone = zone.filter(|_| self.seconds > HOUR);
-        let beginning = self.beginning(zone.map_or(now.naive_utc(), |zone| {
-            now.with_timezone(&zone).naive_local()
-        }));
+        let local = now.as_second() + zone.map_or(0, |zone| offset_seconds(zone, now));
+        let beginning = Timestamp::from_second(self.beginning(local)).unwrap_or(now);
         // Machines of different versions must agree on this text, so it does not use what shows durations to people.
         let (format, length) = match self.seconds {
-            DAY => return beginning.date().to_string(),
+            DAY => return beginning.strftime("%F").to_string(),
             seconds if seconds % DAY == 0 => {
-                return format!("{}/{}d", beginning.date(), seconds / DAY);
+                return format!("{}/{}d", beginning.strftime("%F"), seconds / DAY);
             }
             seconds if seconds % HOUR == 0 => ("%FT%H:%M", format!("{}h", seconds / HOUR)),
             seconds if seconds % 60 == 0 => ("%FT%H:%M", format!("{}m", seconds / 60)),
             seconds => ("%FT%T", format!("{seconds}s")),
         };
         let suffix = if zone.is_none() { "Z" } else { "" };
-        format!("{}{suffix}/{length}", beginning.format(format))
+        format!("{}{suffix}/{length}", beginning.strftime(format))
     }
 
-    fn beginning(self, time: NaiveDateTime) -> NaiveDateTime {
-        let seconds = time.and_utc().timestamp() + EARLY_START_SECONDS.min(self.seconds / 10);
-        let beginning = seconds - (seconds - FIRST_MONDAY).rem_euclid(self.seconds);
-        DateTime::from_timestamp(beginning, 0).map_or(time, |it| it.naive_utc())
+    /// In seconds since 1970, like `time`.
+    fn beginning(self, time: i64) -> i64 {
+        let seconds = time + EARLY_START.as_secs().cast_signed().min(self.seconds / 10);
+        seconds - (seconds - FIRST_MONDAY).rem_euclid(self.seconds)
     }
 
-    /// Whether this machine's summer time moves a job at this local time into another period of UTC. Then one period a
+    /// Whether the summer time of this zone moves a job at this local time into another period of UTC. Then one period a
     /// year has two starts, and the second one finds its run done.
-    pub(crate) fn is_moved_by_summer_time(self, now: DateTime<Utc>) -> bool {
-        self.is_moved_in(&Local, now.naive_utc())
-    }
-
-    fn is_moved_in(self, zone: &impl TimeZone, now: NaiveDateTime) -> bool {
-        let offset = |time| zone.offset_from_utc_datetime(&time).fix().local_minus_utc();
+    pub(crate) fn is_moved_by_summer_time(self, zone: &TimeZone, now: Timestamp) -> bool {
         let mut shifts = [91, 182, 273].into_iter().map(|days| {
-            let later = now + TimeDelta::days(days);
-            TimeDelta::seconds((offset(now) - offset(later)).into())
+            let later = now + Duration::from_hours(24 * days);
+            offset_seconds(zone, now) - offset_seconds(zone, later)
         });
+        let now = now.as_second();
         self.seconds > HOUR
             && shifts.any(|shift| self.beginning(now + shift) != self.beginning(now))
     }
+}
+
+fn offset_seconds(zone: &TimeZone, time: Timestamp) -> i64 {
+    zone.to_offset(time).seconds().into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(time: &str) -> DateTime<Utc> {
+    fn at(time: &str) -> Timestamp {
         format!("{time}Z").parse().unwrap()
     }
 
@@ -115,7 +107,7 @@ mod tests {
             let words: Vec<&str> = row.split_whitespace().collect();
             let run = Period::parse(words[0])
                 .unwrap()
-                .run_at(at(words[2]), words[1].parse().ok());
+                .run_at(at(words[2]), TimeZone::get(words[1]).ok().as_ref());
             assert_eq!(run, words[3], "{row}");
         }
     }
@@ -129,12 +121,13 @@ mod tests {
 
     #[test]
     fn summer_time_moves_only_jobs_near_the_boundary() {
-        let is_moved =
-            |zone: Tz, time| Period { seconds: DAY }.is_moved_in(&zone, at(time).naive_utc());
-        assert!(is_moved(Tz::Europe__London, "2026-12-28T00:00:01"));
-        assert!(is_moved(Tz::Europe__London, "2026-07-01T23:00:01"));
-        assert!(!is_moved(Tz::Europe__London, "2026-12-28T01:00:01"));
-        assert!(!is_moved(Tz::Europe__London, "2026-12-28T23:00:01"));
-        assert!(!is_moved(Tz::Asia__Tokyo, "2026-12-28T00:00:01"));
+        let is_moved = |zone, time| {
+            Period { seconds: DAY }.is_moved_by_summer_time(&TimeZone::get(zone).unwrap(), at(time))
+        };
+        assert!(is_moved("Europe/London", "2026-12-28T00:00:01"));
+        assert!(is_moved("Europe/London", "2026-07-01T23:00:01"));
+        assert!(!is_moved("Europe/London", "2026-12-28T01:00:01"));
+        assert!(!is_moved("Europe/London", "2026-12-28T23:00:01"));
+        assert!(!is_moved("Asia/Tokyo", "2026-12-28T00:00:01"));
     }
 }

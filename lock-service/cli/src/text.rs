@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use lock_api::NEVER_MS;
 use user_input::printable;
 
@@ -31,11 +31,8 @@ pub(crate) fn time(ms: u64) -> String {
 
 /// Formats milliseconds since 1970 as a date in UTC, such as `2026-12-28T03:00:01Z`.
 pub(crate) fn date(unix_ms: u64) -> String {
-    let date = i64::try_from(unix_ms)
-        .ok()
-        .and_then(DateTime::from_timestamp_millis);
-    date.unwrap_or_default()
-        .to_rfc3339_opts(SecondsFormat::Secs, true)
+    let date = Timestamp::from_second((unix_ms / 1_000).cast_signed());
+    date.unwrap_or_default().to_string()
 }
 
 /// Returns the wall-clock time since 1970, for the expiry of certificates and for times that people read.

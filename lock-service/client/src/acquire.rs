@@ -2,7 +2,7 @@
 //! request in the background.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_api::{
     AcquireRequest, DEFAULT_MAX_ATTEMPTS, EndReason, ErrorCode, GrantedResponse, InvalidText,
@@ -51,6 +51,15 @@ struct Job {
     run: Option<RunName>,
     max_attempts: Option<u32>,
     retry_failed: bool,
+    next_due: Option<SystemTime>,
+    /// Of this run, and of the next one.
+    starts: Option<(SystemTime, SystemTime)>,
+}
+
+/// A date that does not fit becomes one that the cluster refuses.
+fn unix_ms(date: SystemTime) -> u64 {
+    let since = date.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Job {
@@ -66,8 +75,13 @@ impl Job {
             max_attempts: self.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS),
             retry_failed: self.retry_failed,
         });
-        StartRequest::new(acquire.clone(), once)
-            .ok_or_else(|| invalid("`record` and `once` need exactly one lock, which is exclusive"))
+        let mut body = StartRequest::new(acquire.clone(), once).ok_or_else(|| {
+            invalid("`record` and `once` need exactly one lock, which is exclusive")
+        })?;
+        body.next_due_unix_ms = self.next_due.map(unix_ms);
+        body.scheduled_unix_ms = self.starts.map(|(this, _)| unix_ms(this));
+        body.next_scheduled_unix_ms = self.starts.map(|(_, next)| unix_ms(next));
+        Ok(body)
     }
 }
 
@@ -247,6 +261,21 @@ impl<L> LockRequest<L> {
     /// takes over after an attempt that did not finish.
     pub fn retry_failed(mut self) -> Self {
         self.job.get_or_insert_default().retry_failed = true;
+        self
+    }
+
+    /// Tells the cluster by when the job's next success is due, if this hold succeeds: at the next scheduled start, plus
+    /// the time that the job may take. After that date, the job is overdue, and the alert fires. Implies
+    /// [`Self::record`], and needs a cluster of 0.4.0.
+    pub fn next_due(mut self, date: SystemTime) -> Self {
+        self.job.get_or_insert_default().next_due = Some(date);
+        self
+    }
+
+    /// With [`Self::next_due`]: when this run and the next one are meant to start. Then even a job's first run has a due
+    /// date, and a run that starts late does not look like a missed one.
+    pub fn scheduled(mut self, this_run: SystemTime, next_run: SystemTime) -> Self {
+        self.job.get_or_insert_default().starts = Some((this_run, next_run));
         self
     }
 

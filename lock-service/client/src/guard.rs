@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use lock_api::{
     CancelResponse, CancelResult, ErrorCode, FencingToken, FinishRequest, FinishResponse,
-    JobResult, LeaseHold, LeaseId, LeaseSecret, LockMode, LockName, LockValue, Problem,
-    ReleaseResponse, ReleasedToken, RequestId, ResultMessage, RunName, RunState, UpdateRequest,
-    UpdateResponse, path,
+    JobResult, LeaseHold, LeaseId, LeaseSecret, LockMode, LockName, LockValue, NoteRequest,
+    NoteResponse, Problem, ReleaseResponse, ReleasedToken, RequestId, ResultMessage, RunName,
+    RunState, UpdateRequest, UpdateResponse, path,
 };
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -279,6 +279,22 @@ impl LockGuard {
             }
         }
         Ok(())
+    }
+
+    /// Tells the history why the lock of a job was taken, or why the job has no result. This changes nothing else, and
+    /// works after the lock is lost, too. Only the first 512 bytes are kept. Cancellation safe.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the hold is not recorded, or if the cluster is older than 0.4.0.
+    pub async fn note(&self, text: &str) -> Result<NoteResponse, Error> {
+        let (client, lease) = self.keep_alive.clean_up_client();
+        let body = NoteRequest {
+            lock: LockName::new(self.name())?,
+            lease,
+            token: self.token_unchecked(),
+            note: ResultMessage::shortened(text),
+        };
+        client.note(&body).await
     }
 
     /// Records the result of a job, and releases its lock. Stop using the guarded resource first. The request must have

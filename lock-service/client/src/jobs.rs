@@ -1,8 +1,9 @@
 //! Jobs: the calls that report results, and that read and delete the histories of locks.
 
 use lock_api::{
-    FinishRequest, FinishResponse, ForgetRequest, ForgetResponse, HistoriesQuery, HistoryPage,
-    HistoryQuery, HistoryResponse, LockName, RunName, path,
+    FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse, ForgetRequest,
+    ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse, LockName,
+    NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, path,
 };
 
 use crate::{Client, Error};
@@ -17,6 +18,13 @@ impl Client {
     pub async fn finish(&self, body: &FinishRequest) -> Result<FinishResponse, Error> {
         let belongs = |it: &FinishResponse| (it.token, it.result) == (body.token, body.result);
         self.send_repeatable(path::FINISH, body, &body.lease, None, belongs)
+            .await
+    }
+
+    /// Sets the note of a recorded hold that has no result. A program that has a guard calls
+    /// [`LockGuard::note`](crate::LockGuard::note).
+    pub async fn note(&self, body: &NoteRequest) -> Result<NoteResponse, Error> {
+        self.send_repeatable(path::NOTE, body, &body.lease, None, |_| true)
             .await
     }
 
@@ -46,5 +54,15 @@ impl Client {
     /// [`Error::Refused`] with `history_in_use` while a job needs it.
     pub async fn forget(&self, body: &ForgetRequest) -> Result<ForgetResponse, Error> {
         self.write(path::FORGET, body).await
+    }
+
+    /// Deletes the old histories among the next few hundred, as an administrator. Their runs can run again.
+    pub async fn forget_old(&self, body: &ForgetOldRequest) -> Result<ForgetOldResponse, Error> {
+        self.write(path::FORGET_OLD, body).await
+    }
+
+    /// Ends the due date of a job, as an administrator. Its history and its runs stay.
+    pub async fn retire(&self, body: &RetireRequest) -> Result<RetireResponse, Error> {
+        self.write(path::RETIRE, body).await
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, Job, LeaseId, LockName, Metadata, Mode, Moment, Owner, Position, Principal, Quota,
-    Report, RequestId, RunName, Settings, Timestamp, Token, TokenChange, Value,
+    Report, RequestId, ResultMessage, RunName, Settings, Timestamp, Token, TokenChange, Value,
 };
 
 /// The place of a command in the log, and the time at which the leader stamped the command.
@@ -45,6 +45,8 @@ pub enum ModelVersion {
     V8 = 8,
     /// Finished requests are remembered by time. Adds [`Command::IfUnchanged`], and jobs.
     V9 = 9,
+    /// A job can have a schedule, and a hold can have a note. Adds [`Command::ForgetAll`].
+    V10 = 10,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +54,7 @@ pub enum ModelVersion {
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::V1,
         Self::V3,
         Self::V4,
@@ -61,9 +63,10 @@ impl ModelVersion {
         Self::V7,
         Self::V8,
         Self::V9,
+        Self::V10,
     ];
     /// The newest version that this build knows.
-    pub const LATEST: Self = Self::V9;
+    pub const LATEST: Self = Self::V10;
 }
 
 impl From<ModelVersion> for u32 {
@@ -369,6 +372,7 @@ pub enum Command {
         acquire: Acquire,
         principal: Option<Principal>,
         minimum_hold_ms: u64,
+        /// Without a schedule.
         job: Arc<Job>,
         /// As for [`Command::SetDate`].
         unix_ms: u64,
@@ -390,6 +394,32 @@ pub enum Command {
     /// Tells the date of this entry. Later dates in histories are counted from here. Since model version 9.
     SetDate {
         unix_ms: u64,
+    },
+    /// Like [`Command::Start`], for a job that has a schedule. Since model version 10.
+    StartScheduled {
+        node: NodeNumber,
+        acquire: Acquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+        #[serde(with = "crate::job::complete")]
+        job: Arc<Job>,
+        unix_ms: u64,
+    },
+    /// Sets the note of a recorded hold that has no result. The hold goes on, unless it has ended. Since model
+    /// version 10.
+    Note {
+        lock: LockName,
+        lease: LeaseId,
+        token: Token,
+        note: ResultMessage,
+    },
+    /// Ends the due date of a job, until its next request with a schedule. Since model version 10.
+    Retire {
+        lock: LockName,
+    },
+    /// Deletes those of these histories that are not in use. Since model version 10.
+    ForgetAll {
+        locks: Vec<LockName>,
     },
 }
 
@@ -443,6 +473,10 @@ impl Command {
             | Self::Finish { .. }
             | Self::Forget { .. }
             | Self::SetDate { .. } => ModelVersion::V9,
+            Self::StartScheduled { .. }
+            | Self::Note { .. }
+            | Self::Retire { .. }
+            | Self::ForgetAll { .. } => ModelVersion::V10,
         }
     }
 
@@ -453,7 +487,8 @@ impl Command {
             | Self::AcquireFor { acquire, .. }
             | Self::AcquireAt { acquire, .. }
             | Self::AcquireOneOf { acquire, .. }
-            | Self::Start { acquire, .. } => Some(acquire),
+            | Self::Start { acquire, .. }
+            | Self::StartScheduled { acquire, .. } => Some(acquire),
             _ => None,
         }
     }
@@ -465,6 +500,7 @@ impl Command {
             | Self::AcquireAt { principal, .. }
             | Self::AcquireOneOf { principal, .. }
             | Self::Start { principal, .. }
+            | Self::StartScheduled { principal, .. }
             | Self::CompareAndChange { principal, .. } => principal.as_ref(),
             Self::OpenLeaseFor { principal, .. } | Self::CancelFor { principal, .. } => {
                 Some(principal)

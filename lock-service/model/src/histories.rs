@@ -38,14 +38,18 @@ impl LockTable {
 
     pub(crate) fn index_history(&mut self, lock: &LockName, history: &History) {
         let principal = history.principal.as_ref();
-        self.memory.add(principal, history.bytes(lock));
+        let bytes = history.bytes(lock);
+        self.memory.add(principal, bytes);
+        self.history_memory.add(principal, bytes);
         self.change_usage(principal, |usage| usage.locks += 1);
     }
 
     pub(crate) fn take_history(&mut self, lock: &LockName) -> Option<Arc<History>> {
         let history = self.histories.remove(lock)?;
         let principal = history.principal.as_ref();
-        self.memory.remove(principal, history.bytes(lock));
+        let bytes = history.bytes(lock);
+        self.memory.remove(principal, bytes);
+        self.history_memory.remove(principal, bytes);
         self.change_usage(principal, |usage| usage.locks -= 1);
         Some(history)
     }

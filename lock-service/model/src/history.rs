@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    JobResult, LeaseEnd, LeaseId, Once, Owner, Principal, ReleasedBy, Report, RunName, RunOver,
-    Timestamp, Token,
+    JobResult, LeaseEnd, LeaseId, Once, Owner, Principal, ReleasedBy, Report, ResultMessage,
+    RunName, RunOver, Schedule, Timestamp, Token,
 };
 
 /// How many holds a history keeps. This is a rule of model version 9, so it must not change.
@@ -40,6 +40,12 @@ pub struct RecordedHold {
     /// `None` while the lock is held.
     pub end: Option<(Dated, HoldEnd)>,
     pub report: Option<Report>,
+    /// Snapshots store this field separately, because older formats do not have it.
+    #[serde(skip)]
+    pub schedule: Option<Schedule>,
+    /// What the holder has said besides its result. Snapshots store this field separately, too.
+    #[serde(skip)]
+    pub note: Option<ResultMessage>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +72,25 @@ pub struct History {
     /// The last ended attempt of each run, oldest first.
     pub runs: VecDeque<(RunName, RunOver)>,
     pub last_success: Option<RecordedHold>,
+    /// Snapshots store this field separately, because older formats do not have it.
+    #[serde(skip)]
+    pub due: DueDate,
 }
+
+/// When a job's next success is due.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DueDate {
+    /// No request has had a [`Schedule`].
+    #[default]
+    Unknown,
+    /// In milliseconds since 1970.
+    At(u64),
+    /// An administrator has said that no success is due.
+    Retired,
+}
+
+/// The parts of a history that snapshot format 11 has added: its due date, and the schedule and note of each hold.
+pub(crate) type HistoryAdditions = (DueDate, Vec<(Option<Schedule>, Option<ResultMessage>)>);
 
 impl RecordedHold {
     pub fn run(&self) -> Option<&RunName> {
@@ -79,6 +103,37 @@ impl RecordedHold {
 }
 
 impl History {
+    pub fn due_unix_ms(&self) -> Option<u64> {
+        match self.due {
+            DueDate::At(unix_ms) => Some(unix_ms),
+            DueDate::Unknown | DueDate::Retired => None,
+        }
+    }
+
+    pub(crate) fn has_additions(&self) -> bool {
+        let mut holds = self.holds.iter().chain(&self.last_success);
+        self.due != DueDate::Unknown || holds.any(|it| it.schedule.is_some() || it.note.is_some())
+    }
+
+    pub(crate) fn additions(&self) -> HistoryAdditions {
+        let holds = self.holds.iter().chain(&self.last_success);
+        (
+            self.due,
+            holds.map(|it| (it.schedule, it.note.clone())).collect(),
+        )
+    }
+
+    /// Returns whether there is an addition for each hold.
+    pub(crate) fn set_additions(&mut self, (due, additions): HistoryAdditions) -> bool {
+        let holds = Vec::from_iter(self.holds.iter_mut().chain(&mut self.last_success));
+        let is_complete = holds.len() == additions.len();
+        for (hold, addition) in holds.into_iter().zip(additions) {
+            (hold.schedule, hold.note) = addition;
+        }
+        self.due = due;
+        is_complete
+    }
+
     /// The hold that has not ended yet.
     pub fn open_hold(&self) -> Option<&RecordedHold> {
         self.holds.back().filter(|hold| hold.end.is_none())

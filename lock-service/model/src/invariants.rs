@@ -52,6 +52,7 @@ impl LockTable {
         indexed.locks = delayed.map(only_delayed).collect();
         (indexed.deadlines, indexed.usage, indexed.delays) = Default::default();
         (indexed.access_tokens.names, indexed.memory) = Default::default();
+        indexed.history_memory = Default::default();
         indexed.older_answers.by_token.clear();
         indexed.pools.clear();
         indexed.index()?;
@@ -70,6 +71,10 @@ impl LockTable {
                 self.access_tokens.names == indexed.access_tokens.names,
             ),
             ("memory", self.memory == indexed.memory),
+            (
+                "memory of histories",
+                self.history_memory == indexed.history_memory,
+            ),
         ];
         is_same.into_iter().try_for_each(|(index, is_same)| {
             ensure(is_same, || format!("the index of {index} is wrong"))

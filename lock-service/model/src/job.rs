@@ -1,8 +1,9 @@
 //! What commands, events and refusals say about a job. The encodings are disk formats.
 
 use std::fmt;
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{JobResult, Once, ResultMessage, Token};
 
@@ -10,6 +11,47 @@ use crate::{JobResult, Once, ResultMessage, Token};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     pub once: Option<Once>,
+    /// Since model version 10. The normal encoding leaves the field out, so that older builds can read the job.
+    #[serde(skip)]
+    pub schedule: Option<Schedule>,
+}
+
+/// The encoding of [`Job`] with all fields.
+pub(crate) mod complete {
+    use super::*;
+
+    pub(crate) fn serialize<S: Serializer>(job: &Arc<Job>, to: S) -> Result<S::Ok, S::Error> {
+        (&job.once, job.schedule).serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Job>, D::Error> {
+        let (once, schedule) = Deserialize::deserialize(from)?;
+        Ok(Arc::new(Job { once, schedule }))
+    }
+}
+
+/// The dates that a request gives for its job, in milliseconds since 1970. No grant or refusal depends on them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// If this hold succeeds, the next success is due by this date.
+    pub next_due_unix_ms: u64,
+    pub starts: Option<ScheduledStarts>,
+}
+
+/// When this run and the next one are meant to start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduledStarts {
+    pub this_unix_ms: u64,
+    pub next_unix_ms: u64,
+}
+
+impl Schedule {
+    /// When this run's own success is due. It gets as much time as the next run.
+    pub(crate) fn due_unix_ms(self) -> u64 {
+        let between = |it: ScheduledStarts| it.next_unix_ms.saturating_sub(it.this_unix_ms);
+        let earlier_ms = self.starts.map_or(0, between);
+        self.next_due_unix_ms.saturating_sub(earlier_ms)
+    }
 }
 
 /// What a holder says about its work.

@@ -132,14 +132,16 @@ pub use command::{
     LockRequest, ModelVersion, NodeNumber, ONE_OF_MAX, SeenHolder, UnknownModelVersion,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
-pub use history::{Dated, HOLDS_MAX, History, HoldEnd, RUNS_MAX, RecordedHold, RunAttempt};
+pub use history::{
+    Dated, DueDate, HOLDS_MAX, History, HoldEnd, RUNS_MAX, RecordedHold, RunAttempt,
+};
 pub use invariants::Contradiction;
-pub use job::{Job, Report, RunOver};
+pub use job::{Job, Report, RunOver, Schedule, ScheduledStarts};
 pub use lock_api::{
     ClusterId, FencingToken as Token, JobResult, LeaseId, LockName, LockValue as Value, Metadata,
     Mode, NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TokenHash,
 };
-pub use memory::Growth;
+pub use memory::{Growth, HistoryGrowth};
 pub use outcome::{
     Cancelled, EntryOutcome, Grant, Granted, Queued, Released, Renewal, Renewed, Response,
 };

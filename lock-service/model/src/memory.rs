@@ -35,17 +35,25 @@ const INDEXED_TOKEN: u64 = 80;
 const METADATA: u64 = 600;
 const METADATA_ENTRY: u64 = 80;
 const RECENT_CHANGE: u64 = 220;
-const HISTORY: u64 = 1_300;
-const RECORDED_HOLD: u64 = 300;
+const HISTORY: u64 = 1_500;
+const RECORDED_HOLD: u64 = 380;
 const RUN: u64 = 80;
-/// What a job can add to a history, with the longest run and message, and an owner that the default settings allow.
-const JOB: u64 = 1_800;
+/// What a job can add to a history, with the longest run, message and note, and an owner that the default settings allow.
+const JOB: u64 = 2_600;
 
 /// About how much memory a command would add, and whose it would be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Growth<'a> {
     pub bytes: u64,
     pub principal: Option<&'a Principal>,
+    pub history: Option<HistoryGrowth>,
+}
+
+/// What a request would do to the history of its lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HistoryGrowth {
+    Begins,
+    Extends,
 }
 
 impl LockTable {
@@ -62,6 +70,17 @@ impl LockTable {
     /// The principal that uses the most memory, and its bytes.
     pub fn largest_memory_user(&self) -> Option<(&Principal, u64)> {
         self.memory.largest()
+    }
+
+    /// The part of [`Self::memory_bytes`] that histories take: all of them, or those that a principal has begun.
+    pub fn history_bytes(&self, principal: Option<&Principal>) -> u64 {
+        let all = &self.history_memory;
+        principal.map_or(all.total(), |name| all.of(name))
+    }
+
+    /// The principal whose histories take the most memory.
+    pub fn largest_history_user(&self) -> Option<&Principal> {
+        self.history_memory.largest().map(|(name, _)| name)
     }
 
     /// What the command would add to this state. `None` for a repeat, and for all that only keeps, frees or
@@ -94,7 +113,7 @@ impl LockTable {
                 Some(acquire.lease),
                 self.acquire_bytes(acquire, Needs::One)?,
             ),
-            Command::Start { acquire, .. } => (
+            Command::Start { acquire, .. } | Command::StartScheduled { acquire, .. } => (
                 Some(acquire.lease),
                 self.acquire_bytes(acquire, Needs::All)? + HISTORY + JOB,
             ),
@@ -133,7 +152,26 @@ impl LockTable {
             Some(lease) => lease.principal.as_ref(),
             None => command.principal(),
         };
-        (bytes > 0).then_some(Growth { bytes, principal })
+        let history = self.history_growth(command);
+        (bytes > 0).then_some(Growth {
+            bytes,
+            principal,
+            history,
+        })
+    }
+
+    /// `None` unless the command is a job's request whose run is not over.
+    fn history_growth(&self, command: &Command) -> Option<HistoryGrowth> {
+        let (Command::Start { acquire, job, .. } | Command::StartScheduled { acquire, job, .. }) =
+            command.inner()
+        else {
+            return None;
+        };
+        let Some(history) = self.history(&acquire.locks.first()?.lock) else {
+            return Some(HistoryGrowth::Begins);
+        };
+        let over = job.once.as_ref().and_then(|it| history.refusal_for(it));
+        over.is_none().then_some(HistoryGrowth::Extends)
     }
 
     pub(crate) fn delay_bytes(lock: &LockName) -> u64 {
@@ -208,6 +246,10 @@ impl History {
                 + text_bytes(hold.owner.bytes())
                 + hold.run().map_or(0, |run| text_bytes(run.bytes()))
                 + message.map_or(0, |message| text_bytes(message.bytes()))
+                + hold
+                    .note
+                    .as_ref()
+                    .map_or(0, |note| text_bytes(note.bytes()))
         };
         let holds = self.holds.iter().chain(&self.last_success).map(hold);
         let runs = self

@@ -95,6 +95,14 @@ pub enum Response {
         existed: bool,
     },
     DateSet,
+    Noted,
+    Retired {
+        existed: bool,
+    },
+    /// Answers `ForgetAll` with the histories that were deleted.
+    ForgottenAll {
+        locks: Vec<LockName>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

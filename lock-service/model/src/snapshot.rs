@@ -4,7 +4,8 @@
 //! magic "PALISADE" · format version (u32, little-endian)
 //! header · leases · waits · lock delays · tombstones · events · additions ·
 //! quota of locks · access tokens · attempts · needs of a restore · connections · waits for one of several locks ·
-//! older answers · recent changes · histories · jobs of waits · pools of waits · end mark
+//! older answers · recent changes · histories · jobs of waits · pools of waits · additions of histories ·
+//! schedules of waits · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -21,6 +22,8 @@
 //! - Format 8: a late clock, and the numbers of older answers and of recent changes. Then these answers and changes.
 //! - Format 9: the last date, and the numbers of histories and of waits that have a job. Then these histories and jobs.
 //! - Format 10: the number of waits that are in a pool, then the pool of each.
+//! - Format 11: the numbers of histories that have a due date or a note, and of waits that have a schedule. Then the
+//!   additions of these histories, and these schedules.
 //!
 //! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
 //! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
@@ -36,15 +39,15 @@ use serde::{Deserialize, Serialize};
 use crate::attempts::Attempts;
 use crate::state::{Cluster, Lease, Lock, LockTable, Needs, Tombstone, Wait, WaitAdditions};
 use crate::{
-    AccessToken, ClusterId, Event, EventKind, LeaseId, ModelVersion, Position, Principal, Quota,
-    Settings, Timestamp, Token, UnknownModelVersion, version_1,
+    AccessToken, ClusterId, Event, EventKind, LeaseId, LockName, ModelVersion, Position, Principal,
+    Quota, Settings, Timestamp, Token, UnknownModelVersion, version_1,
 };
 
 const MAGIC: [u8; 8] = *b"PALISADE";
 
 /// The formats that this build reads, besides format 1. The build writes the oldest format that fits the cluster's
 /// model version. So older builds can read the snapshots until the model version is raised.
-const FORMATS: RangeInclusive<u32> = 3..=10;
+const FORMATS: RangeInclusive<u32> = 3..=11;
 
 /// No valid record is this long: a lease holds at most 10,000 locks (`Settings::validate`), and the name and value of
 /// each lock have less than 67,000 bytes together.
@@ -146,6 +149,7 @@ impl Frozen {
             Some(ModelVersion::V7) => 6,
             Some(ModelVersion::V8) => 7,
             Some(ModelVersion::V9) => 10,
+            Some(ModelVersion::V10) => 11,
         };
         to.write_all(&format.to_le_bytes())?;
         let mut writer = Writer {
@@ -234,6 +238,9 @@ impl Frozen {
             writer.record(&(pools().count() as u64))?;
             writer.records(pools())?;
         }
+        if format >= 11 {
+            writer.schedules(table)?;
+        }
         writer.record(&END)
     }
 }
@@ -283,6 +290,21 @@ impl Writer<'_> {
             waits: waits().count() as u64,
         })?;
         self.records(principals)?;
+        self.records(waits())
+    }
+
+    fn schedules(&mut self, table: &LockTable) -> io::Result<()> {
+        let histories = || {
+            let all = table.histories.iter();
+            all.filter(|(_, it)| it.has_additions())
+                .map(|(lock, it)| (lock, it.additions()))
+        };
+        let waits = || {
+            let all = table.waits.iter();
+            all.filter_map(|(place, it)| Some((place, it.job.as_ref()?.schedule?)))
+        };
+        self.record(&(histories().count() as u64, waits().count() as u64))?;
+        self.records(histories())?;
         self.records(waits())
     }
 
@@ -458,6 +480,9 @@ impl Reader<'_> {
                 wait.map(|wait| wait.pool = Some(pool)).is_some()
             })?;
         }
+        if format >= 11 {
+            self.schedules(&mut table)?;
+        }
         if self.record::<u32>("end mark")? != END {
             return Err(damage_error("the end mark is wrong".to_owned()));
         }
@@ -484,6 +509,23 @@ impl Reader<'_> {
                 wait.map(|wait| wait.additions = additions).is_some()
             },
         )
+    }
+
+    fn schedules(&mut self, table: &mut LockTable) -> Result<(), ReadError> {
+        let (histories, waits): (u64, u64) = self.record("number of schedules")?;
+        self.read_pairs(
+            "additions of a history",
+            histories,
+            |lock: LockName, additions| {
+                let history = table.histories.get_mut(&lock).map(Arc::make_mut);
+                history.is_some_and(|history| history.set_additions(additions))
+            },
+        )?;
+        self.read_pairs("schedule", waits, |place: Position, schedule| {
+            let wait = table.waits.get_mut(&place).map(Arc::make_mut);
+            let job = wait.and_then(|wait| wait.job.as_mut()).map(Arc::make_mut);
+            job.map(|job| job.schedule = Some(schedule)).is_some()
+        })
     }
 
     fn attempts(&mut self, table: &mut LockTable) -> Result<(), ReadError> {

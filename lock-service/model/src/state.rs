@@ -68,6 +68,8 @@ pub struct LockTable {
     pub(crate) late_clock: Option<LateClock>,
     /// Empty before model version 9.
     pub(crate) histories: OrdMap<LockName, Arc<History>>,
+    /// The part of `memory` that `histories` take.
+    pub(crate) history_memory: MemoryUse,
     /// The last date that a command has told.
     pub(crate) date: Dated,
     /// Every deadline, earliest first. Derived from the other fields.

@@ -23,6 +23,7 @@ impl Specification {
         let unix_ms = match command {
             Command::SetDate { unix_ms } => *unix_ms,
             Command::Finish { unix_ms, .. } | Command::Start { unix_ms, .. } => *unix_ms,
+            Command::StartScheduled { unix_ms, .. } if self.model_version >= 10 => *unix_ms,
             _ => return,
         };
         if self.model_version >= 9 {
@@ -80,6 +81,48 @@ impl Specification {
         Ok(())
     }
 
+    /// The job is due when this run is, unless it is due before.
+    pub(crate) fn watch_job(&mut self, lock: &LockName, job: &Job) {
+        let (Some(schedule), Some(history)) = (job.schedule, self.histories.get_mut(lock)) else {
+            return;
+        };
+        let mut due = i128::from(schedule.next_due_unix_ms);
+        if let Some(starts) = schedule
+            .starts
+            .filter(|it| it.this_unix_ms < it.next_unix_ms)
+        {
+            due += i128::from(starts.this_unix_ms) - i128::from(starts.next_unix_ms);
+        }
+        let due = u64::try_from(due).unwrap_or(0);
+        if !matches!(history.due, DueDate::At(earlier) if earlier < due) {
+            history.due = DueDate::At(due);
+        }
+        self.note_change(Thing::History(lock.clone()));
+    }
+
+    pub(crate) fn retire(&mut self, lock: &LockName) -> Answer {
+        let history = self.histories.get_mut(lock);
+        let existed = history.map(|it| it.due = DueDate::Retired).is_some();
+        Ok(Response::Retired { existed })
+    }
+
+    pub(crate) fn note(
+        &mut self,
+        lock: &LockName,
+        id: LeaseId,
+        token: Token,
+        note: &ResultMessage,
+    ) -> Answer {
+        let history = self.histories.get_mut(lock).into_iter();
+        let hold = history
+            .flat_map(|it| &mut it.holds)
+            .filter(|hold| hold.report.is_none())
+            .find(|hold| (hold.lease, hold.token) == (id, token))
+            .ok_or(Refusal::HoldNotRecorded { token })?;
+        hold.note = Some(note.clone());
+        Ok(Response::Noted)
+    }
+
     pub(crate) fn begin_job(&mut self, id: LeaseId, granted: &Granted, job: &Job) {
         let (Grant { lock, token, .. }, began) = (&granted.grants[0], self.now());
         let history = self.histories.entry(lock.clone()).or_default();
@@ -99,6 +142,8 @@ impl Specification {
             attempt,
             report: None,
             end: None,
+            note: None,
+            schedule: job.schedule,
         });
         let surplus = history.holds.len().saturating_sub(KEPT_HOLDS);
         history.holds.drain(..surplus);
@@ -117,6 +162,9 @@ impl Specification {
         let result = hold.report.as_ref().map(|report| report.result);
         if result == Some(JobResult::Succeeded) {
             history.last_success = Some(hold.clone());
+            if let Some(schedule) = hold.schedule.filter(|_| history.due != DueDate::Retired) {
+                history.due = DueDate::At(schedule.next_due_unix_ms);
+            }
         }
         let was_used = how != HoldEnd::Released(ReleasedBy::Cancel);
         if let Some(RunAttempt { run, number, .. }) = hold.attempt.clone().filter(|_| was_used) {
@@ -163,6 +211,16 @@ impl Specification {
         self.end_holds(id, ReleasedBy::Release, |name, _| name == lock);
         self.end_if_unused(id);
         Ok(Response::Finished)
+    }
+
+    pub(crate) fn forget_all(&mut self, named: &[LockName]) -> Answer {
+        let mut locks = Vec::new();
+        for lock in named {
+            if self.histories.contains_key(lock) && self.forget(lock, &None).is_ok() {
+                locks.push(lock.clone());
+            }
+        }
+        Ok(Response::ForgottenAll { locks })
     }
 
     pub(crate) fn forget(&mut self, lock: &LockName, run: &Option<RunName>) -> Answer {

@@ -177,6 +177,12 @@ impl Specification {
                 acquire,
                 minimum_hold_ms: hold_ms,
                 ..
+            }
+            | Command::StartScheduled {
+                job,
+                acquire,
+                minimum_hold_ms: hold_ms,
+                ..
             } => {
                 let response = self.acquire(acquire, false, *hold_ms, Some(job), position)?;
                 self.connect(acquire, position);
@@ -190,6 +196,14 @@ impl Specification {
                 ..
             } => self.finish(lock, *lease, *token, report),
             Command::Forget { lock, run } => self.forget(lock, run),
+            Command::ForgetAll { locks } => self.forget_all(locks),
+            Command::Note {
+                note,
+                lease,
+                lock,
+                token,
+            } => self.note(lock, *lease, *token, note),
+            Command::Retire { lock } => self.retire(lock),
             Command::SetDate { .. } => Ok(Response::DateSet),
             Command::SetTokenLead { lead } => {
                 self.token_lead = *lead;

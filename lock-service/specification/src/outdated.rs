@@ -16,8 +16,9 @@ pub(crate) fn unwrapped(command: &Command) -> &Command {
     }
 }
 
-fn thing_of(command: &Command) -> Option<Thing> {
-    Some(match command.clone() {
+fn things_of(command: &Command) -> Vec<Thing> {
+    vec![match command.clone() {
+        Command::ForgetAll { locks } => return locks.into_iter().map(Thing::History).collect(),
         Command::ChangeCompleteQuota { .. } | Command::ChangeQuota { .. } => Thing::Quota,
         Command::ChangeSettings { .. } => Thing::Settings,
         Command::ChangeTokens(
@@ -26,10 +27,12 @@ fn thing_of(command: &Command) -> Option<Thing> {
             | TokenChange::Add { name, .. },
         ) => Thing::AccessToken(name),
         Command::EndDelay { lock } => Thing::Delay(lock),
-        Command::Forget { lock, .. } => Thing::History(lock),
+        Command::Retire { lock } | Command::Note { lock, .. } | Command::Forget { lock, .. } => {
+            Thing::History(lock)
+        }
         Command::Update { lease, token, .. } => Thing::Value(lease, token),
-        _ => return None,
-    })
+        _ => return Vec::new(),
+    }]
 }
 
 impl Specification {
@@ -38,7 +41,7 @@ impl Specification {
             self.clock <= after(since.clock, LIFETIME_MS),
             Refusal::Outdated,
         )?;
-        let mut things = Vec::from_iter(thing_of(command));
+        let mut things = things_of(command);
         if let Command::CompareAndChange { locks, .. } = command {
             things.extend(locks.iter().map(|it| Thing::Key(it.lock.clone())));
         }
@@ -67,7 +70,7 @@ impl Specification {
 
     /// Notes what a command that was not refused has changed.
     pub(crate) fn note_changes(&mut self, command: &Command, response: &Response) {
-        let mut things = Vec::from_iter(thing_of(command));
+        let mut things = things_of(command);
         if let Response::Updated { lock } = response {
             things.push(Thing::Key(lock.clone()));
         }

@@ -203,8 +203,9 @@ impl Specification {
         let pool = self.pool_for(&acquire, position);
         let pool = pool.filter(|_| is_one_of && must_wait);
         self.check_room(&acquire, is_one_of, must_wait, pool)?;
-        if job.is_some() {
+        if let Some(job) = job {
             self.create_history(&acquire)?;
+            self.watch_job(&acquire.locks[0].lock, job);
         }
 
         // Find the lease, or create it.

@@ -23,7 +23,7 @@ pub(crate) fn principal_of(command: &Command) -> Option<Principal> {
             principal
         }
         Command::AcquireAt { principal, .. } | Command::AcquireFor { principal, .. } => principal,
-        Command::Start { principal, .. } => principal,
+        Command::Start { principal, .. } | Command::StartScheduled { principal, .. } => principal,
         _ => None,
     }
 }

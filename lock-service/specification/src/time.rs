@@ -162,7 +162,7 @@ fn acquire_of(command: &Command) -> Option<&Acquire> {
     match command {
         Command::AcquireAt { acquire, .. } | Command::AcquireFor { acquire, .. } => Some(acquire),
         Command::Acquire(acquire) | Command::AcquireOneOf { acquire, .. } => Some(acquire),
-        Command::Start { acquire, .. } => Some(acquire),
+        Command::Start { acquire, .. } | Command::StartScheduled { acquire, .. } => Some(acquire),
         _ => None,
     }
 }
@@ -171,6 +171,7 @@ fn named_locks(command: &Command) -> Vec<&LockName> {
     match command {
         Command::EndDelay { lock } | Command::ForceRelease { lock, .. } => vec![lock],
         Command::Finish { lock, .. } | Command::Forget { lock, .. } => vec![lock],
+        Command::ForgetAll { locks } => locks.iter().collect(),
         Command::CompareAndChange { locks, .. } => locks.iter().map(|it| &it.lock).collect(),
         _ => acquire_of(command)
             .iter()

@@ -14,6 +14,8 @@ pub struct NodeFacts {
     pub is_overloaded: bool,
     /// The quotas that an access token has used up.
     pub used_up_quotas: Vec<&'static str>,
+    /// Whether histories have used up their share of its memory, or those of one access token have.
+    pub are_histories_full: bool,
     /// Why TLS keeps it from opening connections to a member.
     pub tls_errors: BTreeMap<NodeId, String>,
     /// The members that are slower than the time limits follow, with the milliseconds that their syncs take.
@@ -218,6 +220,9 @@ impl Judge<'_> {
                 quotas.join(" and ")
             )
         });
+        let histories = self.facts.are_histories_full.then(|| {
+            "full: new jobs are refused. `palisade forget --prefix PREFIX --older-than AGE` makes room".to_owned()
+        });
         let upgrade = self.facts.unfinished_upgrade.map(|(used, known)| {
             format!(
                 "not finished: the cluster uses model version {used}, and this node knows {known}. When all nodes are \
@@ -229,6 +234,7 @@ impl Judge<'_> {
             ("grants", restored),
             ("load", overloaded),
             ("quota", quota),
+            ("histories", histories),
             ("upgrade", upgrade),
         ]
         .into_iter()

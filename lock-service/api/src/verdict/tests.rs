@@ -45,7 +45,7 @@ const JOINT: Change = |cluster, _| cluster.joint = true;
 fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
     let expired: Change = |_, facts| facts.tls_errors = [0xb, 0xc].map(|id| (NodeId(id), "expired".to_owned())).into();
     // The members, what else is the case, `can_grant`, `may_fail`, and how each finding begins.
-    let table: [(&str, Change, bool, u32, &[&str]); 24] = [
+    let table: [(&str, Change, bool, u32, &[&str]); 25] = [
         ("ok ok ok", NOTHING, true, 1, &[]),
         ("ok ok down", NOTHING, true, 0, &[]),
         ("ok down down", NOTHING, false, 0, &["quorum lost: 1 of 3 voters answer"]),
@@ -68,6 +68,7 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("ok ok ok", |_, it| it.is_overloaded = true, true, 1, &["load too high"]),
         ("ok ok ok", |_, it| it.unfinished_upgrade = Some((8, 9)), true, 1, &["upgrade not finished"]),
         ("ok ok ok", |_, it| it.used_up_quotas = vec!["memory"], true, 1, &["quota used up"]),
+        ("ok ok ok", |_, it| it.are_histories_full = true, true, 1, &["histories full"]),
         ("ok ok ok", |_, it| it.slow_members = [(A, 1)].into(), true, 1, &["slow a measures very slow round trips"]),
         ("ok learner", NOTHING, true, 0, &[]),
     ];

@@ -1,62 +1,88 @@
-//! `--once`, `--once-per` and `--record`: names the run, says why it is over, and reports the command's result.
+//! `--schedule`, `--once`, `--once-per` and `--record`: names the run, says why it is over, and reports the command's result.
 
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use lock_api::{ErrorCode, Problem};
 use lock_client::{Client, Error, JobResult, LockGuard, LockRequest, RunName, RunState};
 
 use crate::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
-use crate::arguments::{LockArguments, OnceArguments};
+use crate::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::period::Period;
+use crate::schedule::{ScheduledRun, local_zone};
 use crate::text::{date, unix_time};
 
 /// The longest wait that a cluster allows by default.
 const LONGEST_DEFAULT_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long after its scheduled time a run's success is due, unless the options or the schedule say otherwise.
+const DEFAULT_OVERDUE_AFTER: Duration = Duration::from_hours(1);
 
-/// Returns the name of the run, if there is one. Sets the options that it implies.
-pub(super) fn choose_run(arguments: &mut LockArguments) -> Option<RunName> {
-    let OnceArguments {
-        once,
-        once_per,
-        time_zone,
-        ..
-    } = &arguments.once;
-    let now = (UNIX_EPOCH + unix_time()).into();
-    if time_zone.is_none() && once_per.is_some_and(|period| period.is_moved_by_summer_time(now)) {
-        say(
-            "warning: periods are counted in UTC, and summer time moves this time of day into another one. If the job \
-             starts by local time, it can be skipped when the clocks change. Give --time-zone on all machines",
-        );
-    }
-    let is_period = |run: &&RunName| {
-        run.as_str().ends_with(['m', 'h', 'd']) && Period::parse(run.as_str()).is_ok()
+pub(super) struct Run {
+    pub(super) name: RunName,
+    scheduled: Option<ScheduledRun>,
+}
+
+/// Returns the run, if there is one. Sets the options that it implies.
+pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option<Run>> {
+    let (once, now) = (&arguments.once, Timestamp::UNIX_EPOCH + unix_time());
+    let (name, period, scheduled) = if let Some(schedule) = &once.schedule {
+        let zone = once.time_zone.clone().map_or_else(local_zone, Ok)?;
+        let run = schedule.run_at(now, &zone)?;
+        (RunName::new(run.name())?, run.period(), Some(run))
+    } else if let Some(period) = once.once_per {
+        if once.time_zone.is_none() && period.is_moved_by_summer_time(&TimeZone::system(), now) {
+            say(
+                "warning: periods are counted in UTC, and summer time moves this time of day into another one. If the job \
+                 starts by local time, it can be skipped when the clocks change. Use --schedule instead",
+            );
+        }
+        (
+            RunName::new(period.run_at(now, once.time_zone.as_ref()))?,
+            period.length(),
+            None,
+        )
+    } else if let Some(run) = &once.once {
+        if run.as_str().ends_with(['m', 'h', 'd']) && Period::parse(run.as_str()).is_ok() {
+            say(format_args!(
+                "warning: --once {run} names one run, which never comes again. For a job that repeats, use --schedule"
+            ));
+        }
+        (run.clone(), Duration::MAX, None)
+    } else {
+        return Ok(None);
     };
-    if let Some(run) = once.as_ref().filter(is_period) {
-        say(format_args!(
-            "warning: --once {run} names one run, which never comes again. For a period, use --once-per {run}"
-        ));
-    }
-    let of_period = || RunName::new((*once_per)?.run_at(now, *time_zone)).ok();
-    let run = once.clone().or_else(of_period)?;
     let request = &mut arguments.request;
     request.record = true;
     if !request.try_once {
         // Only a machine that still waits can take over.
-        let period = once_per.map_or(Duration::MAX, Period::length);
         request.wait.get_or_insert(period.min(LONGEST_DEFAULT_WAIT));
     }
-    Some(run)
+    Ok(Some(Run { name, scheduled }))
 }
 
 pub(super) fn ask_once(
-    mut request: LockRequest,
-    run: Option<&RunName>,
-    once: &OnceArguments,
+    request: LockRequest,
+    run: Option<&Run>,
+    arguments: &LockArguments,
 ) -> LockRequest {
-    if let Some(run) = run {
-        request = request.once(run);
+    let Some(run) = run else { return request };
+    let (mut request, once) = (request.once(&run.name), &arguments.once);
+    if let Some(run) = run.scheduled {
+        let usual = arguments
+            .maximum_hold
+            .unwrap_or_default()
+            .max(DEFAULT_OVERDUE_AFTER);
+        let allowed = once.overdue_after.unwrap_or(usual.min(run.period()));
+        let date = |time: Timestamp| UNIX_EPOCH + time.as_duration().unsigned_abs();
+        let due = run
+            .next_start
+            .checked_add(allowed)
+            .unwrap_or(Timestamp::MAX);
+        request = request.scheduled(date(run.start), date(run.next_start));
+        request = request.next_due(date(due));
     }
     if let Some(attempts) = once.max_attempts {
         request = request.max_attempts(attempts);
@@ -142,6 +168,12 @@ pub(super) fn begin_attempt(held: &LockGuard) -> Vec<(&'static str, String)> {
         ("PALISADE_ATTEMPT", number.to_string()),
         ("PALISADE_PREVIOUS_ATTEMPT", previous.unwrap_or_default()),
     ]
+}
+
+/// Tells the history why a hold has no result. The user has been told already, so a cluster that is down or too old
+/// for notes causes no further message.
+pub(super) async fn note(held: &LockGuard, why: &str) {
+    let _ = tokio::time::timeout(HOLDER_TIMEOUT, held.note(why)).await;
 }
 
 /// Records the result, and releases the lock. If a run's success may be unrecorded, returns the exit status for that.

@@ -54,7 +54,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     // A program that traces passes its trace context to its children in this variable. The command inherits it.
     let trace_parent = std::env::var("TRACEPARENT").ok();
     let client = client.with_trace(trace_parent.and_then(|text| text.parse().ok()));
-    let run = job::choose_run(&mut arguments);
+    let run = job::choose_run(&mut arguments).map_err(Failure::usage)?;
     let value = match &arguments.value_file {
         Some(path) => value_file::read_first(path).await.map_err(Failure::usage)?,
         None => arguments.value.clone(),
@@ -62,7 +62,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     let request = acquisition::request(&client, &arguments.request, value.clone())
         .metadata(arguments.metadata().map_err(Failure::usage)?)
         .stop_time(grace + KILL_ALLOWANCE);
-    let request = job::ask_once(request, run.as_ref(), &arguments.once);
+    let request = job::ask_once(request, run.as_ref(), &arguments);
     let mut signals = Signals::catch(&SIGNALS)?;
     let has_terminal = terminal::Terminal::open().is_some();
     match acquisition::acquire(
@@ -76,7 +76,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     {
         Ok(held) => supervisor::run(&client, held, value, &arguments, grace, signals).await,
         Err(NotAcquired::RunOver(problem)) => {
-            job::explain(&client, &problem, run, &arguments).await
+            job::explain(&client, &problem, run.map(|it| it.name), &arguments).await
         }
         Err(NotAcquired::Reported(status)) => Ok(status),
     }

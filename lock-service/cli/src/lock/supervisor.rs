@@ -76,8 +76,6 @@ pub(super) async fn run(
         }
         Err(error) => io::Error::other(format!("the watchdog did not start: {error}")),
     };
-    // The command did not run and may be tried on another machine, so cancel: this also ends the minimum hold.
-    give_back(client, held, LockGuard::cancel).await;
     let program = arguments.command.first().cloned().unwrap_or_default();
     let (status, why) = match error.kind() {
         io::ErrorKind::NotFound => {
@@ -87,8 +85,12 @@ pub(super) async fn run(
         }
         _ => (exit::CANNOT_EXECUTE, error.to_string()),
     };
-    let program = program.display();
-    let message = format_args!("cannot run {program}: {why}");
+    let message = format!("cannot run {}: {why}", program.display());
+    if arguments.request.record {
+        job::note(&held, &message).await;
+    }
+    // The command did not run and may be tried on another machine, so cancel: this also ends the minimum hold.
+    give_back(client, held, LockGuard::cancel).await;
     Err(Failure::new(status, message))
 }
 
@@ -127,6 +129,8 @@ struct Supervisor {
     maximum_end: Option<BootTime>,
     /// Whether the command was stopped although the lock was held: after `--maximum-hold`, or without a watchdog.
     is_cut_short: bool,
+    /// Why this process has stopped the command.
+    stop_reason: Option<String>,
     /// Whether a process was stopped while it worked on the command's output.
     is_output_cut: bool,
     /// Whether processes were stopped that the user has not announced with `--linger 0`.
@@ -203,6 +207,7 @@ impl Supervisor {
             lost: false,
             maximum_end: arguments.maximum_hold.map(|hold| BootTime::now() + hold),
             is_cut_short: false,
+            stop_reason: None,
             is_output_cut: false,
             has_stopped_leftovers: false,
             environment,
@@ -321,6 +326,7 @@ impl Supervisor {
 
     fn stop_command(&mut self, why: &str) {
         say(format_args!("{why}. Stopping the command."));
+        self.stop_reason.get_or_insert_with(|| why.to_owned());
         self.terminate();
         let Some(command) = self.on_lost.take() else {
             return;
@@ -481,16 +487,35 @@ impl Supervisor {
         Some((JobResult::Failed, Some(failure)))
     }
 
+    /// Why the command did not finish, if it did not.
+    fn why_unfinished(&self) -> Option<String> {
+        let name = |number| {
+            Signal::try_from(number).map_or(format!("signal {number}"), |it| it.to_string())
+        };
+        match (&self.stop_reason, self.stop_signal(), self.ended) {
+            (Some(why), ..) => Some(why.clone()),
+            (None, Some(signal), _) => Some(format!("palisade was stopped by {}", name(signal))),
+            (None, None, Some(Ended::Signalled(signal))) => {
+                Some(format!("killed by {}", name(signal)))
+            }
+            _ => None,
+        }
+    }
+
     async fn finish(self, client: &Client, held: LockGuard, is_recorded: bool) -> ExitCode {
         let result = self.result().filter(|_| is_recorded);
         let stop_of_run = self.stop_signal().filter(|_| held.attempt().is_some());
         let is_incomplete = self.is_output_cut || (is_recorded && self.has_stopped_leftovers);
+        let why_unfinished = self.why_unfinished().filter(|_| is_recorded);
         // Dying of a signal runs no destructor.
         drop(self.relay);
         if let Some(terminal) = &self.terminal {
             terminal.take_back();
         }
         let lost = self.lost || !held.is_held();
+        if let Some(why) = why_unfinished {
+            job::note(&held, &why).await;
+        }
         if lost {
             held.abandon();
         } else if self.hook.is_some() {

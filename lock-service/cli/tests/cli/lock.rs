@@ -276,8 +276,9 @@ fn lock_explains_a_refusal() {
         assert_ends(&lock(&server, &[option], &["true"]), status, &said);
         let quiet = lock(&server, &[option, "--quiet"], &["true"]);
         assert_ends(&quiet, status, &[]);
-        // `--quiet` hides the message only if somebody else has the lock.
-        assert_eq!(stderr(&quiet).is_empty(), status == 75, "{option}");
+        // `--quiet` hides the message only if `--try` finds that somebody else has the lock.
+        let is_hidden = (option, status) == ("--try", 75);
+        assert_eq!(stderr(&quiet).is_empty(), is_hidden, "{option}");
         let wait = &server.requests("/v1/acquire")[0].body["wait_ms"];
         assert_eq!(*wait == 0, option == "--try", "{option}: {wait}");
     }

@@ -98,6 +98,20 @@ fn help_groups_the_commands() {
     }
 }
 
+#[test]
+fn short_help_of_lock_fits_on_a_screen() {
+    let (short, long) = (print(&["lock", "-h"]), print(&["lock", "--help"]));
+    assert!(short.lines().count() <= 24, "{short}");
+    assert!(
+        short.contains("--schedule") && !short.contains("--once-per"),
+        "{short}"
+    );
+    assert!(
+        long.contains("--once-per") && long.contains("--endpoints"),
+        "{long}"
+    );
+}
+
 /// The pages are made from all commands, so this also finds a command that the help leaves out.
 #[test]
 fn help_and_manual_have_each_command() {

@@ -339,6 +339,7 @@ struct Job {
     max_attempts: Option<u32>,
     #[serde(default)]
     retry_failed: bool,
+    next_due_unix_ms: Option<u64>,
     #[serde(default)]
     fails: bool,
 }
@@ -350,6 +351,9 @@ async fn once(client: &Client, job: &Job) -> Answer {
         .wait(Duration::from_millis(job.timeout_ms));
     if let Some(attempts) = job.max_attempts {
         request = request.max_attempts(attempts);
+    }
+    if let Some(unix_ms) = job.next_due_unix_ms {
+        request = request.next_due(std::time::UNIX_EPOCH + Duration::from_millis(unix_ms));
     }
     if job.retry_failed {
         request = request.retry_failed();

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use lock_api::{
-    EndReason, ErrorCode, FinishRequest, HistoryResponse, JobResult, LockName, Once, Position,
-    Problem, RecordedHold, RunName, RunState, RunView,
+    EndReason, ErrorCode, FinishRequest, HistoryResponse, JobHealth, JobResult, LockName, Once,
+    Position, Problem, RecordedHold, RunName, RunState, RunView,
 };
 
 /// The holds of each lock, oldest first.
@@ -93,6 +93,7 @@ impl FakeJobs {
             last_success,
             run: run.and_then(|run| self.run(&lock, run, u64::MAX)),
             lock,
+            health: JobHealth::default(),
             unix_ms: 0,
             position: Position::default(),
         }

@@ -189,6 +189,11 @@ impl FakeTable {
         granted["attempt"] = json!(attempt);
         granted["previous_attempt"] = json!(previous.map(|it| it.state));
         let hold = RecordedHold {
+            note: None,
+            next_due_unix_ms: None,
+            scheduled_unix_ms: None,
+            next_scheduled_unix_ms: None,
+            follows_missed_run: None,
             owner: request.owner.clone(),
             lease_id: lease.id(),
             token: FencingToken(token),

@@ -72,8 +72,9 @@ impl Transition<'_> {
             AcquireAction::Queue(pool) => (true, pool, locks.as_ref()),
             AcquireAction::Refuse(refusal) => return Err(self.refuse(acquire, refusal)),
         };
-        if job.is_some() {
-            self.begin_history(acquire)?;
+        if let (Some(job), [only]) = (job, locks) {
+            self.begin_history(acquire, &only.lock)?;
+            self.expect_success(job, &only.lock);
         }
 
         // Create the lease if necessary. Then grant the locks, or queue the request.

@@ -114,6 +114,8 @@ impl Transition<'_> {
             | Command::SetTokenLead { .. }
             | Command::RaiseTokens { .. }
             | Command::SetDate { .. }
+            | Command::Note { .. }
+            | Command::Retire { .. }
             | Command::EndRestoreHold => {}
             Command::OpenLease { lease, .. }
             | Command::OpenLeaseFor { lease, .. }
@@ -136,6 +138,7 @@ impl Transition<'_> {
             Command::EndDelay { lock } | Command::Forget { lock, .. } => {
                 self.collect_locks([lock], &mut overdue)
             }
+            Command::ForgetAll { locks } => self.collect_locks(locks, &mut overdue),
             Command::CompareAndChange { locks, .. } => {
                 self.collect_locks(locks.iter().map(|it| &it.lock), &mut overdue);
                 for compared in locks {
@@ -148,7 +151,8 @@ impl Transition<'_> {
             | Command::AcquireFor { acquire, .. }
             | Command::AcquireAt { acquire, .. }
             | Command::AcquireOneOf { acquire, .. }
-            | Command::Start { acquire, .. } => {
+            | Command::Start { acquire, .. }
+            | Command::StartScheduled { acquire, .. } => {
                 self.collect_lease(acquire.lease, &mut overdue);
                 self.collect_locks(acquire.locks.iter().map(|it| &it.lock), &mut overdue);
             }

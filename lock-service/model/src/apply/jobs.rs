@@ -11,18 +11,19 @@ use crate::history::{HOLDS_MAX, History, RUNS_MAX, RecordedHold, RunAttempt};
 use crate::recent_changes::Subject;
 use crate::state::LockTable;
 use crate::{
-    Acquire, Command, Dated, HoldEnd, Job, JobResult, LeaseId, Limit, LockName, LockRequest, Mode,
-    Owner, Position, Principal, Refusal, ReleasedBy, Report, Response, RunName, RunOver, Token,
-    WaitEnd,
+    Acquire, Command, Dated, DueDate, HoldEnd, Job, JobResult, LeaseId, Limit, LockName,
+    LockRequest, Mode, Owner, Position, Principal, Refusal, ReleasedBy, Report, Response,
+    ResultMessage, RunName, RunOver, Token, WaitEnd,
 };
 
 impl LockTable {
     /// Takes the date from a command. This comes before the first step, so that an expiry gets this date too.
     pub(super) fn set_date(&mut self, command: &Command) {
         if let Command::Start { unix_ms, .. }
+        | Command::StartScheduled { unix_ms, .. }
         | Command::Finish { unix_ms, .. }
         | Command::SetDate { unix_ms } = command.inner()
-            && self.model_version() >= Some(command.since())
+            && self.model_version() >= Some(command.inner().since())
         {
             let (clock, unix_ms) = (self.clock, *unix_ms);
             self.date = Dated { clock, unix_ms };
@@ -63,11 +64,14 @@ impl Transition<'_> {
 
     /// Gives the lock of a new request a history. A request that will wait needs it now, because its grant cannot be
     /// refused later. This is the last check of a request, and its first change.
-    pub(super) fn begin_history(&mut self, acquire: &Acquire) -> Result<(), Refusal> {
-        let mut names = acquire.locks.iter().map(|request| &request.lock);
-        let Some(lock) = names.find(|lock| self.table.history(lock).is_none()) else {
+    pub(super) fn begin_history(
+        &mut self,
+        acquire: &Acquire,
+        lock: &LockName,
+    ) -> Result<(), Refusal> {
+        if self.table.history(lock).is_some() {
             return Ok(());
-        };
+        }
         let principal: Option<Principal> = match self.table.leases.get(&acquire.lease) {
             Some(lease) => lease.principal.clone(),
             None => self.principal.clone(),
@@ -82,6 +86,25 @@ impl Transition<'_> {
         };
         self.table.put_history(lock.clone(), Arc::new(history));
         Ok(())
+    }
+
+    /// A new request can only make its job due earlier. Only a success makes it due later.
+    pub(super) fn expect_success(&mut self, job: &Job, lock: &LockName) {
+        let Some(schedule) = job.schedule else { return };
+        self.table.change_history(lock, |history| {
+            let before = history.due_unix_ms().unwrap_or(u64::MAX);
+            history.due = DueDate::At(before.min(schedule.due_unix_ms()));
+        });
+        self.record_change(Subject::History(lock.clone()));
+    }
+
+    pub(super) fn retire(&mut self, lock: &LockName) -> Response {
+        let changed = self
+            .table
+            .change_history(lock, |it| it.due = DueDate::Retired);
+        Response::Retired {
+            existed: changed.is_some(),
+        }
     }
 
     pub(super) fn record_grant(
@@ -112,6 +135,8 @@ impl Transition<'_> {
                 began,
                 end: None,
                 report: None,
+                schedule: job.schedule,
+                note: None,
             });
         });
     }
@@ -166,6 +191,31 @@ impl Transition<'_> {
         Ok(Response::Finished)
     }
 
+    pub(super) fn set_note(
+        &mut self,
+        lock: &LockName,
+        id: LeaseId,
+        token: Token,
+        note: &ResultMessage,
+    ) -> Result<Response, Refusal> {
+        let set = self.table.change_history(lock, |history| {
+            let mut holds = history.holds.iter_mut().rev();
+            let hold =
+                holds.find(|it| (it.lease, it.token) == (id, token) && it.report.is_none())?;
+            hold.note = Some(note.clone());
+            Some(Response::Noted)
+        });
+        set.flatten().ok_or(Refusal::HoldNotRecorded { token })
+    }
+
+    pub(super) fn forget_all(&mut self, locks: &[LockName]) -> Response {
+        let deleted = Ok(Response::Forgotten { existed: true });
+        let locks = locks.iter().filter(|it| self.forget(it, None) == deleted);
+        Response::ForgottenAll {
+            locks: locks.cloned().collect(),
+        }
+    }
+
     pub(super) fn forget(
         &mut self,
         lock: &LockName,
@@ -193,6 +243,10 @@ fn end_open_hold(history: &mut History, ended: Dated, how: HoldEnd) -> Option<(R
     let hold = hold.clone();
     if hold.result() == Some(JobResult::Succeeded) {
         history.last_success = Some(hold.clone());
+        // A job that was retired during its last run stays retired.
+        if let (DueDate::At(due), Some(schedule)) = (&mut history.due, hold.schedule) {
+            *due = schedule.next_due_unix_ms;
+        }
     }
     let RunAttempt { run, number, .. } = hold.attempt.clone()?;
     // After a cancel, the client has not used the lock.

@@ -193,10 +193,18 @@ impl<'a> Transition<'a> {
                 acquire,
                 minimum_hold_ms,
                 ..
+            }
+            | Command::StartScheduled {
+                node,
+                acquire,
+                minimum_hold_ms,
+                ..
             } => {
                 let (needs, job) = match command {
                     Command::AcquireOneOf { .. } => (Needs::One, None),
-                    Command::Start { job, .. } => (Needs::All, Some(job)),
+                    Command::Start { job, .. } | Command::StartScheduled { job, .. } => {
+                        (Needs::All, Some(job))
+                    }
                     _ => (Needs::All, None),
                 };
                 let response = self.acquire(acquire, needs, *minimum_hold_ms, job, position)?;
@@ -269,6 +277,14 @@ impl<'a> Transition<'a> {
                 ..
             } => self.finish_job(lock, *lease, *token, report),
             Command::Forget { lock, run } => self.forget(lock, run.as_ref()),
+            Command::ForgetAll { locks } => Ok(self.forget_all(locks)),
+            Command::Note {
+                lock,
+                lease,
+                token,
+                note,
+            } => self.set_note(lock, *lease, *token, note),
+            Command::Retire { lock } => Ok(self.retire(lock)),
             Command::IfUnchanged { since, command } => {
                 self.check_not_outdated(command, *since)?;
                 self.run(command, position)

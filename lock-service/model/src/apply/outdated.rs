@@ -35,7 +35,10 @@ fn subjects(command: &Command) -> Vec<Subject> {
         }
         Command::Update { lease, token, .. } => vec![Subject::Value(*lease, *token)],
         Command::EndDelay { lock } => vec![Subject::Delay(lock.clone())],
-        Command::Forget { lock, .. } => vec![Subject::History(lock.clone())],
+        Command::Forget { lock, .. } | Command::Note { lock, .. } | Command::Retire { lock } => {
+            vec![Subject::History(lock.clone())]
+        }
+        Command::ForgetAll { locks } => locks.iter().cloned().map(Subject::History).collect(),
         Command::ChangeSettings { .. } => vec![Subject::Settings],
         Command::ChangeQuota { .. } | Command::ChangeCompleteQuota { .. } => vec![Subject::Quota],
         Command::ChangeTokens(change) => vec![Subject::AccessToken(change.name().clone())],

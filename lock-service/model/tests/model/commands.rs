@@ -9,7 +9,8 @@
 //! open LEASE ttl=MS [owner=O] [KEY:VALUE]... [by=PRINCIPAL]        renew LEASE...
 //! acquire LEASE LOCK... as=REQUEST [ttl=MS] [wait=MS] [delay=MS] [hold=MS] [owner=O] [value=V] [body=N] [by=PRINCIPAL]
 //!     [at=NODE] [needs=one]
-//! start LEASE LOCK as=REQUEST [once=RUN [attempts=N] [retry=1]] [date=MS] [what acquire takes]
+//! start LEASE LOCK as=REQUEST [once=RUN [attempts=N] [retry=1]] [date=MS] [due=MS [this=MS next=MS]] [what acquire takes]
+//! note LEASE LOCK TOKEN TEXT     retire LOCK     forget-all LOCK...
 //! finish LEASE LOCK TOKEN succeeded|failed [MESSAGE] [date=MS]     forget LOCK [RUN]       date MS
 //! release LEASE TOKEN...             cancel LEASE REQUEST [by=PRINCIPAL]       update LEASE TOKEN [value=V]
 //! force-release LOCK TOKEN LEASE [now]         revoke LEASE        revoke-by-id LEASE [now]
@@ -155,13 +156,37 @@ fn acquire(words: &mut Words<'_>) -> Command {
             max_attempts: words.number("attempts").unwrap_or(3) as u32,
             retry_failed: words.number("retry") == Some(1),
         });
-        return Command::Start {
-            node: NodeNumber(words.number("at").unwrap_or(0)),
-            acquire,
-            principal,
-            minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
-            job: Job { once }.into(),
-            unix_ms: words.number("date").unwrap_or(0),
+        let starts = words.number("this").zip(words.number("next"));
+        let schedule = words.number("due").map(|next_due_unix_ms| Schedule {
+            next_due_unix_ms,
+            starts: starts.map(|(this_unix_ms, next_unix_ms)| ScheduledStarts {
+                this_unix_ms,
+                next_unix_ms,
+            }),
+        });
+        let node = NodeNumber(words.number("at").unwrap_or(0));
+        let minimum_hold_ms = minimum_hold_ms.unwrap_or(0);
+        let (job, unix_ms) = (
+            Job { once, schedule }.into(),
+            words.number("date").unwrap_or(0),
+        );
+        return match schedule {
+            Some(_) => Command::StartScheduled {
+                node,
+                acquire,
+                principal,
+                minimum_hold_ms,
+                job,
+                unix_ms,
+            },
+            None => Command::Start {
+                node,
+                acquire,
+                principal,
+                minimum_hold_ms,
+                job,
+                unix_ms,
+            },
         };
     }
     if words.pairs.remove("needs") == Some("one") {
@@ -282,6 +307,16 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             lock: lock(name),
             run: run.first().map(|run| RunName::new(run).unwrap()),
         },
+        ["forget-all", ref names @ ..] => Command::ForgetAll {
+            locks: names.iter().map(|name| lock(name)).collect(),
+        },
+        ["note", id, name, token, note] => Command::Note {
+            lock: lock(name),
+            lease: lease(id),
+            token: Token(number(token)),
+            note: ResultMessage::shortened(note),
+        },
+        ["retire", name] => Command::Retire { lock: lock(name) },
         ["date", unix_ms] => Command::SetDate {
             unix_ms: number(unix_ms),
         },

@@ -56,7 +56,12 @@ const COMMANDS: &str = "
         | 1d 07 41x16 027231 bbx16 01036a6f6200 00 00 00 00 00 01026369 e807 01 027631 05 01 ac02
     finish A job 101 failed no date=300 | 1e 036a6f62 41x16 65 01 01026e6f ac02
     forget job v1 | 1f 036a6f62 01027631
-    date 300 | 20 ac02";
+    date 300 | 20 ac02
+    start A job as=r1 body=187 by=ci hold=1000 at=7 once=v1 attempts=5 retry=1 date=300 due=9 this=4 next=8 \
+        | 21 07 41x16 027231 bbx16 01036a6f6200 00 00 00 00 00 01026369 e807 01 027631 05 01 01 09 010408 ac02
+    note A job 101 no | 22 036a6f62 41x16 65 026e6f
+    retire job | 23 036a6f62
+    forget-all job | 24 01 036a6f62";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
@@ -158,6 +163,13 @@ fn encoding_of_snapshots_does_not_change() {
             "now=360 start O nightly as=r1 ttl=5000 once=v2 date=320",
             "now=370 start P nightly as=r1 ttl=5000 once=v2 wait=60000 date=330",
             "now=380 acquire Q long other as=r1 ttl=5000 wait=60000 at=7 needs=one",
+        ]),
+        snapshot_after(&[
+            "now=390 model-version 10",
+            "now=400 note O nightly 110 slow",
+            "now=410 start R nightly as=r1 ttl=5000 once=v3 wait=60000 date=340 due=900 this=300 next=800",
+            "now=420 start S weekly as=r1 ttl=5000 date=350 due=2000",
+            "now=430 retire weekly",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

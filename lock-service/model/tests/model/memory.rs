@@ -33,11 +33,13 @@ fn numbered(line: &str, number: u32) -> Command {
         | Command::AcquireFor { acquire, .. }
         | Command::AcquireAt { acquire, .. }
         | Command::AcquireOneOf { acquire, .. }
-        | Command::Start { acquire, .. } => &mut acquire.lease,
+        | Command::Start { acquire, .. }
+        | Command::StartScheduled { acquire, .. } => &mut acquire.lease,
         Command::OpenLease { lease, .. }
         | Command::Cancel { lease, .. }
         | Command::Update { lease, .. }
         | Command::Release { lease, .. }
+        | Command::Note { lease, .. }
         | Command::Finish { lease, .. }
         | Command::Revoke { lease } => lease,
         Command::CompareAndChange { locks, .. } => match &mut locks[0].change {
@@ -82,6 +84,7 @@ fn estimate_covers_what_is_allocated() {
         "cancel N r".to_owned(),
         "start N job-# as=r once=v; finish N job-# # succeeded".to_owned(),
         format!("start B job as=r# once=v#; finish B job # failed {name}"),
+        format!("start B job as=r# once=v# due=9; note B job # {name}; release B #"),
         format!("change {name}# free grant N {value} never"),
     ];
     let mut wrong = Vec::new();

@@ -5,7 +5,7 @@
 //! test writes the actual results into the scripts. Review the diff afterwards.
 //!
 //! These lines show the state: `locks [PREFIX]`, `leases`, `fence LOCK TOKEN`, `deadline`, `tokens`, `access-tokens`,
-//! `usage`, `history LOCK`, `needed-restore-hold` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the
+//! `usage`, `history LOCK`, `due LOCK`, `needed-restore-hold` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the
 //! state read from it.
 
 use std::collections::BTreeMap;
@@ -84,11 +84,12 @@ impl Runner {
                 let token = Token(token.parse().unwrap());
                 vec![format!("{:?}", table.fence(&lock(name), token))]
             }
+            ["due", name] => vec![format!("{:?}", table.history(&lock(name)).unwrap().due)],
             ["history", name] => table.history(&lock(name)).map_or(Vec::new(), |history| {
-                let holds = history
-                    .holds
-                    .iter()
-                    .map(|it| format!("hold: {}", words(it)));
+                let holds = history.holds.iter().map(|it| match &it.note {
+                    Some(note) => format!("hold: {} note {note}", words(it)),
+                    None => format!("hold: {}", words(it)),
+                });
                 let runs = history.runs.iter().map(|it| format!("run: {}", words(it)));
                 holds.chain(runs).collect()
             }),

@@ -57,7 +57,7 @@ pub struct Workload {
     moments: Vec<String>,
 }
 
-const VERSIONS: [u64; 11] = [1, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9];
+const VERSIONS: [u64; 11] = [1, 3, 4, 5, 6, 7, 8, 9, 10, 10, 10];
 
 /// The values to choose from for each setting. They are small, so that limits and caps are sometimes reached.
 const SETTINGS: [(&str, &[u64]); 16] = [
@@ -173,7 +173,7 @@ impl Workload {
             let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
             let version = self.random.from(&VERSIONS);
             let version = if self.has_jobs || self.has_pools {
-                9
+                self.random.rarely(5, 9, 10)
             } else if self.has_absent_clients {
                 version.max(7)
             } else {
@@ -345,10 +345,17 @@ impl Workload {
         let history = table.history(&LockName::new(&lock).unwrap());
         let holds = history.iter().flat_map(|it| it.holds.iter().rev());
         let hold = holds.clone().nth(self.random.from(&[0, 0, 0, 0, 1, 2]));
-        match (self.random.below(20), hold) {
+        match (self.random.below(24), hold) {
             (0, _) => format!("forget {lock}"),
             (1 | 2, _) => format!("forget {lock} v{run}"),
             (3, _) => format!("date {date}"),
+            (20, _) => format!("retire {lock}"),
+            (21, _) => format!("forget-all other {lock} {lock}"),
+            (22 | 23, Some(hold)) => {
+                let other = self.lease();
+                let lease = self.random.rarely(15, other, char::from(hold.lease.0[0]));
+                format!("note {lease} {lock} {} why{run}", hold.token)
+            }
             (4..=9, Some(hold)) => {
                 let other = self.lease();
                 let lease = self.random.rarely(15, other, char::from(hold.lease.0[0]));
@@ -365,6 +372,12 @@ impl Workload {
                 if !self.random.one_in(5) {
                     let (attempts, retry) = (self.random.from(&[1, 2, 3, 9]), self.random.below(2));
                     line += &format!(" once=v{run} attempts={attempts} retry={retry}");
+                }
+                let due = self.random.below(2_000);
+                match self.random.below(4) {
+                    0 => line += &format!(" due={due}"),
+                    1 => line += &format!(" due={due} this=500 next={}", self.random.below(2_000)),
+                    _ => {}
                 }
                 self.remember(line)
             }

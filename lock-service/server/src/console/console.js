@@ -555,8 +555,8 @@ const ENDS = new Map([
 
 /** How a hold has ended, in short, and why. */
 function holdResult(hold) {
-  const released = hold.run ? `unfinished${hold.note ? '' : ': stopped, or released without a result'}` : 'released: without a result';
-  const end = hold.end === 'cancel' && hold.note ? 'not started' : ENDS.get(hold.end) ?? released;
+  const released = hold.run ? 'unfinished: stopped, or released without a result' : 'released: without a result';
+  const end = (hold.note && { cancel: 'not started', release: 'unfinished' }[hold.end]) || (ENDS.get(hold.end) ?? released);
   const [word, cause] = (hold.result ?? (hold.end ? end : 'running')).split(': ');
   const colour = { succeeded: 'good', failed: 'bad', 'not started': 'bad', unfinished: 'warn' }[word];
   return [h('span', { class: colour }, word), [cause, hold.message, hold.note].filter(Boolean).join('; ')];

@@ -1,13 +1,9 @@
 //! Makes response bodies from the answers of the lock model. The API and the model use the same types for names, ids,
 //! fencing tokens and positions. Only the structures around these types differ.
 
-use lock_api::{
-    EndReason, EventType, LeaseHold, LockEvent, RecordedHold, RunState, RunView, TokenView,
-    TokensResponse,
-};
+use lock_api::{EndReason, EventType, LeaseHold, LockEvent, TokenView, TokensResponse};
 use lock_model::{
-    Event, EventKind, Grant, History, HoldEnd, JobResult, LeaseEnd, LockTable, Mode, ReleasedBy,
-    RunName, Settings, Timestamp, WaitEnd,
+    Event, EventKind, Grant, JobResult, LeaseEnd, LockTable, Mode, ReleasedBy, Settings, WaitEnd,
 };
 
 pub fn holds(grants: &[Grant]) -> Vec<LeaseHold> {
@@ -135,51 +131,7 @@ pub fn event(event: &Event) -> LockEvent {
     body
 }
 
-/// `clock` is the time of the state.
-pub fn recorded_hold(hold: &lock_model::RecordedHold, clock: Timestamp) -> RecordedHold {
-    let ended = hold.end.map(|(ended, _)| ended);
-    RecordedHold {
-        owner: hold.owner.named(),
-        lease_id: hold.lease,
-        token: hold.token,
-        run: hold.run().cloned(),
-        attempt: hold.attempt.as_ref().map(|attempt| attempt.number),
-        began_unix_ms: hold.began.unix_ms,
-        ended_unix_ms: ended.map(|ended| ended.unix_ms),
-        duration_ms: hold
-            .began
-            .clock
-            .ms_until(ended.map_or(clock, |it| it.clock)),
-        end: hold.end.map(|(_, how)| match how {
-            HoldEnd::Released(by) => release_reason(by),
-            HoldEnd::LeaseEnded(how) => lease_end(how),
-        }),
-        result: hold.result(),
-        message: hold.report.as_ref().and_then(|it| it.message.clone()),
-    }
-}
-
-pub fn run(history: &History, run: &RunName) -> Option<RunView> {
-    if let Some(hold) = history.open_hold().filter(|_| history.is_running(run)) {
-        return Some(RunView {
-            state: RunState::Running,
-            attempts: hold.attempt.as_ref()?.number,
-            token: hold.token,
-        });
-    }
-    let last = history.last_attempt(run)?;
-    Some(RunView {
-        state: match last.result {
-            Some(JobResult::Succeeded) => RunState::Succeeded,
-            Some(JobResult::Failed) => RunState::Failed,
-            None => RunState::Unfinished,
-        },
-        attempts: last.attempts,
-        token: last.token,
-    })
-}
-
-fn release_reason(by: ReleasedBy) -> EndReason {
+pub(super) fn release_reason(by: ReleasedBy) -> EndReason {
     match by {
         ReleasedBy::Release => EndReason::Release,
         ReleasedBy::Cancel => EndReason::Cancel,

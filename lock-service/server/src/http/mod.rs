@@ -2,5 +2,6 @@
 
 pub mod bodies;
 pub mod http_server;
+pub mod job_bodies;
 pub mod json;
 pub mod problem;

@@ -126,7 +126,9 @@ impl StateMachine for LockMachine {
             | Command::Renew { .. } => Priority::Critical,
             Command::Release { .. }
             | Command::Finish { .. }
+            | Command::Note { .. }
             | Command::Forget { .. }
+            | Command::ForgetAll { .. }
             | Command::Cancel { .. }
             | Command::CancelFor { .. }
             | Command::ReportAttempts { .. }

@@ -8,14 +8,15 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get};
 use axum::{Json, Router};
-use lock_model::{LeaseSummary, LockSummary, LockTable, Mode, Timestamp};
+use lock_model::{History, LeaseSummary, LockName, LockSummary, LockTable, Mode, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::cross_origin::member_addresses;
 use super::extract::{Call, UrlQuery};
+use super::jobs::now;
 use super::locks::delay_reason;
-use super::{App, build_listing, not_found};
+use super::{App, build_listing, console_jobs, not_found};
 use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 
@@ -24,7 +25,7 @@ const SCRIPT: &str = include_str!("../console/console.js");
 const STYLE: &str = include_str!("../console/console.css");
 const ICON: &str = include_str!("../console/icon.svg");
 
-/// The maximum number of locks or leases in a response. To see other rows, people narrow their search.
+/// The maximum number of locks, leases or jobs in a response. To see other rows, people narrow their search.
 const MAX_ROWS: usize = 200;
 /// How many past events the page shows when it is opened.
 const RECENT_EVENTS: usize = 200;
@@ -44,6 +45,7 @@ pub fn data() -> Router<App> {
         .route("/console/status", get(status))
         .route("/console/locks", get(locks))
         .route("/console/leases", get(leases))
+        .route("/console/jobs", get(jobs))
         .route("/console/history", get(history))
 }
 
@@ -227,6 +229,23 @@ async fn leases(call: Call<Search>) -> Result<Response, Failure> {
             }
         }
         Json(json!({"all": all, "rows": rows})).into_response()
+    })
+    .await
+}
+
+/// `GET /console/jobs`: the jobs whose name or last owner matches. Those in trouble come first.
+async fn jobs(call: Call<Search>) -> Result<Response, Failure> {
+    let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
+    caller.check_somewhere(Role::Read)?;
+    let service = app.service()?;
+    build_listing(&app, service, options.deadline(), move |table| {
+        let matches = |(lock, history): &(&LockName, &History)| {
+            let owner = history.holds.back().map_or("", |it| it.owner.as_str());
+            (contains(lock.as_str(), &search.text) || contains(owner, &search.text))
+                && caller.may(Role::Read, lock.as_str())
+        };
+        let found = table.histories("", None).filter(matches);
+        Json(console_jobs::page(found, now(table), MAX_ROWS)).into_response()
     })
     .await
 }

@@ -5,14 +5,18 @@ use std::fmt::Write;
 use axum::http::header;
 use axum::response::IntoResponse;
 use lock_api::{
-    ErrorCode, FinishRequest, FinishResponse, ForgetRequest, ForgetResponse, HistoriesQuery,
-    HistoryPage, HistoryQuery, HistoryResponse, HistorySummary, LockName, RunState, StartRequest,
+    ErrorCode, FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse, ForgetRequest,
+    ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse, LockName,
+    NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunState, StartRequest,
     StartedResponse,
 };
-use lock_model::{Command, Job, LockTable, ModelVersion, Refusal, Report, Response};
+use lock_model::{
+    Command, Dated, History, Job, LockTable, ModelVersion, Refusal, Report, Response, Schedule,
+    ScheduledStarts,
+};
 
 use super::acquire::acquire_for;
-use super::audit::log_outcome;
+use super::audit::{log_outcome, log_unless_done};
 use super::extract::Call;
 use super::leases::{fill_page, page_size};
 use super::metrics::CONTENT_TYPE;
@@ -20,22 +24,27 @@ use super::schema::JobMetricsQuery;
 use super::{Reply, build_listing, service_for_read};
 use crate::auth::Role;
 use crate::cluster_clock::unix_ms;
-use crate::http::bodies;
+use crate::http::job_bodies;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field, refused};
 use crate::service::unexpected;
 
 const LAST_SUCCESS: &str = "palisade_last_success_timestamp_seconds";
-/// How many time series one scrape can have.
-const MAX_SERIES: usize = 10_000;
+const DUE: &str = "palisade_job_due_timestamp_seconds";
+/// How many jobs one scrape can have.
+const MAX_SCRAPED_JOBS: usize = 10_000;
+/// How many histories one request to forget old ones looks at.
+const FORGET_AT_ONCE: usize = 500;
 
 pub async fn start(call: Call<StartRequest>) -> Reply<StartedResponse> {
     let (request, once) = call.request.clone().into_parts()?;
     let (app, lock) = (call.app.clone(), call.request.lock.clone());
     call.caller.check(Role::Lock, lock.as_str())?;
-    call.require_version(ModelVersion::V9).await?;
+    let schedule = schedule_of(&call.request);
+    let version = schedule.map_or(ModelVersion::V9, |_| ModelVersion::V10);
+    call.require_version(version).await?;
     let service = app.service()?;
-    let granted = acquire_for(call.with_request(request), Some(Job { once }))
+    let granted = acquire_for(call.with_request(request), Some(Job { once, schedule }))
         .await
         .map_err(|failure| service.read(|table| add_last_attempt(failure, table, &lock)))?;
     let (token, position) = (granted.token.unwrap_or_default(), granted.position);
@@ -54,6 +63,25 @@ pub async fn start(call: Call<StartRequest>) -> Reply<StartedResponse> {
         previous_attempt,
     };
     Ok(Json::at(position, &body))
+}
+
+fn schedule_of(request: &StartRequest) -> Option<Schedule> {
+    let starts = request
+        .scheduled_unix_ms
+        .zip(request.next_scheduled_unix_ms);
+    Some(Schedule {
+        next_due_unix_ms: request.next_due_unix_ms?,
+        starts: starts.map(|(this_unix_ms, next_unix_ms)| ScheduledStarts {
+            this_unix_ms,
+            next_unix_ms,
+        }),
+    })
+}
+
+/// The time of this state, and this node's date.
+pub(super) fn now(table: &LockTable) -> Dated {
+    let (clock, unix_ms) = (table.clock(), unix_ms());
+    Dated { clock, unix_ms }
 }
 
 /// Tells a request whose run is over who has made the last attempt, and what it has reported.
@@ -96,6 +124,22 @@ pub async fn finish(call: Call<FinishRequest>) -> Reply<FinishResponse> {
     Ok(Json::at(position, &body))
 }
 
+pub async fn note(call: Call<NoteRequest>) -> Reply<NoteResponse> {
+    let request = &call.request;
+    call.caller.check(Role::Lock, request.lock.as_str())?;
+    call.require_version(ModelVersion::V10).await?;
+    let command = Command::Note {
+        lock: request.lock.clone(),
+        lease: request.lease.id(),
+        token: request.token,
+        note: request.note.clone(),
+    };
+    let (Response::Noted, position) = call.propose(&command).await? else {
+        return Err(unexpected(&command));
+    };
+    Ok(Json::at(position, &NoteResponse { position }))
+}
+
 pub async fn history(call: Call<HistoryQuery>) -> Reply<HistoryResponse> {
     let HistoryQuery {
         lock,
@@ -105,18 +149,19 @@ pub async fn history(call: Call<HistoryQuery>) -> Reply<HistoryResponse> {
     call.caller.check(Role::Read, lock.as_str())?;
     let (service, _) = service_for_read(&call.app, &call.options, consistency).await?;
     let table = service.table();
-    let (history, clock) = (table.history(&lock), table.clock());
-    let holds = history.iter().flat_map(|it| it.holds.iter().rev());
-    let holds = holds.filter(|hold| run.is_none() || hold.run() == run.as_ref());
-    let last_success = history.and_then(|it| it.last_success.as_ref());
+    let (empty, now) = (History::default(), now(&table));
+    let history = table.history(&lock).unwrap_or(&empty);
+    let holds = job_bodies::holds(history, now.clock).into_iter().rev();
+    let last_success = history.last_success.as_ref();
     let body = HistoryResponse {
-        holds: holds.map(|it| bodies::recorded_hold(it, clock)).collect(),
-        last_success: last_success.map(|it| bodies::recorded_hold(it, clock)),
-        run: history
-            .zip(run.as_ref())
-            .and_then(|(it, run)| bodies::run(it, run)),
+        holds: holds
+            .filter(|hold| run.is_none() || hold.run == run)
+            .collect(),
+        last_success: last_success.map(|it| job_bodies::recorded_hold(it, now.clock)),
+        run: run.as_ref().and_then(|run| job_bodies::run(history, run)),
+        health: job_bodies::health(history, now),
         lock,
-        unix_ms: unix_ms(),
+        unix_ms: now.unix_ms,
         position: table.last_position(),
     };
     Ok(Json::at(body.position, &body))
@@ -130,17 +175,9 @@ pub async fn histories(call: Call<HistoriesQuery>) -> Reply<HistoryPage> {
     );
     call.caller.check(Role::Read, &prefix)?;
     let (service, _) = service_for_read(&app, &options, query.consistency).await?;
-    let unix_ms = unix_ms();
     build_listing(&app, service, options.deadline(), move |table| {
-        let all = table.histories(&prefix, query.cursor.as_ref());
-        let all = all.map(|(lock, history)| HistorySummary {
-            lock: lock.clone(),
-            last_hold: history
-                .holds
-                .back()
-                .map(|it| bodies::recorded_hold(it, table.clock())),
-            last_success_unix_ms: history.last_success_unix_ms(),
-        });
+        let (all, now) = (table.histories(&prefix, query.cursor.as_ref()), now(table));
+        let all = all.map(|(lock, history)| job_bodies::summary(lock, history, now));
         let (histories, has_more) = fill_page(all, size, |_| (1, 0));
         let page = HistoryPage {
             next_cursor: histories
@@ -148,7 +185,7 @@ pub async fn histories(call: Call<HistoriesQuery>) -> Reply<HistoryPage> {
                 .filter(|_| has_more)
                 .map(|it| it.lock.clone()),
             histories,
-            unix_ms,
+            unix_ms: now.unix_ms,
             position: table.last_position(),
         };
         Json::at(page.position, &page)
@@ -172,35 +209,115 @@ pub async fn forget(call: Call<ForgetRequest>) -> Reply<ForgetResponse> {
     Ok(Json::at(position, &ForgetResponse { existed, position }))
 }
 
+pub async fn retire(call: Call<RetireRequest>) -> Reply<RetireResponse> {
+    let lock = call.request.lock.clone();
+    call.caller.check(Role::Admin, lock.as_str())?;
+    call.require_version(ModelVersion::V10).await?;
+    let (what, command) = (format!("retire the job {lock}"), Command::Retire { lock });
+    let retired = log_outcome(call.caller.name(), &what, call.propose(&command)).await?;
+    let (Response::Retired { existed }, position) = retired else {
+        return Err(unexpected(&command));
+    };
+    Ok(Json::at(position, &RetireResponse { existed, position }))
+}
+
+pub async fn forget_old(call: Call<ForgetOldRequest>) -> Reply<ForgetOldResponse> {
+    let (request, by) = (&call.request, call.caller.name());
+    call.caller.check(Role::Admin, &request.prefix)?;
+    call.require_version(ModelVersion::V10).await?;
+    let (service, _) = service_for_read(&call.app, &call.options, None).await?;
+    let mut body = service.read(|table| find_old(table, request));
+    if request.dry_run == Some(true) || body.forgotten.is_empty() {
+        return Ok(Json::at(body.position, &body));
+    }
+    // If one of the histories changes before the command is applied, they are chosen again.
+    let proposed = call.propose_from(|table| {
+        body = find_old(table, request);
+        Ok(Command::ForgetAll {
+            locks: body.forgotten.clone(),
+        })
+    });
+    let what = format!("delete old histories with the prefix {:?}", request.prefix);
+    let (Response::ForgottenAll { locks }, position) = log_unless_done(by, &what, proposed).await?
+    else {
+        return Err(unexpected(request));
+    };
+    for lock in &locks {
+        tracing::warn!(target: "audit", by, what = format!("delete the history of {lock}"), "done");
+    }
+    body.kept += (body.forgotten.len() - locks.len()) as u64;
+    (body.forgotten, body.position) = (locks, position);
+    Ok(Json::at(position, &body))
+}
+
+/// The response to a dry run.
+fn find_old(table: &LockTable, request: &ForgetOldRequest) -> ForgetOldResponse {
+    let all = table.histories(&request.prefix, request.cursor.as_ref());
+    let (page, has_more) = fill_page(all, FORGET_AT_ONCE, |_| (1, 0));
+    let is_old = |history: &History| {
+        let ended_before = |(ended, _): (Dated, _)| ended.unix_ms < request.ended_before_unix_ms;
+        history
+            .holds
+            .back()
+            .is_none_or(|last| last.end.is_some_and(ended_before))
+    };
+    let old = page.iter().filter(|(_, history)| is_old(history));
+    let (kept, forgotten): (Vec<_>, Vec<_>) = old.partition(|(_, it)| it.due_unix_ms().is_some());
+    ForgetOldResponse {
+        forgotten: forgotten
+            .into_iter()
+            .map(|(lock, _)| LockName::clone(lock))
+            .collect(),
+        kept: kept.len() as u64,
+        next_cursor: page
+            .last()
+            .filter(|_| has_more)
+            .map(|(lock, _)| LockName::clone(lock)),
+        position: table.last_position(),
+    }
+}
+
 /// Answers from this node's state, so that the alert also works while the cluster has no majority. These series have a
 /// route of their own, because they name locks.
 pub async fn job_metrics(call: Call<JobMetricsQuery>) -> Result<impl IntoResponse, Failure> {
     let prefix = call.request.prefix.clone().unwrap_or_default();
     call.caller.check(Role::Read, &prefix)?;
+    let only_scheduled = call.request.scheduled == Some(true);
     let (service, deadline) = (call.service()?, call.options.deadline());
     let text = build_listing(&call.app, service, deadline, move |table| {
-        render(table, &prefix)
+        render(table, &prefix, only_scheduled)
     });
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text.await??))
 }
 
-fn render(table: &LockTable, prefix: &str) -> Result<String, Failure> {
-    if table.histories(prefix, None).nth(MAX_SERIES).is_some() {
-        let why = format!(
-            "more than {MAX_SERIES} locks with this prefix have a history; send a longer one"
-        );
+fn render(table: &LockTable, prefix: &str, only_scheduled: bool) -> Result<String, Failure> {
+    let all = table.histories(prefix, None);
+    let wanted = all.filter(|(_, it)| !only_scheduled || it.due_unix_ms().is_some());
+    let jobs = Vec::from_iter(wanted.take(MAX_SCRAPED_JOBS + 1));
+    if jobs.len() > MAX_SCRAPED_JOBS {
+        let why = format!("more than {MAX_SCRAPED_JOBS} jobs have this prefix; send a longer one");
         return Err(invalid_field("prefix", why));
     }
-    let mut text = format!(
-        "# HELP {LAST_SUCCESS} When a holder of the lock last reported a success, in Unix time; 0 if none has.\n\
-         # TYPE {LAST_SUCCESS} gauge\n"
-    );
-    for (lock, history) in table.histories(prefix, None) {
-        // A name has no line ends.
-        let label = lock.as_str().replace('\\', r"\\").replace('"', "\\\"");
-        let seconds = history.last_success_unix_ms().unwrap_or(0) / 1_000;
-        writeln!(text, "{LAST_SUCCESS}{{lock=\"{label}\"}} {seconds}")
-            .map_err(|error| Failure::internal(&error))?;
-    }
+    let mut text = String::new();
+    let mut write_gauge = |name: &str, help: &str, date_of: fn(&History) -> Option<u64>| {
+        writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge")?;
+        for (lock, unix_ms) in jobs
+            .iter()
+            .filter_map(|(lock, it)| Some((lock, date_of(it)?)))
+        {
+            // A name has no line ends.
+            let label = lock.as_str().replace('\\', r"\\").replace('"', "\\\"");
+            writeln!(text, "{name}{{lock=\"{label}\"}} {}", unix_ms / 1_000)?;
+        }
+        Ok(())
+    };
+    let internal = |error: std::fmt::Error| Failure::internal(&error);
+    let help = "When a holder of the lock last reported a success, in Unix time; 0 if none has.";
+    write_gauge(LAST_SUCCESS, help, |it| {
+        it.last_success_unix_ms().or(Some(0))
+    })
+    .map_err(internal)?;
+    let help = "When the job's next success is due, in Unix time.";
+    write_gauge(DUE, help, History::due_unix_ms).map_err(internal)?;
     Ok(text)
 }

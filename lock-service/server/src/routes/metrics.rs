@@ -20,7 +20,12 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         let table = service.table();
         set_table_gauges(&table, oldest_lock_ms);
         let limit = &service.memory_limit;
-        set_memory_gauges(&table, limit.table_bytes(), limit.access_token_bytes());
+        set_memory_gauges(
+            &table,
+            limit.table_bytes(),
+            limit.access_token_bytes(),
+            limit.history_ratio(&table),
+        );
         set_request_gauges(service.waiters.len(), service.events.watches());
     }
     let headers = [(header::CONTENT_TYPE, CONTENT_TYPE)];

@@ -13,6 +13,7 @@ mod backup;
 mod cluster;
 mod comparison;
 mod console;
+mod console_jobs;
 mod cross_origin;
 mod events;
 mod extract;
@@ -222,13 +223,16 @@ fn authenticated_api() -> Api {
     let fence = fence_check().with::<FenceQuery>();
     let history = read::<HistoryResponse>().with::<HistoryQuery>();
     let histories = read::<HistoryPage>().with::<HistoriesQuery>();
-    let job_metrics = "The date of each lock's last success, in Prometheus's text format.";
+    let job_metrics = "The due date and the last success of each job, in Prometheus's text format.";
     let job_metrics = file::<String>("text/plain", job_metrics).with::<JobMetricsQuery>();
     Api::new()
         .post(path::START, jobs::start)
         .post(path::FINISH, jobs::finish)
         .get(path::HISTORY, jobs::history, history)
         .post(path::FORGET, jobs::forget)
+        .post(path::NOTE, jobs::note)
+        .post(path::RETIRE, jobs::retire)
+        .post(path::FORGET_OLD, jobs::forget_old)
         .get(path::HISTORIES, jobs::histories, histories)
         .get(path::JOB_METRICS, jobs::job_metrics, job_metrics)
         .post(path::LEASES, leases::create)

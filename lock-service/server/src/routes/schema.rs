@@ -57,6 +57,8 @@ pub struct LastEventId {
 pub struct JobMetricsQuery {
     /// Only locks whose names have this prefix.
     pub prefix: Option<String>,
+    /// With `true`: only jobs that have a due date.
+    pub scheduled: Option<bool>,
 }
 
 /// The last part of the path `GET /v1/leases/{id}`.

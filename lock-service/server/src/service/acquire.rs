@@ -351,6 +351,14 @@ fn acquire_command(
         lock_delay_ms: request.lock_delay_ms.unwrap_or(0),
     };
     Ok(match (node, job, &principal, minimum_hold_ms) {
+        (Some(node), Some(job), ..) if job.schedule.is_some() => Command::StartScheduled {
+            node,
+            acquire,
+            principal,
+            minimum_hold_ms,
+            job: Arc::new(job),
+            unix_ms: unix_ms(),
+        },
         (Some(node), Some(job), ..) => Command::Start {
             node,
             acquire,
@@ -384,8 +392,11 @@ fn acquire_command(
 /// A request that waits can be proposed again hours later.
 fn with_current_date(command: &Arc<Command>) -> Arc<Command> {
     let mut command = command.clone();
-    if matches!(*command, Command::Start { .. })
-        && let Command::Start { unix_ms: date, .. } = Arc::make_mut(&mut command)
+    if matches!(
+        *command,
+        Command::Start { .. } | Command::StartScheduled { .. }
+    ) && let Command::Start { unix_ms: date, .. } | Command::StartScheduled { unix_ms: date, .. } =
+        Arc::make_mut(&mut command)
     {
         *date = unix_ms();
     }
@@ -393,7 +404,8 @@ fn with_current_date(command: &Arc<Command>) -> Arc<Command> {
 }
 
 /// Hashes the body of a request without its ids. This part must be the same in every repeat of the request. The hash
-/// ignores explicit defaults and the order of `locks` and `one_of`. It treats `lock` like `locks` with one entry.
+/// ignores explicit defaults, a job's dates, and the order of `locks` and `one_of`. It treats `lock` like `locks` with
+/// one entry.
 fn body_hash(
     request: &AcquireRequest,
     locks: &[(LockName, Mode)],

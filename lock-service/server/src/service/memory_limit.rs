@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use lock_api::{ErrorCode, Problem};
-use lock_model::{Command, Growth, LockTable};
+use lock_model::{Command, Growth, HistoryGrowth, LockTable, Principal};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
@@ -58,11 +58,72 @@ impl MemoryLimit {
         self.table_bytes / 4 * 3
     }
 
+    /// How much histories may take before new ones are refused: all together, or those of one access token. Histories
+    /// never end by themselves, so without a share they would take the room of the locks.
+    fn history_share(&self, principal: Option<&Principal>) -> u64 {
+        principal.map_or(self.table_bytes, |_| self.access_token_bytes()) / 2
+    }
+
+    /// How full that share is, in the cluster or for the access token whose histories take the most.
+    #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
+    pub fn history_ratio(&self, table: &LockTable) -> f64 {
+        let ratio = |of| table.history_bytes(of) as f64 / self.history_share(of) as f64;
+        ratio(None).max(ratio(table.largest_history_user()))
+    }
+
+    fn check_history(
+        &self,
+        table: &LockTable,
+        growth: HistoryGrowth,
+        principal: Option<&Principal>,
+    ) -> Result<(), Failure> {
+        let (of, max, refused) = match growth {
+            HistoryGrowth::Begins => {
+                let of = principal
+                    .filter(|_| table.history_bytes(principal) >= self.history_share(principal));
+                (
+                    of,
+                    self.history_share(of),
+                    "this lock gets none. Plain locks, and jobs that have a history, still work",
+                )
+            }
+            // Each history can grow to hundreds of times its first size.
+            HistoryGrowth::Extends => (
+                None,
+                self.table_bytes / 4 * 3,
+                "no job begins. Plain locks still work",
+            ),
+        };
+        if table.history_bytes(of) < max {
+            return Ok(());
+        }
+        let (code, whose) = match of {
+            Some(name) => (
+                ErrorCode::QuotaExceeded,
+                format!(" of the access token `{name}`"),
+            ),
+            None => (ErrorCode::LimitReached, String::new()),
+        };
+        let detail = format!(
+            "the histories{whose} have used up their {max} bytes of memory, so {refused}; nothing was applied. Have an \
+             administrator run `palisade forget --prefix PREFIX --older-than AGE`, or give the nodes more memory"
+        );
+        Err(no_room(code, detail))
+    }
+
     /// Returns how many bytes the command would add, or why the table has no room for them.
     pub fn check(&self, table: &LockTable, command: &Command) -> Result<u64, Failure> {
-        let Some(Growth { bytes, principal }) = table.growth(command) else {
+        let Some(Growth {
+            bytes,
+            principal,
+            history,
+        }) = table.growth(command)
+        else {
             return Ok(0);
         };
+        if let Some(growth) = history {
+            self.check_history(table, growth, principal)?;
+        }
         let of_token = principal.map(|name| (name, table.memory_bytes_of(name)));
         let (code, whose, used, max) = match of_token {
             Some((name, used)) if used + bytes > self.access_token_bytes() => (
@@ -84,11 +145,7 @@ impl MemoryLimit {
              nothing was applied. Release locks or forget histories that are not needed, retry later, or have an \
              administrator give the nodes more memory"
         );
-        Err(Problem {
-            retry_after_ms: Some(RETRY_AFTER_MS),
-            ..Problem::new(code, detail)
-        }
-        .into())
+        Err(no_room(code, detail))
     }
 
     fn is_warning_due(&self) -> bool {
@@ -104,6 +161,14 @@ impl MemoryLimit {
     fn permits_for(&self, bytes: u64) -> u32 {
         kib(bytes).min(self.in_flight_kib)
     }
+}
+
+fn no_room(code: ErrorCode, detail: String) -> Failure {
+    Problem {
+        retry_after_ms: Some(RETRY_AFTER_MS),
+        ..Problem::new(code, detail)
+    }
+    .into()
 }
 
 fn kib(bytes: u64) -> u32 {
@@ -170,10 +235,11 @@ impl Service {
         let largest = table.largest_memory_user();
         tracing::warn!(
             table_bytes = table.memory_bytes(),
+            history_bytes = table.history_bytes(None),
             limit_bytes = self.memory_limit.table_bytes,
             largest_access_token = largest.map(|(name, _)| name.as_str()),
             its_bytes = largest.map(|(_, bytes)| bytes),
-            "refusing new locks for lack of memory"
+            "refusing new locks or histories for lack of memory"
         );
     }
 }

@@ -69,6 +69,8 @@ declare! {
         "About how much memory the locks, leases, waiters and remembered requests take.";
     describe_gauge TABLE_MEMORY_LIMIT = "palisade_table_memory_limit_bytes", Bytes:
         "How much memory they may take before this node refuses new ones; absent with --memory-limit 0.";
+    describe_gauge HISTORY_MEMORY = "palisade_history_memory_ratio", Count:
+        "How full the histories' share of the memory is, in the cluster or for one access token. From 1 on, new histories are refused.";
     describe_gauge PARKED_REQUESTS = "palisade_parked_requests", Count:
         "HTTP requests that wait for a lock on this node.";
     describe_gauge WATCHES = "palisade_watches", Count:
@@ -210,7 +212,13 @@ pub(crate) fn quota_ratios(table: &LockTable) -> [(&'static str, f64); 4] {
 
 /// Sets the gauges of the lock table's memory. The limits are those of the whole table and of one access token.
 #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
-pub(crate) fn set_memory_gauges(table: &LockTable, limit: Option<u64>, access_token_limit: u64) {
+pub(crate) fn set_memory_gauges(
+    table: &LockTable,
+    limit: Option<u64>,
+    access_token_limit: u64,
+    history_ratio: f64,
+) {
+    gauge!(HISTORY_MEMORY).set(history_ratio);
     gauge!(TABLE_MEMORY).set(table.memory_bytes() as f64);
     if let Some(limit) = limit {
         gauge!(TABLE_MEMORY_LIMIT).set(limit as f64);

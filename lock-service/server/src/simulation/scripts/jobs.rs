@@ -6,6 +6,7 @@ use tokio::time::timeout;
 use crate::simulation::scripted::*;
 
 const LOCK: &str = "nightly";
+const NEXT_DUE: u64 = 4_000_000_000_000;
 
 fn start(run: &str) -> Value {
     Acquire::new(LOCK).with("once", run).body
@@ -18,7 +19,9 @@ async fn begin(client: &Client, start: &Value) -> Value {
 }
 
 async fn succeed(client: &Client, run: &str) {
-    let finish = begin(client, &start(run)).await;
+    let mut start = start(run);
+    start["next_due_unix_ms"] = json!(NEXT_DUE);
+    let finish = begin(client, &start).await;
     client.repeat(path::FINISH, &finish).await.expect(200);
 }
 
@@ -43,7 +46,11 @@ fn run_stays_done_after_failover_and_restart() {
         cluster.kill(NODES).await;
         cluster.restart(NODES).await;
         assert_done(&client, "monday").await;
-        assert_eq!(history(&client).await["holds"], holds);
+        let history = history(&client).await;
+        assert_eq!(
+            (&history["holds"], &history["due_unix_ms"]),
+            (&holds, &json!(NEXT_DUE))
+        );
     });
 }
 

@@ -97,6 +97,81 @@ fn access_token_that_leaks_is_refused_and_others_work_on() {
     });
 }
 
+/// Runs a job with the longest texts. Returns the refusal, if there is one.
+async fn run_job(client: &Client, lock: String, run: &str) -> Option<Response> {
+    let start = json!({"lock": lock, "once": run, "owner": "o".repeat(250), "ttl_ms": 600_000});
+    let answer = client.post(path::START, &start).await;
+    let grant = match answer.status {
+        200 => answer.body,
+        _ => return Some(answer),
+    };
+    let finish = json!({"lock": lock, "lease": grant["lease"], "token": grant["token"], "result": "succeeded", "message": "m".repeat(512)});
+    client.repeat(path::FINISH, &finish).await.expect(200);
+    None
+}
+
+#[test]
+fn full_share_of_histories_refuses_only_new_ones() {
+    script(3, async |cluster| {
+        shrink_memory(cluster).await;
+        let (client, admin) = (leaker(cluster, 0).await, cluster.at(0));
+        let invoice = |number: usize| format!("invoice/{number:0500}");
+        for (client, first, code) in [
+            (&client, 0, "quota_exceeded"),
+            (&admin, 5_000, "limit_reached"),
+        ] {
+            let mut numbers = first..first + 5_000;
+            let refusal = loop {
+                let batch = Vec::from_iter(numbers.by_ref().take(20));
+                assert!(!batch.is_empty(), "nothing is refused");
+                let answers = join_all(
+                    batch
+                        .into_iter()
+                        .map(|it| run_job(client, invoice(it), "send")),
+                )
+                .await;
+                if let Some(refusal) = answers.into_iter().flatten().next() {
+                    break refusal.body;
+                }
+            };
+            assert_eq!(refusal["code"], code);
+            assert!(
+                refusal["detail"]
+                    .as_str()
+                    .unwrap()
+                    .starts_with("the histories"),
+                "{refusal}"
+            );
+        }
+        assert_eq!(
+            admin.until_finding("histories", "full").await["can_grant"],
+            true
+        );
+        assert!(admin.metric("palisade_history_memory_ratio").await >= Some(1.0));
+        client.post(path::ACQUIRE, &leak(200)).await.expect(200);
+        run_job(&client, invoice(0), "send")
+            .await
+            .unwrap()
+            .expect_problem(409, "run_done");
+        assert!(run_job(&client, invoice(0), "remind").await.is_none());
+
+        let mut forget =
+            json!({"prefix": "invoice/", "ended_before_unix_ms": 4_000_000_000_000_u64});
+        loop {
+            forget["cursor"] =
+                admin.repeat(path::FORGET_OLD, &forget).await.expect(200)["next_cursor"].take();
+            if forget["cursor"].is_null() {
+                break;
+            }
+        }
+        assert_eq!(
+            admin.metric("palisade_history_memory_ratio").await,
+            Some(0.0)
+        );
+        assert!(run_job(&client, invoice(0), "send").await.is_none());
+    });
+}
+
 #[test]
 fn verdict_names_a_limit_that_refuses_every_new_lock() {
     script(3, async |cluster| {

@@ -1,0 +1,141 @@
+//! `palisade forget` and `retire`: delete what the cluster has recorded about jobs, or stop watching a job.
+
+use std::time::Duration;
+
+use lock_api::{ForgetOldRequest, ForgetRequest, HistoriesQuery, RetireRequest};
+use lock_client::{Client, LockName, RunName};
+use serde::Serialize;
+
+use crate::admin::{confirm, is_interactive};
+use crate::arguments::ForgetArguments;
+use crate::exit::{Failure, Outcome, say};
+use crate::output::Output;
+use crate::text::date;
+
+/// The exit status if the name is not known.
+const UNKNOWN: u8 = 1;
+
+pub(crate) async fn run(client: &Client, arguments: ForgetArguments, output: Output) -> Outcome {
+    match (arguments.name, arguments.prefix.zip(arguments.older_than)) {
+        (Some(lock), _) => forget_one(client, lock, arguments.run, arguments.yes, output).await,
+        (None, Some((prefix, age))) => forget_old(client, prefix, age, arguments.yes, output).await,
+        (None, None) => Err(Failure::usage("give a name, or --prefix and --older-than")),
+    }
+}
+
+fn unknown(what: &str) -> Failure {
+    Failure::new(
+        UNKNOWN,
+        format_args!("{what} is not known; nothing was changed"),
+    )
+}
+
+async fn forget_one(
+    client: &Client,
+    lock: LockName,
+    run: Option<RunName>,
+    yes: bool,
+    output: Output,
+) -> Outcome {
+    let what = match &run {
+        Some(run) => format!("the run \"{run}\" of \"{lock}\""),
+        None => format!("the history of \"{lock}\""),
+    };
+    // The answer to a repeated request cannot tell a wrong name from a success, so look first.
+    let history = client.history(&lock, run.as_ref()).await?;
+    if run.is_some() && history.run.is_none() {
+        return Err(unknown(&what));
+    }
+    confirm(
+        yes,
+        &format!("What is forgotten can run again. Forget {what}?"),
+    )?;
+    let forgotten = client.forget(&ForgetRequest { lock, run }).await?;
+    if !forgotten.existed && history.run.is_none() && history.holds.is_empty() {
+        return Err(unknown(&what));
+    }
+    output.show(&forgotten, |_| format!("{what} is forgotten\n"))
+}
+
+#[derive(Default, Serialize)]
+struct OldHistories {
+    forgotten: Vec<LockName>,
+    kept: u64,
+}
+
+async fn forget_old(
+    client: &Client,
+    prefix: String,
+    age: Duration,
+    yes: bool,
+    output: Output,
+) -> Outcome {
+    // The age is counted by the cluster's date, so this machine's clock does not matter.
+    let query = HistoriesQuery {
+        prefix: Some(prefix.clone()),
+        page_size: Some(1),
+        ..HistoriesQuery::default()
+    };
+    let now = Duration::from_millis(client.histories(&query).await?.unix_ms);
+    let ended_before_unix_ms = u64::try_from(now.saturating_sub(age).as_millis()).unwrap_or(0);
+    let what = format!(
+        "with the prefix {prefix:?}, last used before {}",
+        date(ended_before_unix_ms)
+    );
+    let request = |dry_run| ForgetOldRequest {
+        prefix: prefix.clone(),
+        ended_before_unix_ms,
+        dry_run: Some(dry_run),
+        cursor: None,
+    };
+    if !yes {
+        let count = send_all(client, request(true)).await?.forgotten.len();
+        let question = format!("What is forgotten can run again. Forget {count} histories {what}?");
+        if !is_interactive() {
+            return Err(Failure::usage(format_args!(
+                "{question} Without a terminal, add --yes; nothing was changed"
+            )));
+        }
+        confirm(false, &question)?;
+    }
+    output.show(&send_all(client, request(false)).await?, |old| {
+        let kept = match old.kept {
+            0 => String::new(),
+            kept => {
+                format!("kept {kept} that are in use or have a schedule: see `palisade retire`\n")
+            }
+        };
+        format!("forgot {} histories {what}\n{kept}", old.forgotten.len())
+    })
+}
+
+async fn send_all(client: &Client, mut request: ForgetOldRequest) -> Result<OldHistories, Failure> {
+    let mut all = OldHistories::default();
+    loop {
+        let page = client.forget_old(&request).await.inspect_err(|_| {
+            if request.dry_run != Some(true) && !all.forgotten.is_empty() {
+                say(format_args!(
+                    "{} histories are forgotten so far. Repeat the command for the rest",
+                    all.forgotten.len()
+                ));
+            }
+        })?;
+        all.forgotten.extend(page.forgotten);
+        all.kept += page.kept;
+        request.cursor = page.next_cursor;
+        if request.cursor.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+pub(crate) async fn retire(client: &Client, lock: LockName, output: Output) -> Outcome {
+    let what = format!("the job \"{lock}\"");
+    let retired = client.retire(&RetireRequest { lock }).await?;
+    if !retired.existed {
+        return Err(unknown(&what));
+    }
+    output.show(&retired, |_| {
+        format!("{what} is retired, until it starts with a schedule again\n")
+    })
+}
