@@ -220,6 +220,26 @@ async fn job_is_overdue_until_its_scheduled_run_succeeds() {
 }
 
 #[tokio::test]
+async fn quiet_job_warns_if_another_schedule_has_done_its_run() {
+    let cluster = Cluster::pooled().await;
+    let (run, _) = run_to_end(
+        &mut job(&cluster, "--schedule @yearly", "echo $PALISADE_RUN"),
+        0,
+    )
+    .await;
+    let mut again = job(&cluster, "--schedule @yearly --quiet", "true");
+    assert_eq!(run_to_end(&mut again, 0).await.1, "");
+    print(&cluster, "forget job --all", 0).await;
+    let start = json!({
+        "lock": "job", "once": run.trim(), "scheduled_unix_ms": 300_000 * HOUR_MS,
+        "next_scheduled_unix_ms": 300_001 * HOUR_MS, "next_due_unix_ms": 300_002 * HOUR_MS,
+    });
+    succeed(&cluster, start).await;
+    let (_, said) = run_to_end(&mut again, 0).await;
+    assert!(said.contains("another schedule"), "{said}");
+}
+
+#[tokio::test]
 async fn missed_run_is_shown_and_a_retired_job_is_not_due() {
     let cluster = Cluster::pooled().await;
     let hour = |number: u64| (300_000 + number) * HOUR_MS;

@@ -317,10 +317,11 @@ fn describe_error(
         Error::Refused { problem } => {
             let outside = |flag, value, setting| outside_limits(problem, flag, value, setting);
             match problem.field.as_deref() {
+                Some("next_due_unix_ms") if problem.detail.contains("unknown field") => {
+                    "--schedule needs a cluster of version 0.4.0 or later".to_owned()
+                }
                 Some("next_due_unix_ms" | "scheduled_unix_ms" | "next_scheduled_unix_ms") => {
-                    format!(
-                        "{error}. --schedule needs a cluster of version 0.4.0 or later, and a clock that is set."
-                    )
+                    format!("{error}. Check this machine's clock, and --overdue-after.")
                 }
                 Some("ttl_ms") => outside("--ttl", arguments.ttl, "ttl_max_ms"),
                 Some("one_of") => problem.detail.replacen("`one_of`", "--one-of", 1),

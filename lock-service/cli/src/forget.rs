@@ -79,7 +79,7 @@ async fn forget_old(
     let now = Duration::from_millis(client.histories(&query).await?.unix_ms);
     let ended_before_unix_ms = u64::try_from(now.saturating_sub(age).as_millis()).unwrap_or(0);
     let what = format!(
-        "with the prefix {prefix:?}, last used before {}",
+        "with the prefix {prefix:?}, last held before {}",
         date(ended_before_unix_ms)
     );
     let request = |dry_run| ForgetOldRequest {

@@ -8,16 +8,16 @@ use std::time::Duration;
 use anyhow::Context;
 use itertools::Itertools;
 use lock_api::{EndReason, ErrorCode, FinishRequest, RenewResponse};
-use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard};
+use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard, LockValue};
 use serde_json::json;
 use tempfile::NamedTempFile;
 use user_input::{decode_text, read_file, unquote};
 
-use crate::acquisition::{self, HOLDER_TIMEOUT, NotAcquired};
+use crate::acquisition::{self, CANCEL_TIMEOUT, HOLDER_TIMEOUT, NotAcquired};
 use crate::arguments::{AcquireArguments, HoldArguments, ResultWord};
 use crate::exit::{self, Failure, Outcome, say};
 use crate::output::Output;
-use crate::signals::{END, Signals};
+use crate::signals::{self, END, Signals};
 use crate::{duration, private_file};
 
 const VARIABLE: &str = "PALISADE_HOLD";
@@ -54,11 +54,20 @@ pub(crate) async fn acquire(
         .as_ref()
         .filter(|_| arguments.request.record)
     {
-        let noted = tokio::time::timeout(HOLDER_TIMEOUT, held.note(reason.as_str())).await;
-        if !matches!(noted, Ok(Ok(_))) {
-            say(
-                "warning: the history may lack the reason, because the cluster is slow, or older than 0.4.0",
-            );
+        let signal = tokio::select! {
+            () = record_reason(&held, reason) => None,
+            signal = signals.next() => Some(signal),
+        };
+        if signal.is_some() || !held.is_held() {
+            drop(held);
+            client.settle(CANCEL_TIMEOUT).await;
+            let lost = || {
+                Failure::new(
+                    exit::NOT_ACQUIRED,
+                    "the lock was lost before it could be used",
+                )
+            };
+            return signal.map(signals::die_of).ok_or_else(lost);
         }
     }
     let (locks, ttl) = (held.holds().to_vec(), held.ttl());
@@ -98,6 +107,15 @@ pub(crate) async fn acquire(
         ));
     }
     Ok(std::process::ExitCode::SUCCESS)
+}
+
+async fn record_reason(held: &LockGuard, reason: &LockValue) {
+    let noted = tokio::time::timeout(HOLDER_TIMEOUT, held.note(reason.as_str())).await;
+    if !matches!(noted, Ok(Ok(_))) {
+        say(
+            "warning: the history may lack the reason, because the cluster is slow, or older than 0.4.0",
+        );
+    }
 }
 
 /// Creates the file that will replace `path`. It may only replace an empty file, or a hold that is over.

@@ -281,8 +281,9 @@ impl LockGuard {
         Ok(())
     }
 
-    /// Tells the history why the lock of a job was taken, or why the job has no result. This changes nothing else, and
-    /// works after the lock is lost, too. Only the first 512 bytes are kept. Cancellation safe.
+    /// Tells the history why the job has no result. After a [`release`](Self::release), people then see the job as
+    /// unfinished. This changes nothing else, and works after the lock is lost, too. Only the first 512 bytes are
+    /// kept. Cancellation safe.
     ///
     /// # Errors
     /// [`Error::Refused`] if the hold is not recorded, or if the cluster is older than 0.4.0.

@@ -35,8 +35,8 @@ const INDEXED_TOKEN: u64 = 80;
 const METADATA: u64 = 600;
 const METADATA_ENTRY: u64 = 80;
 const RECENT_CHANGE: u64 = 220;
-const HISTORY: u64 = 1_500;
-const RECORDED_HOLD: u64 = 380;
+const HISTORY: u64 = 1_300;
+const RECORDED_HOLD: u64 = 300;
 const RUN: u64 = 80;
 /// What a job can add to a history, with the longest run, message and note, and an owner that the default settings allow.
 const JOB: u64 = 2_600;

@@ -50,4 +50,6 @@ rules! {
     V9 always_follows_clock;
     /// Requests for one lock of the same list wait together, and the list counts once against limits and quotas.
     V9 has_pools;
+    /// One command can delete many histories.
+    V10 forgets_many_histories;
 }

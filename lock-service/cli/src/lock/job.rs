@@ -21,7 +21,7 @@ const LONGEST_DEFAULT_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 const DEFAULT_OVERDUE_AFTER: Duration = Duration::from_hours(1);
 
 pub(super) struct Run {
-    pub(super) name: RunName,
+    name: RunName,
     scheduled: Option<ScheduledRun>,
 }
 
@@ -98,14 +98,16 @@ pub(super) fn ask_once(
 pub(super) async fn explain(
     client: &Client,
     problem: &Problem,
-    run: Option<RunName>,
+    run: Option<Run>,
     arguments: &LockArguments,
 ) -> Outcome {
     let is_done = problem.code == ErrorCode::RunDone;
-    if is_done && arguments.request.quiet {
+    let scheduled = run.as_ref().and_then(|run| run.scheduled);
+    let is_quiet = is_done && arguments.request.quiet;
+    if is_quiet && scheduled.is_none() {
         return Ok(ExitCode::SUCCESS);
     }
-    let (Some(lock), Some(run)) = (&arguments.request.name, run) else {
+    let (Some(lock), Some(run)) = (&arguments.request.name, run.map(|it| it.name)) else {
         return Err(Failure::new(exit::UNAVAILABLE, problem));
     };
     // The details only help people, so the cluster need not answer.
@@ -115,6 +117,18 @@ pub(super) async fn explain(
         .flatten()
         .flat_map(|history| history.holds);
     let last = holds.find(|hold| Some(hold.token) == problem.token);
+    let their_next = last.as_ref().and_then(|hold| hold.next_scheduled_unix_ms);
+    let own_next = scheduled.map(|run| run.next_start.as_millisecond().unsigned_abs());
+    if their_next
+        .zip(own_next)
+        .is_some_and(|(theirs, own)| theirs != own)
+    {
+        say(format_args!(
+            "warning: \"{lock}\": this run was done with another schedule or time zone. If that was another job, give each its own lock"
+        ));
+    } else if is_quiet {
+        return Ok(ExitCode::SUCCESS);
+    }
     let details = last.map(|hold| {
         let owner = hold.owner.map(|owner| owner.to_string());
         let message = hold

@@ -76,7 +76,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     {
         Ok(held) => supervisor::run(&client, held, value, &arguments, grace, signals).await,
         Err(NotAcquired::RunOver(problem)) => {
-            job::explain(&client, &problem, run.map(|it| it.name), &arguments).await
+            job::explain(&client, &problem, run, &arguments).await
         }
         Err(NotAcquired::Reported(status)) => Ok(status),
     }

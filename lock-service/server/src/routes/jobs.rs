@@ -230,22 +230,29 @@ pub async fn forget_old(call: Call<ForgetOldRequest>) -> Reply<ForgetOldResponse
     if request.dry_run == Some(true) || body.forgotten.is_empty() {
         return Ok(Json::at(body.position, &body));
     }
-    // If one of the histories changes before the command is applied, they are chosen again.
+    // The names come first, because the outcome can stay unknown.
+    for lock in &body.forgotten {
+        tracing::warn!(target: "audit", by, what = format!("delete the old history of {lock}"), "requested");
+    }
+    // If one of the histories changes before the command is applied, it is looked at again.
     let proposed = call.propose_from(|table| {
-        body = find_old(table, request);
-        Ok(Command::ForgetAll {
-            locks: body.forgotten.clone(),
-        })
+        let mut locks = find_old(table, request).forgotten;
+        locks.retain(|lock| body.forgotten.binary_search(lock).is_ok());
+        Ok(Command::ForgetAll { locks })
     });
     let what = format!("delete old histories with the prefix {:?}", request.prefix);
     let (Response::ForgottenAll { locks }, position) = log_unless_done(by, &what, proposed).await?
     else {
         return Err(unexpected(request));
     };
-    for lock in &locks {
-        tracing::warn!(target: "audit", by, what = format!("delete the history of {lock}"), "done");
-    }
-    body.kept += (body.forgotten.len() - locks.len()) as u64;
+    let kept = Vec::from_iter(
+        body.forgotten
+            .iter()
+            .filter(|it| locks.binary_search(it).is_err())
+            .map(LockName::as_str),
+    );
+    tracing::warn!(target: "audit", by, what, deleted = locks.len(), ?kept, "done");
+    body.kept += kept.len() as u64;
     (body.forgotten, body.position) = (locks, position);
     Ok(Json::at(position, &body))
 }

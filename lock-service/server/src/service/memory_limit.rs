@@ -58,16 +58,22 @@ impl MemoryLimit {
         self.table_bytes / 4 * 3
     }
 
-    /// How much histories may take before new ones are refused: all together, or those of one access token. Histories
-    /// never end by themselves, so without a share they would take the room of the locks.
-    fn history_share(&self, principal: Option<&Principal>) -> u64 {
-        principal.map_or(self.table_bytes, |_| self.access_token_bytes()) / 2
+    /// How much histories may take: all together, or those of one access token. They never end by themselves, so
+    /// without a share they would take the room of the locks.
+    fn history_share(&self, of: Option<&Principal>, growth: HistoryGrowth) -> u64 {
+        let whole = of.map_or(self.table_bytes, |_| self.access_token_bytes());
+        match growth {
+            HistoryGrowth::Begins => whole / 2,
+            // Each history can grow to hundreds of times its first size.
+            HistoryGrowth::Extends => whole / 4 * 3,
+        }
     }
 
-    /// How full that share is, in the cluster or for the access token whose histories take the most.
+    /// How full the share for new histories is, in the cluster or for the access token whose histories take the most.
     #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
     pub fn history_ratio(&self, table: &LockTable) -> f64 {
-        let ratio = |of| table.history_bytes(of) as f64 / self.history_share(of) as f64;
+        let share = |of| self.history_share(of, HistoryGrowth::Begins);
+        let ratio = |of| table.history_bytes(of) as f64 / share(of) as f64;
         ratio(None).max(ratio(table.largest_history_user()))
     }
 
@@ -77,26 +83,18 @@ impl MemoryLimit {
         growth: HistoryGrowth,
         principal: Option<&Principal>,
     ) -> Result<(), Failure> {
-        let (of, max, refused) = match growth {
-            HistoryGrowth::Begins => {
-                let of = principal
-                    .filter(|_| table.history_bytes(principal) >= self.history_share(principal));
-                (
-                    of,
-                    self.history_share(of),
-                    "this lock gets none. Plain locks, and jobs that have a history, still work",
-                )
-            }
-            // Each history can grow to hundreds of times its first size.
-            HistoryGrowth::Extends => (
-                None,
-                self.table_bytes / 4 * 3,
-                "no job begins. Plain locks still work",
-            ),
-        };
-        if table.history_bytes(of) < max {
+        let mut shares = [principal, None]
+            .into_iter()
+            .map(|of| (of, self.history_share(of, growth)));
+        let full = shares.find(|(of, max)| table.history_bytes(*of) >= *max);
+        // During an upgrade, no administrator could make room.
+        let Some((of, max)) = full.filter(|_| table.rules().forgets_many_histories()) else {
             return Ok(());
-        }
+        };
+        let refused = match growth {
+            HistoryGrowth::Begins => "this lock gets none",
+            HistoryGrowth::Extends => "no job begins",
+        };
         let (code, whose) = match of {
             Some(name) => (
                 ErrorCode::QuotaExceeded,
@@ -105,8 +103,9 @@ impl MemoryLimit {
             None => (ErrorCode::LimitReached, String::new()),
         };
         let detail = format!(
-            "the histories{whose} have used up their {max} bytes of memory, so {refused}; nothing was applied. Have an \
-             administrator run `palisade forget --prefix PREFIX --older-than AGE`, or give the nodes more memory"
+            "the histories{whose} have used up their {max} bytes of memory, so {refused}, although plain locks work; nothing \
+             was applied. Have an administrator run `palisade forget --prefix PREFIX --older-than AGE`, or give the nodes more \
+             memory"
         );
         Err(no_room(code, detail))
     }

@@ -29,7 +29,8 @@ pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
         refusal: try_acquire(&table, &service.memory_limit),
         is_overloaded: node.is_overloaded(),
         used_up_quotas: find_used_up_quotas(&table, &service.memory_limit),
-        are_histories_full: service.memory_limit.history_ratio(&table) >= 1.0,
+        are_histories_full: table.rules().forgets_many_histories()
+            && service.memory_limit.history_ratio(&table) >= 1.0,
         tls_errors: node
             .tls_errors()
             .into_iter()

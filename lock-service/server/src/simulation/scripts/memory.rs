@@ -148,12 +148,30 @@ fn full_share_of_histories_refuses_only_new_ones() {
             true
         );
         assert!(admin.metric("palisade_history_memory_ratio").await >= Some(1.0));
-        client.post(path::ACQUIRE, &leak(200)).await.expect(200);
+        client.post(path::ACQUIRE, &leak(20)).await.expect(200);
         run_job(&client, invoice(0), "send")
             .await
             .unwrap()
             .expect_problem(409, "run_done");
         assert!(run_job(&client, invoice(0), "remind").await.is_none());
+
+        // The existing histories grow, but never take all of the access token's memory.
+        for round in 0.. {
+            let run = format!("reminder {round}");
+            let batch =
+                (0..20).map(|it| run_job(&client, invoice((20 * round + it) % 1_000), &run));
+            if let Some(refusal) = join_all(batch).await.into_iter().flatten().next() {
+                let detail = &refusal.expect_problem(429, "quota_exceeded")["detail"];
+                assert!(
+                    detail.as_str().unwrap().contains("no job begins"),
+                    "{detail}"
+                );
+                break;
+            }
+            // Lets ended leases go.
+            sleep(millis(500)).await;
+        }
+        client.acquire(&Acquire::new("plain")).await.expect(200);
 
         let mut forget =
             json!({"prefix": "invoice/", "ended_before_unix_ms": 4_000_000_000_000_u64});
