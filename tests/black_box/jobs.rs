@@ -169,6 +169,17 @@ async fn history_says_why_an_attempt_has_no_result() {
     )
     .await;
     let history = print(&cluster, "history job", 0).await;
+    run_to_end(&mut job(&cluster, "--once v2", "no-such-program"), 127).await;
+    assert!(
+        print(&cluster, "history job --run v2", 0)
+            .await
+            .contains("command not found")
+    );
+    let (_, said) = run_to_end(&mut job(&cluster, "--once v2", "true"), 76).await;
+    assert!(
+        said.ends_with("another attempt needs --retry-failed\n"),
+        "{said}"
+    );
     let reasons = [
         "longer than --maximum-hold",
         "unfinished: killed by SIGKILL",
@@ -237,6 +248,22 @@ async fn quiet_job_warns_if_another_schedule_has_done_its_run() {
     succeed(&cluster, start).await;
     let (_, said) = run_to_end(&mut again, 0).await;
     assert!(said.contains("another schedule"), "{said}");
+}
+
+#[tokio::test]
+async fn zone_of_a_variable_is_doubted_if_the_machines_zone_fits_better() {
+    let cluster = Cluster::pooled().await;
+    // A day begins earlier in this zone than in the machine's.
+    for (options, is_doubted) in [("--time-zone UTC", false), ("", true)] {
+        let mut command = cluster.palisade(&format!("lock job {options} --schedule"));
+        command.args([LEAP_DAY, "--", "true"]);
+        let (_, said) = run_to_end(command.env("TZ", "Pacific/Kiritimati"), 0).await;
+        assert_eq!(
+            said.contains("fits the machine's zone"),
+            is_doubted,
+            "{said}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -140,7 +140,7 @@ pub(crate) enum Command {
     Forget(ForgetArguments),
     /// Stop expecting a job, so that it is no longer overdue
     ///
-    /// Its history and its runs stay. It is expected again when it next starts with a schedule.
+    /// Its history and its runs stay. It is expected again when it next runs with a schedule.
     Retire {
         /// Name of the job's lock
         name: LockName,
@@ -381,7 +381,7 @@ pub(crate) struct RequestArguments {
     /// How long to wait
     ///
     /// How long to wait for the lock, also while the cluster is down. Without this option, palisade waits 30s for
-    /// the lock, and 5s for the cluster.
+    /// the lock, and 5s for the cluster. With --schedule or --once, it waits for up to a day.
     #[arg(
         long,
         short,
@@ -544,8 +544,8 @@ pub(crate) struct ForgetArguments {
     #[arg(long, requires = "older_than")]
     pub(crate) prefix: Option<String>,
 
-    /// With --prefix: how long ago the last hold must have ended
-    #[arg(long, value_name = "DURATION", requires = "prefix", value_parser = duration::parse)]
+    /// With --prefix: how long ago the last hold must have ended, such as 90d or 2y
+    #[arg(long, value_name = "DURATION", requires = "prefix", value_parser = humantime::parse_duration)]
     pub(crate) older_than: Option<Duration>,
 
     /// The run to forget. Its holds stay in the history

@@ -88,8 +88,8 @@ async fn forget_old(
         dry_run: Some(dry_run),
         cursor: None,
     };
+    let count = send_all(client, request(true)).await?.forgotten.len();
     if !yes {
-        let count = send_all(client, request(true)).await?.forgotten.len();
         let question = format!("What is forgotten can run again. Forget {count} histories {what}?");
         if !is_interactive() {
             return Err(Failure::usage(format_args!(
@@ -98,7 +98,13 @@ async fn forget_old(
         }
         confirm(false, &question)?;
     }
-    output.show(&send_all(client, request(false)).await?, |old| {
+    let old = send_all(client, request(false)).await?;
+    if let rest @ 1.. = count.saturating_sub(old.forgotten.len()) {
+        say(format_args!(
+            "{rest} more were old. They are in use now, or were forgotten by a request whose answer was lost: see the audit log"
+        ));
+    }
+    output.show(&old, |old| {
         let kept = match old.kept {
             0 => String::new(),
             kept => {
@@ -136,6 +142,6 @@ pub(crate) async fn retire(client: &Client, lock: LockName, output: Output) -> O
         return Err(unknown(&what));
     }
     output.show(&retired, |_| {
-        format!("{what} is retired, until it starts with a schedule again\n")
+        format!("{what} is retired, until it next runs with a schedule\n")
     })
 }

@@ -59,6 +59,9 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
 
 fn describe_due_date(health: &JobHealth) -> String {
     match health.due_unix_ms.map(date) {
+        Some(due) if health.hanging => {
+            format!("HANGING: a success was due by {due}, and the job still runs\n")
+        }
         Some(due) if health.overdue => format!("OVERDUE: a success was due by {due}\n"),
         Some(due) => format!("the next success is due by {due}\n"),
         None if health.retired => "the job is retired\n".to_owned(),
@@ -164,7 +167,7 @@ async fn list(client: &Client, prefix: Option<String>, output: Output) -> Outcom
         ]
     };
     let shown = output.show(&all, |all| match all.as_slice() {
-        [] => "no lock has a history\n".to_owned(),
+        [] => "no history was found\n".to_owned(),
         all => output.table(
             "JOB  STATE  LAST SUCCESS  NEXT DUE  LAST RESULT",
             all.iter().map(row),

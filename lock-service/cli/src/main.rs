@@ -203,6 +203,8 @@ fn add_tip(error: &mut clap::Error) {
     }
     let tip = if invalid.contains("<COMMAND>") || (unknown && is_lock && !has("--")) {
         "two dashes come before the command: palisade lock NAME -- COMMAND"
+    } else if unknown && is_lock && has("--schedule") && !invalid.starts_with('-') {
+        "put the schedule in quotes, --schedule '0 22 * * 1-5', and also a name that contains spaces"
     } else if unknown && is_lock && !invalid.starts_with('-') {
         "quote a name that contains spaces; to take several locks, add --and NAME for each"
     } else if unknown && usage.contains("NAME") && !invalid.starts_with('-') {
@@ -211,6 +213,8 @@ fn add_tip(error: &mut clap::Error) {
         "`palisade lock --help` lists the options. Here, the name of a lock cannot begin with a dash"
     } else if unknown && usage.contains("<NAME>") && !invalid.starts_with("--") {
         "two dashes come before a name that begins with a dash: -- -NAME"
+    } else if invalid.starts_with("--result") {
+        "nothing was changed, so the lock is still held. `palisade release` alone frees it"
     } else if unlocks {
         "a lock is released when its command ends, or by `palisade release --file FILE` after `acquire`; \
          `palisade force-release` ends a holder's lease"

@@ -11,10 +11,19 @@ use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
+use user_input::unquote;
 
 /// A job that starts this much too early belongs to the coming run, because its clock may be behind that of its
 /// scheduler. This is half a minute, so that no time in a crontab is close to the boundary.
 pub(crate) const EARLY_START: Duration = Duration::from_secs(30);
+
+const FIELDS: [&str; 5] = [
+    "minute (0-59)",
+    "hour (0-23)",
+    "day of the month (1-31)",
+    "month (1-12, jan-dec)",
+    "day of the week (0-7, sun-sat)",
+];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
@@ -32,7 +41,7 @@ pub(crate) struct ScheduledRun {
 
 impl Schedule {
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
-        let fields = Vec::from_iter(text.split_whitespace());
+        let fields = Vec::from_iter(unquote(text).split_whitespace());
         ensure!(!text.contains("TZ="), "give the time zone with --time-zone");
         ensure!(
             fields.len() == 5
@@ -57,6 +66,20 @@ impl Schedule {
             .build();
         // The parser would take this for the whole week.
         let text = fields.join(" ").to_lowercase().replace("0-sun", "0-0");
+        // The library's errors do not say which field is wrong.
+        for (place, (field, name)) in text
+            .split(' ')
+            .zip(FIELDS)
+            .enumerate()
+            .filter(|_| fields.len() > 1)
+        {
+            let mut alone = ["*"; 5];
+            alone[place] = field;
+            ensure!(
+                parser.parse(&alone.join(" ")).is_ok(),
+                "{field:?} is no {name}, or list of rising ranges and steps"
+            );
+        }
         let cron = parser.parse(&text)?;
         Ok(Self {
             cron,
@@ -152,6 +175,12 @@ pub(crate) fn local_zone() -> anyhow::Result<TimeZone> {
     }
 }
 
+/// The zone of `/etc/localtime`. Debian's cron counts in it, whatever the variables say that it passes to the job.
+pub(crate) fn machine_zone() -> TimeZone {
+    let rules = std::fs::read("/etc/localtime").unwrap_or_default();
+    TimeZone::tzif("localtime", &rules).unwrap_or(TimeZone::UTC)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -195,6 +224,12 @@ mod tests {
                 "{row}"
             );
         }
+    }
+
+    #[test]
+    fn error_names_the_field() {
+        let error = Schedule::parse("\"0 24 * * 1-5\"").unwrap_err().to_string();
+        assert!(error.starts_with("\"24\" is no hour (0-23)"), "{error}");
     }
 
     #[test]

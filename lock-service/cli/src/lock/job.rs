@@ -5,14 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use lock_api::{ErrorCode, Problem};
+use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, Problem};
 use lock_client::{Client, Error, JobResult, LockGuard, LockRequest, RunName, RunState};
 
 use crate::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
 use crate::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::period::Period;
-use crate::schedule::{ScheduledRun, local_zone};
+use crate::schedule::{ScheduledRun, local_zone, machine_zone};
 use crate::text::{date, unix_time};
 
 /// The longest wait that a cluster allows by default.
@@ -31,6 +31,12 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
     let (name, period, scheduled) = if let Some(schedule) = &once.schedule {
         let zone = once.time_zone.clone().map_or_else(local_zone, Ok)?;
         let run = schedule.run_at(now, &zone)?;
+        if once.time_zone.is_none() && schedule.run_at(now, &machine_zone())?.start > run.start {
+            say(
+                "warning: the schedule counts in the zone of CRON_TZ or TZ, but this start fits the machine's zone better. \
+                 Runs can be skipped. Give the scheduler's zone with --time-zone: for Debian's cron, that is the machine's",
+            );
+        }
         (RunName::new(run.name())?, run.period(), Some(run))
     } else if let Some(period) = once.once_per {
         if once.time_zone.is_none() && period.is_moved_by_summer_time(&TimeZone::system(), now) {
@@ -129,6 +135,11 @@ pub(super) async fn explain(
     } else if is_quiet {
         return Ok(ExitCode::SUCCESS);
     }
+    let max_attempts = arguments.once.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS);
+    let has_attempts_left = last
+        .as_ref()
+        .and_then(|it| it.attempt)
+        .is_some_and(|it| it < max_attempts);
     let details = last.map(|hold| {
         let owner = hold.owner.map(|owner| owner.to_string());
         let message = hold
@@ -153,6 +164,11 @@ pub(super) async fn explain(
     let advice = advice
         .replace("retry_failed", "--retry-failed")
         .replace("max_attempts", "--max-attempts");
+    let advice = if has_attempts_left {
+        " another attempt needs --retry-failed"
+    } else {
+        &advice
+    };
     let why = why.replace(" of the run", "");
     let message = format!(
         "\"{lock}\": the run \"{run}\" is not tried again, because {why}{details};{advice}"

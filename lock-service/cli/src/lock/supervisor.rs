@@ -282,6 +282,10 @@ impl Supervisor {
         // Otherwise the command is already being stopped, and ends before anybody else can get the lock.
         if !self.is_cut_short {
             self.stop_command(&format!("LOCK LOST: {loss}"));
+            if matches!(loss, Loss::LeaseEnded(_)) {
+                // The history knows how the lease has ended.
+                self.stop_reason = Some("the command was stopped".to_owned());
+            }
         }
     }
 
@@ -482,6 +486,11 @@ impl Supervisor {
                 "some of its processes were stopped".to_owned()
             }
             Ended::Exited(0) => return Some((JobResult::Succeeded, None)),
+            // These are the statuses by which a shell tells what has happened to its own commands.
+            Ended::Exited(127) => "exit status 127 (command not found)".to_owned(),
+            Ended::Exited(code @ 129..=159) => {
+                format!("exit status {code} (perhaps {})", signal_name(code - 128))
+            }
             Ended::Exited(code) => format!("exit status {code}"),
         };
         Some((JobResult::Failed, Some(failure)))
@@ -489,14 +498,13 @@ impl Supervisor {
 
     /// Why the command did not finish, if it did not.
     fn why_unfinished(&self) -> Option<String> {
-        let name = |number| {
-            Signal::try_from(number).map_or(format!("signal {number}"), |it| it.to_string())
-        };
         match (&self.stop_reason, self.stop_signal(), self.ended) {
             (Some(why), ..) => Some(why.clone()),
-            (None, Some(signal), _) => Some(format!("palisade was stopped by {}", name(signal))),
+            (None, Some(signal), _) => {
+                Some(format!("palisade was stopped by {}", signal_name(signal)))
+            }
             (None, None, Some(Ended::Signalled(signal))) => {
-                Some(format!("killed by {}", name(signal)))
+                Some(format!("killed by {}", signal_name(signal)))
             }
             _ => None,
         }
@@ -551,6 +559,10 @@ impl Supervisor {
             None => exit::status_by_signal(libc::SIGKILL),
         })
     }
+}
+
+fn signal_name(number: i32) -> String {
+    Signal::try_from(number).map_or(format!("signal {number}"), |it| it.to_string())
 }
 
 /// Gives the lock back with [`LockGuard::release`] or [`LockGuard::cancel`]. Reports a failure, unless the client's

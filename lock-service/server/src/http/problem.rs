@@ -274,7 +274,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
                 Some(JobResult::Succeeded) => plain(ErrorCode::RunDone, "; there is nothing to do"),
                 Some(JobResult::Failed) => plain(
                     ErrorCode::RunFailed,
-                    "; another attempt needs retry_failed, and a max_attempts above that number",
+                    "; another attempt needs retry_failed, and a max_attempts above the number of this one",
                 ),
                 None => plain(
                     ErrorCode::RunFailed,

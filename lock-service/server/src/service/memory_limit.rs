@@ -107,7 +107,12 @@ impl MemoryLimit {
              was applied. Have an administrator run `palisade forget --prefix PREFIX --older-than AGE`, or give the nodes more \
              memory"
         );
-        Err(no_room(code, detail))
+        // Only an administrator makes room, so a client must not wait for that in silence.
+        Err(Problem {
+            retryable: false,
+            ..Problem::new(code, detail)
+        }
+        .into())
     }
 
     /// Returns how many bytes the command would add, or why the table has no room for them.
@@ -144,7 +149,11 @@ impl MemoryLimit {
              nothing was applied. Release locks or forget histories that are not needed, retry later, or have an \
              administrator give the nodes more memory"
         );
-        Err(no_room(code, detail))
+        Err(Problem {
+            retry_after_ms: Some(RETRY_AFTER_MS),
+            ..Problem::new(code, detail)
+        }
+        .into())
     }
 
     fn is_warning_due(&self) -> bool {
@@ -160,14 +169,6 @@ impl MemoryLimit {
     fn permits_for(&self, bytes: u64) -> u32 {
         kib(bytes).min(self.in_flight_kib)
     }
-}
-
-fn no_room(code: ErrorCode, detail: String) -> Failure {
-    Problem {
-        retry_after_ms: Some(RETRY_AFTER_MS),
-        ..Problem::new(code, detail)
-    }
-    .into()
 }
 
 fn kib(bytes: u64) -> u32 {

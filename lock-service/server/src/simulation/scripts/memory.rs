@@ -134,7 +134,10 @@ fn full_share_of_histories_refuses_only_new_ones() {
                     break refusal.body;
                 }
             };
-            assert_eq!(refusal["code"], code);
+            assert_eq!(
+                (&refusal["code"], &refusal["retryable"]),
+                (&json!(code), &json!(false))
+            );
             assert!(
                 refusal["detail"]
                     .as_str()
