@@ -101,7 +101,8 @@ async fn forget_old(
     let old = send_all(client, request(false)).await?;
     if let rest @ 1.. = count.saturating_sub(old.forgotten.len()) {
         say(format_args!(
-            "{rest} more were old. They are in use now, or were forgotten by a request whose answer was lost: see the audit log"
+            "{rest} more were old. They are in use now, or were forgotten by a request whose answer was lost: \
+             see the audit log"
         ));
     }
     output.show(&old, |old| {

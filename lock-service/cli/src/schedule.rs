@@ -162,20 +162,21 @@ pub(crate) fn parse_zone(name: &str) -> anyhow::Result<TimeZone> {
     known.context("expected the name of a time zone, such as Europe/Berlin or UTC")
 }
 
-/// The zone in which the scheduler most likely counts. A machine without a zone, such as a container, has UTC.
+/// The zone in which the scheduler most likely counts.
 pub(crate) fn local_zone() -> anyhow::Result<TimeZone> {
     let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
     if let Some(name) = variable("CRON_TZ") {
         return parse_zone(&name).context("CRON_TZ");
     }
-    match (TimeZone::try_system(), variable("TZ")) {
-        (Ok(zone), _) => Ok(zone),
-        (Err(_), Some(name)) => parse_zone(&name).context("TZ"),
-        (Err(_), None) => Ok(TimeZone::UTC),
+    match variable("TZ") {
+        // It can also name a file, or spell out the rules.
+        Some(name) => TimeZone::try_system().or_else(|_| parse_zone(&name).context("TZ")),
+        None => Ok(machine_zone()),
     }
 }
 
-/// The zone of `/etc/localtime`. Debian's cron counts in it, whatever the variables say that it passes to the job.
+/// The zone of `/etc/localtime`, or UTC in a container without it. Debian's cron counts in it, whatever variables it
+/// passes to the job.
 pub(crate) fn machine_zone() -> TimeZone {
     let rules = std::fs::read("/etc/localtime").unwrap_or_default();
     TimeZone::tzif("localtime", &rules).unwrap_or(TimeZone::UTC)

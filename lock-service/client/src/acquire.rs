@@ -230,16 +230,16 @@ impl<L> LockRequest<L> {
     /// # async fn run(client: lock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use std::time::Duration;
     /// use lock_client::JobResult;
-    /// let request = client.lock("db/migrate").once("v7").wait(Duration::from_secs(600));
+    /// let request = client.lock("billing").once("2026-12").wait(Duration::from_secs(600));
     /// let guard = match request.acquire().await {
     ///     Err(error) if error.is_run_done() => return Ok(()),
     ///     acquired => acquired?,
     /// };
-    /// guard.run(migrate(guard.token()?)).await?;
+    /// guard.run(bill(guard.token()?)).await?;
     /// guard.finish(JobResult::Succeeded, None).await?;
     /// # Ok(())
     /// # }
-    /// # async fn migrate(token: lock_client::FencingToken) {}
+    /// # async fn bill(token: lock_client::FencingToken) {}
     /// ```
     pub fn once(mut self, run: impl AsRef<str>) -> Self {
         match RunName::new(run) {

@@ -130,7 +130,8 @@ pub(super) async fn explain(
         .is_some_and(|(theirs, own)| theirs != own)
     {
         say(format_args!(
-            "warning: \"{lock}\": this run was done with another schedule or time zone. If that was another job, give each its own lock"
+            "warning: \"{lock}\": this run was done with another schedule or time zone. If that was another job, \
+             give each its own lock"
         ));
     } else if is_quiet {
         return Ok(ExitCode::SUCCESS);
