@@ -75,8 +75,13 @@ async fn rolling_upgrade_loses_no_lock() {
 #[ignore = "needs an older build: see tests/compatibility/test-upgrade"]
 async fn builds_work_together_under_faults() {
     for (most, other) in [(old_bin_dir(), bin_dir()), (bin_dir(), old_bin_dir())] {
-        let builds = [&most, &most, &other, &other].map(Clone::clone);
-        let (mut cluster, programs) = start_cluster(builds.into()).await;
+        // A cluster begins with the model version of the build that founds it.
+        let (mut cluster, programs) = start_cluster(vec![old_bin_dir(); 3]).await;
+        *programs.lock() = [&most, &most, &other, &other].map(Clone::clone).into();
+        for node in 0..3 {
+            cluster.kill9(node);
+            cluster.restart_and_wait(node).await;
+        }
         let load = start_load(8, cluster.clients(0..3));
 
         // The other build gets a snapshot.
