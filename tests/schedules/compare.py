@@ -146,7 +146,6 @@ def ask_palisade(case: Case, lock: str, palisade: str, url: str, faketime: str) 
     job = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60)
     if job.returncode != 0:
         return [] if job.returncode == 2 else [f"status {job.returncode}: {job.stderr.strip()}"]
-    # The status is 1 if the job is overdue.
     answer = subprocess.run([palisade, "history", lock, "--json"], env=plain, stdout=subprocess.PIPE, timeout=60)
     hold = json.loads(answer.stdout)["holds"][0]
     times = hold["scheduled_unix_ms"], hold["next_scheduled_unix_ms"]

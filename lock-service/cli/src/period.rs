@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::duration;
-use crate::schedule::EARLY_START;
+use crate::schedule::allowed_early_start;
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
@@ -58,7 +58,7 @@ impl Period {
 
     /// In seconds since 1970, like `time`.
     fn beginning(self, time: i64) -> i64 {
-        let seconds = time + EARLY_START.as_secs().cast_signed().min(self.seconds / 10);
+        let seconds = time + allowed_early_start(self.length()).as_secs().cast_signed();
         seconds - (seconds - FIRST_MONDAY).rem_euclid(self.seconds)
     }
 

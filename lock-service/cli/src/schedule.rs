@@ -15,7 +15,7 @@ use user_input::unquote;
 
 /// A job that starts this much too early belongs to the coming run, because its clock may be behind that of its
 /// scheduler. This is half a minute, so that no time in a crontab is close to the boundary.
-pub(crate) const EARLY_START: Duration = Duration::from_secs(30);
+const EARLY_START: Duration = Duration::from_secs(30);
 
 const FIELDS: [&str; 5] = [
     "minute (0-59)",
@@ -90,7 +90,7 @@ impl Schedule {
     /// The run whose scheduled time is the latest.
     pub(crate) fn run_at(&self, now: Timestamp, zone: &TimeZone) -> anyhow::Result<ScheduledRun> {
         let run = self.latest_run(now, zone)?;
-        if run.next_start <= now + EARLY_START.min(run.period() / 10) {
+        if run.next_start <= now + allowed_early_start(run.period()) {
             return self.latest_run(run.next_start, zone);
         }
         Ok(run)
@@ -132,6 +132,11 @@ impl Schedule {
             next_start: first_moment_from(next, zone)?,
         })
     }
+}
+
+/// How early a run may start, if this is the time between two runs.
+pub(crate) fn allowed_early_start(period: Duration) -> Duration {
+    EARLY_START.min(period / 10)
 }
 
 /// When the clocks of the zone first show this time, or jump over it.

@@ -284,8 +284,8 @@ fn find_old(table: &LockTable, request: &ForgetOldRequest) -> ForgetOldResponse 
     }
 }
 
-/// Answers from this node's state, so that the alert also works while the cluster has no majority. These series have a
-/// route of their own, because they name locks.
+/// Answers from this node's state, which can be stale, so a scrape needs no majority. These series have a route of
+/// their own, because they name locks.
 pub async fn job_metrics(call: Call<JobMetricsQuery>) -> Result<impl IntoResponse, Failure> {
     let prefix = call.request.prefix.clone().unwrap_or_default();
     call.caller.check(Role::Read, &prefix)?;
