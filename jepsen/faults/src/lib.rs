@@ -11,6 +11,7 @@
     reason = "only the harness and tests use this crate: comments say what the names do not"
 )]
 
+mod descendants;
 mod dialers;
 mod gate;
 mod links;

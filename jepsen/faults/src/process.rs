@@ -12,6 +12,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
+use crate::descendants::{Descendant, kill_all, visit_descendants};
 use crate::dialers::listening_ports;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,6 +34,8 @@ pub struct Process {
     child: Option<Child>,
     started: Instant,
     is_paused: bool,
+    /// The descendants that have got SIGTERM. They may outlive their parents.
+    terminated: Vec<Descendant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
@@ -55,11 +58,11 @@ impl Process {
             child: None,
             started: Instant::now(),
             is_paused: false,
+            terminated: Vec::new(),
         }
     }
 
-    /// Starts the process in its own process group. So our signals reach its children too, and Ctrl-C at a terminal
-    /// reaches neither the process nor its children.
+    /// Starts the process in its own process group, so that Ctrl-C at a terminal reaches neither it nor its children.
     pub fn start(&mut self, command: &mut Command) -> Result<()> {
         if self.child.is_some() {
             bail!("{} is running already", self.name);
@@ -112,13 +115,32 @@ impl Process {
         Some(status)
     }
 
+    /// Sends a signal to the process and to each descendant.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
+        self.signal_and_list(signal).map(drop)
+    }
+
+    /// Returns the descendants that got the signal.
+    fn signal_and_list(&mut self, signal: Signal) -> Result<Vec<Descendant>> {
         // After a process has been reaped, its id may belong to another process.
         if let Some(status) = self.exit_status() {
             bail!("{} ended by itself: {status}", self.name);
         }
-        let group = Pid::from_raw(self.child()?.id().cast_signed());
-        killpg(group, signal).with_context(|| self.name.clone())
+        let pid = self.child()?.id();
+        let group = Pid::from_raw(pid.cast_signed());
+        let descendants = if matches!(signal, Signal::SIGSTOP | Signal::SIGKILL) {
+            // A stopped process starts no further child, so none escapes.
+            killpg(group, Signal::SIGSTOP).with_context(|| self.name.clone())?;
+            visit_descendants(pid, |process| process.signal(Signal::SIGSTOP))
+        } else {
+            self.list_descendants()
+        };
+        killpg(group, signal).with_context(|| self.name.clone())?;
+        // Some programs take a second SIGTERM as an order to hurry.
+        for process in descendants.iter().filter(|process| process.group != pid) {
+            process.signal(signal);
+        }
+        Ok(descendants)
     }
 
     /// Sends SIGSTOP. The process may run for a moment longer: see [`Process::has_stopped`].
@@ -149,20 +171,13 @@ impl Process {
 
     /// The TCP ports at which the process or a child listens.
     pub fn listening_ports(&self) -> BTreeSet<u16> {
-        listening_ports(&self.list_descendants())
+        let descendants = self.list_descendants().into_iter().map(|it| it.pid);
+        listening_ports(&Vec::from_iter(descendants.chain(self.pid())))
     }
 
-    fn list_descendants(&self) -> Vec<u32> {
-        let mut processes: Vec<u32> = self.pid().into_iter().collect();
-        let mut at = 0;
-        while let Some(pid) = processes.get(at) {
-            let listed = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))
-                .unwrap_or_default();
-            let children = listed.split_whitespace();
-            processes.extend(children.filter_map(|pid| pid.parse::<u32>().ok()));
-            at += 1;
-        }
-        processes
+    fn list_descendants(&self) -> Vec<Descendant> {
+        let list = |pid| visit_descendants(pid, |_| {});
+        self.pid().map(list).unwrap_or_default()
     }
 
     /// Whether the machine is too busy for this process. That is so if, since its start, its threads have waited for a
@@ -171,7 +186,7 @@ impl Process {
     pub fn starves(&self) -> bool {
         let [ran, waited] = self.processor_times();
         let is_starving = waited > ran && waited > self.started.elapsed() / 4;
-        is_starving || self.list_descendants().len() > 1 && is_machine_overloaded()
+        is_starving || !self.list_descendants().is_empty() && is_machine_overloaded()
     }
 
     fn processor_times(&self) -> [Duration; 2] {
@@ -197,20 +212,21 @@ impl Process {
         Ok(())
     }
 
-    /// Sends SIGKILL and waits for the end.
+    /// Sends SIGKILL and waits until the process and its descendants have ended.
     pub fn kill(&mut self) -> Result<()> {
-        if let Err(error) = self.signal(Signal::SIGKILL)
-            && self.exit_status().is_none()
-        {
-            return Err(error);
-        }
+        let mut descendants = match self.signal_and_list(Signal::SIGKILL) {
+            Err(error) if self.exit_status().is_none() => return Err(error),
+            signalled => signalled.unwrap_or_default(),
+        };
+        descendants.append(&mut self.terminated);
         let ended = self.child()?.wait();
         ended.with_context(|| self.name.clone())?;
         self.child = None;
-        Ok(())
+        kill_all(&descendants).with_context(|| self.name.clone())
     }
 
-    /// Sends SIGTERM and waits for the end. After `limit`, kills the process and returns an error.
+    /// Sends SIGTERM and waits until the process and its descendants have ended. After `limit`, kills them, and returns
+    /// an error if the process was among them.
     pub async fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
         if let Some(status) = self.take_exit_status() {
             bail!("{} ended by itself: {status}", self.name);
@@ -218,15 +234,23 @@ impl Process {
         if self.is_paused {
             self.resume()?;
         }
-        self.signal(Signal::SIGTERM)?;
+        self.terminated = self.signal_and_list(Signal::SIGTERM)?;
         let began = Instant::now();
         while !self.is_late(began, limit) {
-            if let Some(status) = self.take_exit_status() {
+            self.terminated.retain(Descendant::is_alive);
+            if self.terminated.is_empty()
+                && let Some(status) = self.take_exit_status()
+            {
                 return Ok(status);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        let status = self.exit_status();
         self.kill()?;
+        if let Some(status) = status {
+            // Only a descendant was left, such as a helper that ignores SIGTERM.
+            return Ok(status);
+        }
         let (name, limit) = (&self.name, limit.as_secs());
         Err(anyhow!(
             "{name} did not end within {limit} s of SIGTERM and was killed"
@@ -317,6 +341,47 @@ mod tests {
         let error = process.terminate(Duration::from_millis(50)).await;
         assert!(error.unwrap_err().to_string().contains("was killed"));
         assert_eq!(process.state(), ProcessState::Down);
+    }
+
+    /// Starts a shell whose child has a session of its own, as those of PostgreSQL have. Returns the child's `stat` file.
+    async fn start_with_child(process: &mut Process, child: &str) -> String {
+        let script = format!("setsid sh -c '{child}' & wait");
+        process
+            .start(Command::new("sh").args(["-c", &script]))
+            .unwrap();
+        until("the child runs", async || process.has_logged("\n")).await;
+        format!("/proc/{}/stat", process.log().trim())
+    }
+
+    /// The state as `ps` shows it. A process that is gone counts as a zombie.
+    fn state(stat: &str) -> char {
+        let stat = std::fs::read_to_string(stat).unwrap_or("Z".to_owned());
+        stat.rsplit(") ").next().unwrap().chars().next().unwrap()
+    }
+
+    #[tokio::test]
+    async fn signals_reach_children_in_other_sessions() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut process = Process::new("n1", folder.path().join("log"));
+        let child = start_with_child(&mut process, "echo $$; exec sleep 60").await;
+        process.pause().unwrap();
+        until("it has stopped", async || state(&child) == 'T').await;
+        process.resume().unwrap();
+        until("it runs again", async || state(&child) == 'S').await;
+        process.kill().unwrap();
+        assert_eq!(state(&child), 'Z');
+    }
+
+    #[tokio::test]
+    async fn terminate_waits_for_children_that_end_slowly() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut process = Process::new("n1", folder.path().join("log"));
+        let slowly =
+            r#"trap "sleep 0.3; echo saved; exit" TERM; echo $$; while :; do sleep 1; done"#;
+        let child = start_with_child(&mut process, slowly).await;
+        process.terminate(PATIENCE).await.unwrap();
+        assert!(process.has_logged("saved"));
+        assert_eq!(state(&child), 'Z');
     }
 
     mod real_time {
