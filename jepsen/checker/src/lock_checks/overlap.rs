@@ -176,21 +176,24 @@ fn check_holds<'r>(
         report.examined += 1;
     }
     for (lock, mut holds) in holds {
-        start_before_later_tokens(&mut holds);
+        start_before_later_tokens(record, &mut holds);
         find_overlaps(record, lock, holds, &mut report);
     }
     report.conclude("the history grants no lock")
 }
 
 /// Moves the start of holds back. Grants are made in the order of their fencing tokens. So a hold began before any
-/// grant with a larger fencing token was answered, even if its own answer arrived later.
-fn start_before_later_tokens(holds: &mut [Hold<'_>]) {
+/// grant with a larger fencing token was answered, even if its own answer arrived later. But no hold began before its
+/// request: if fencing tokens say so, they are wrong, and [`fencing`](super::fencing) finds that.
+fn start_before_later_tokens(record: &GrantHistory<'_>, holds: &mut [Hold<'_>]) {
     holds.sort_by_key(|hold| hold.grant.token);
     let mut earliest = u64::MAX;
     let with_token = holds.iter_mut().filter(|hold| hold.grant.token.is_some());
     for hold in with_token.rev() {
         earliest = earliest.min(hold.from_ns);
-        hold.from_ns = earliest;
+        if Some(earliest) >= record.history.time_ns(hold.grant.invoked) {
+            hold.from_ns = earliest;
+        }
     }
 }
 
@@ -286,6 +289,10 @@ mod tests {
             2 acquire a nil -> 6
             2 release a 6 -> nil
             1 -> 5
+        # fencing tokens that begin again
+            1 acquire a nil -> 6
+            1 release a 6 -> nil
+            2 acquire a nil -> 1
         # sharers, and permits up to the limit
             1 acquire a {:mode :shared} -> {:token 1}
             2 acquire a {:mode :shared} -> {:token 1}
