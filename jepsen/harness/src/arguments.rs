@@ -53,13 +53,13 @@ Exit status:
   2  unknown: no broken promise was found, but too little happened to conclude that there is none
   3  the run failed")]
 pub(crate) struct RunArguments {
-    /// What clients do: see `list`. `mixed` runs all workloads side by side [default: the first that the system
-    /// supports]
+    /// What clients do: see `list`. `mixed` runs all workloads side by side [default: mixed, as far as there are three
+    /// clients for each]
     #[arg(long, value_name = "WORKLOAD")]
     pub(crate) workload: Option<String>,
 
     /// The faults to inject: names or groups, separated by commas, or `all` or `none`. See `list` [default:
-    /// partition,kill,pause, as far as the system supports them]
+    /// all]
     #[arg(
         long,
         value_name = "FAULT,…",
@@ -89,7 +89,7 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "S")]
     pub(crate) seed: Option<u64>,
 
-    /// The number of clients [default: 10; 36 for `mixed`]
+    /// The number of clients [default: 3 for each workload, and at least 10]
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(100))]
     pub(crate) clients: Option<usize>,
 

@@ -100,6 +100,11 @@ impl Completion {
         }
     }
 
+    /// The code of the error, such as `lock_held`.
+    pub(crate) fn code(&self) -> Option<&str> {
+        self.error.as_ref()?.field("code")?.as_str()
+    }
+
     pub(crate) fn unknown(why: &str) -> Self {
         Completion {
             kind: EventKind::Info,
@@ -227,6 +232,16 @@ pub(crate) fn locks_of<'v>(key: Option<&'v Value>, input: &'v Value) -> Vec<&'v 
         .iter()
         .map(|lock| lock.field("name").unwrap_or(lock));
     key.into_iter().chain(names).collect()
+}
+
+/// The steps of a transaction that have this function: the list, and the value.
+pub(crate) fn steps_of<'h>(steps: &'h Value, function: &str) -> Vec<(&'h Value, &'h Value)> {
+    let step = |step: &'h Value| match step.as_list()? {
+        [name, list, value] if name.as_str() == Some(function) => Some((list, value)),
+        _ => None,
+    };
+    let steps = steps.as_list().unwrap_or_default();
+    steps.iter().filter_map(step).collect()
 }
 
 /// Returns the workload of an operation, which is the prefix of its key: `lock` for `lock/7`.

@@ -56,6 +56,8 @@ pub(crate) const NODES: &str = "nodes";
 // The reasons why a run did less than planned begin with these words.
 pub(crate) const INTERRUPTED: &str = "the run was interrupted";
 pub(crate) const OUT_OF_TIME: &str = "the run reached a time limit";
+/// Words of a finding that names two holders.
+pub(crate) const TWO_HOLDERS: &str = "held the lock";
 
 /// `run.json`: written at the start of a run, and again at its end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -218,6 +220,12 @@ impl CheckResult {
         self.counts && self.verdict == RunVerdict::Invalid
     }
 
+    /// Returns the clause that names two holders of a lock, if the first finding has it.
+    pub(crate) fn describe_two_holders(&self) -> Option<&str> {
+        let (clause, _) = self.findings.first()?.words.split_once("; ")?;
+        clause.contains(TWO_HOLDERS).then_some(clause)
+    }
+
     /// Returns the first line of the explanation, without the verdict at its start.
     pub(crate) fn summary(&self) -> &str {
         let line = self.explanation.lines().next().unwrap_or_default();
@@ -257,6 +265,9 @@ pub(crate) struct FaultCount {
     pub(crate) fault: String,
     pub(crate) group: String,
     pub(crate) installed: u64,
+    /// How many of the installed faults have counted. Results of 0.3.0 and earlier do not say.
+    #[serde(default)]
+    pub(crate) counted: Option<u64>,
     pub(crate) skipped: u64,
     pub(crate) indeterminate: u64,
 }

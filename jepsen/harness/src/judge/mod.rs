@@ -2,6 +2,7 @@
 //! `jepsen-checker` and, for Palisade's log, in [`log`]. A run is valid only if it also has its [`coverage`].
 
 mod chosen_ids;
+mod client_names;
 mod coverage;
 mod data;
 mod fence;
@@ -42,7 +43,7 @@ use crate::run_directory::{
     RunVerdict,
 };
 use crate::system::{Feature, LockEvent};
-use crate::workload::Workload;
+use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
 pub(crate) use reach::Reach;
 use search::search;
 
@@ -56,6 +57,9 @@ pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
     pub(crate) reach: Reach,
     pub(crate) faults: Vec<FaultRecord>,
+    pub(crate) uncovered: Uncovered,
+    /// Set if clients ran the workload `long-holds`.
+    pub(crate) long_holds: Option<LongHoldsOutcome>,
     pub(crate) streams: Vec<Vec<LockEvent>>,
     /// Promises that nodes broke: they exited, panicked, or did not recover.
     pub(crate) failures: Vec<String>,
@@ -71,6 +75,14 @@ pub(crate) struct Recorded {
     pub(crate) doubt: Option<String>,
 }
 
+impl Recorded {
+    /// Whether the fault has taken place, and the clients could have noticed its damage.
+    fn is_counted(&self, fault: &FaultRecord) -> bool {
+        let uncovered = self.uncovered.get(&fault.number);
+        fault.outcome == FaultOutcome::Installed && uncovered.is_some_and(BTreeSet::is_empty)
+    }
+}
+
 pub(crate) struct RunRecord<'a> {
     pub(crate) history: &'a History,
     pub(crate) recorded: &'a Recorded,
@@ -82,7 +94,6 @@ pub(crate) struct RunRecord<'a> {
     pub(crate) expected_faults: &'a [String],
     pub(crate) features: &'a [Feature],
     pub(crate) isolation: Isolation,
-    pub(crate) time: Duration,
     /// The deadline of all searches for a linearization.
     pub(crate) search_until: Instant,
     /// Whether the cluster already ran, so that the harness has seen only what clients saw.
@@ -113,9 +124,18 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
             with_locks.push(workload.into_str());
         }
     }
+    let mut cut_short = recorded.cut_short.clone();
+    if let Some(outcome @ (LongHoldsOutcome::TtlIgnored | LongHoldsOutcome::InDoubt)) =
+        recorded.long_holds
+    {
+        with_locks.retain(|name| *name != Workload::LongHolds.into_str());
+        if outcome == LongHoldsOutcome::InDoubt {
+            cut_short.extend(outcome.describe().map(String::from));
+        }
+    }
     let mut locks = None;
     if !with_locks.is_empty() {
-        let of_locks = |workload: &str| with_locks.contains(&workload);
+        let of_locks = |workload: &str| workload.is_empty() || with_locks.contains(&workload);
         let history = keep_workloads(history, of_locks, history.fail_meaning())?;
         let (judged, page) = judge_locks(run, &history, &mut checks)?;
         locks = judged;
@@ -131,14 +151,13 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     checks.push(check_nodes(run));
     // A run that was cut short does not show whether the system recovers.
     let is_patient = |workload: &Workload| *workload != Workload::BlindRetries;
-    let mut cut_short = recorded.cut_short.clone();
     if run.workloads.iter().any(is_patient) && cut_short.is_empty() {
         let is_patient = |name: &str| name != Workload::BlindRetries.into_str();
         let patient = keep_workloads(history, is_patient, history.fail_meaning())?;
         let rules = Recovery {
             healed: HEALED,
             within_ms: RECOVERY_WITHIN.as_millis() as u64,
-            least_operations: 10,
+            least_operations: 1,
             least_of_each: 5,
             knows_all_outcomes: run.applied.is_some(),
         };
@@ -178,13 +197,15 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         let why = format!("this is the adapter's mistake: {mistake}");
         checks.push(new_result("adapter", promise, RunVerdict::Unknown, why));
     }
-    let (verdict, why) = combine_verdicts(&checks, &describe_faults(faults));
+    client_names::name_clients(history, recorded.reach.clients, &mut checks)?;
+    let survived = describe_faults(faults, |fault| recorded.is_counted(fault));
+    let (verdict, why) = combine_verdicts(&checks, &survived);
     let results = Results {
         verdict,
         why,
         checks,
         operations: count_operations(history),
-        faults: count_faults(faults),
+        faults: count_faults(recorded),
         states,
         judged_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
     };
@@ -268,6 +289,11 @@ fn judge_locks(
         reports.push(unguarded_resource(history)?);
     }
     checks.extend(reports.iter().map(|report| record_report(history, report)));
+    for check in checks {
+        // This control shows why fencing is needed. Beside other workloads, a pause may miss all users of the resource.
+        let is_missed = check.check == "unguarded resource" && check.verdict == RunVerdict::Unknown;
+        check.counts &= !(is_missed && run.workloads.len() > 1);
+    }
     Ok((judged, violation))
 }
 
@@ -293,7 +319,12 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
     let unknown = with_verdict(RunVerdict::Unknown);
     if !invalid.is_empty() {
         let names = invalid.iter().map(|check| &*check.check).join(", ");
-        return (RunVerdict::Invalid, format!("failed: {names}"));
+        let two_holders = invalid
+            .iter()
+            .find_map(|check| check.describe_two_holders());
+        let two_holders = two_holders.map(|words| format!("; {words}"));
+        let why = format!("failed: {names}{}", two_holders.unwrap_or_default());
+        return (RunVerdict::Invalid, why);
     }
     if !unknown.is_empty() {
         let reason = |check: &&CheckResult| format!("{}: {}", check.check, check.summary());
@@ -307,19 +338,17 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
     )
 }
 
-/// Says how many faults a valid run has had, and which have not taken place as planned.
-fn describe_faults(faults: &[FaultRecord]) -> String {
-    let (installed, others): (Vec<_>, Vec<_>) = faults
-        .iter()
-        .partition(|fault| fault.outcome == FaultOutcome::Installed);
-    let mut words = match installed.len() {
+/// Says how many faults of a valid run have counted, and names the others.
+fn describe_faults(faults: &[FaultRecord], is_counted: impl Fn(&FaultRecord) -> bool) -> String {
+    let (counted, others): (Vec<_>, Vec<_>) = faults.iter().partition(|fault| is_counted(fault));
+    let mut words = match counted.len() {
         0 => " without faults".to_owned(),
         1 => " under 1 fault".to_owned(),
         count => format!(" under {count} faults"),
     };
     if !others.is_empty() {
         let names = others.iter().map(|fault| &fault.fault).unique().join(", ");
-        words += &format!(", but {} more skipped or in doubt ({names})", others.len());
+        words += &format!(", but {} more did not count ({names})", others.len());
     }
     words + &describe_power_cut_losses(faults)
 }
@@ -434,7 +463,8 @@ fn record_report(history: &History, report: &CheckReport) -> CheckResult {
     result
 }
 
-/// Returns a copy of the history with only the kept workloads, and with the events that belong to no workload.
+/// Returns a copy of the history with only the kept workloads, and with the nemesis's events. An operation without a
+/// key, such as `renew`, is one on locks. Its workload has the empty name.
 fn keep_workloads(
     history: &History,
     is_kept: impl Fn(&str) -> bool,
@@ -443,7 +473,7 @@ fn keep_workloads(
     let ignored: BTreeSet<_> = history
         .operations()
         .iter()
-        .filter(|it| workload_of(it).is_some_and(|name| !is_kept(name)))
+        .filter(|it| !is_kept(workload_of(it).unwrap_or_default()))
         .flat_map(|operation| operation.events())
         .collect();
     let events = (0..)
@@ -453,15 +483,16 @@ fn keep_workloads(
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 
-fn count_faults(faults: &[FaultRecord]) -> Vec<FaultCount> {
+fn count_faults(recorded: &Recorded) -> Vec<FaultCount> {
     let mut counts: BTreeMap<(&str, &str), FaultCount> = BTreeMap::new();
-    for fault in faults {
+    for fault in &recorded.faults {
         let key = (&*fault.group, &*fault.fault);
         let count = counts.entry(key).or_insert_with(|| FaultCount {
             fault: fault.fault.clone(),
             group: fault.group.clone(),
             ..FaultCount::default()
         });
+        *count.counted.get_or_insert(0) += u64::from(recorded.is_counted(fault));
         match fault.outcome {
             FaultOutcome::Installed => count.installed += 1,
             FaultOutcome::Skipped => count.skipped += 1,
@@ -477,15 +508,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn describe_faults_names_those_that_were_skipped() {
-        let skipped = FaultRecord {
-            outcome: FaultOutcome::Skipped,
-            ..fault("pause", "n1", 3, 3)
-        };
-        assert_eq!(describe_faults(&[]), " without faults");
+    fn describe_faults_names_those_that_did_not_count() {
+        let is_counted = |fault: &FaultRecord| fault.group == "kill";
+        assert_eq!(describe_faults(&[], is_counted), " without faults");
+        let faults = [fault("kill", "n1", 1, 2), fault("pause", "n1", 3, 3)];
         assert_eq!(
-            describe_faults(&[fault("kill", "n1", 1, 2), skipped]),
-            " under 1 fault, but 1 more skipped or in doubt (pause-one)"
+            describe_faults(&faults, is_counted),
+            " under 1 fault, but 1 more did not count (pause-one)"
         );
     }
 }

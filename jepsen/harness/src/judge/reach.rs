@@ -10,7 +10,7 @@ use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::{History, Malformed, Operation, OperationOutcome, Value};
 
 use super::chosen_ids;
-use crate::history::{locks_of, workload_of};
+use crate::history::{locks_of, steps_of, workload_of};
 use crate::nemesis::HEALED;
 use crate::workload::Workload;
 
@@ -198,16 +198,6 @@ impl Reach {
 fn node_of<'h>(history: &'h History, operation: &Operation) -> &'h str {
     let invocation = history.event(operation.invocation);
     invocation.node.as_deref().unwrap_or_default()
-}
-
-/// The steps of a transaction that have this function: the list, and the value.
-fn steps_of<'h>(steps: &'h Value, function: &str) -> Vec<(&'h Value, &'h Value)> {
-    let step = |step: &'h Value| match step.as_list()? {
-        [name, list, value] if name.as_str() == Some(function) => Some((list, value)),
-        _ => None,
-    };
-    let steps = steps.as_list().unwrap_or_default();
-    steps.iter().filter_map(step).collect()
 }
 
 /// The objects that an operation asks to change, each with the value.

@@ -123,11 +123,16 @@ faults! {
 
 impl Fault {
     /// `all` leaves out the faults under which a correct system may break some of its usual promises.
-    fn is_in_all(self) -> bool {
+    pub(crate) fn is_in_all(self) -> bool {
         !matches!(
             self,
             Fault::ClockDrift | Fault::Restore | Fault::DiskRollback
         )
+    }
+
+    /// Whether this is the name of the fault, or of its group.
+    pub(crate) fn has_name(self, name: &str) -> bool {
+        self.into_str() == name || self.group() == name
     }
 
     pub(crate) fn library(self) -> Option<Library> {
@@ -161,7 +166,7 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>> {
     for name in names {
         let is_chosen = |fault: &&Fault| match &**name {
             "all" => fault.is_in_all(),
-            name => fault.into_str() == name || fault.group() == name,
+            name => fault.has_name(name),
         };
         let before = selected.len();
         selected.extend(Fault::ALL.iter().filter(is_chosen));

@@ -1,5 +1,6 @@
 //! The nemesis: injects faults while clients use the cluster. The seed determines which faults run, where, when and
-//! for how long. Every fault is recorded with its outcome, and everything is healed in the end.
+//! for how long. After a fault has ended, the next one waits until the first counts. Every fault is recorded with its
+//! outcome, and everything is healed in the end.
 
 mod access_tokens;
 mod bit_flip;
@@ -41,6 +42,8 @@ const MAX_ACTIVE_FAULTS: usize = 2;
 const MAX_OVERTAKES: usize = 2;
 /// How long injecting or healing one fault may wait for nodes. Meanwhile, no other fault begins or ends.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// How long the next fault waits for the successes that make the last one count.
+const COVERAGE_LIMIT: Duration = Duration::from_secs(40);
 
 struct ActiveFault {
     fault: Fault,
@@ -54,12 +57,16 @@ pub(crate) struct Nemesis<'r> {
     injector: Injector<'r>,
     out: LinesWriter,
     faults: Vec<Fault>,
+    /// The faults and groups that a valid run needs. They have their turn before the others.
+    expected: &'r [String],
     queue: VecDeque<Fault>,
     /// How many faults have overtaken the first fault of the queue.
     overtaken: usize,
     rng: StdRng,
     active: Vec<ActiveFault>,
     next: Instant,
+    /// When the last fault ended, and how long the system is left alone once that fault counts.
+    last_end: (Instant, Duration),
     begun: u64,
     /// The fault that is being injected or healed. It stays here if that is cancelled.
     changing: Option<FaultRecord>,
@@ -73,7 +80,7 @@ impl<'r> Nemesis<'r> {
         cluster: &'r mut Cluster,
         shared: &'r Shared,
         out: LinesWriter,
-        faults: Vec<Fault>,
+        (faults, expected): (Vec<Fault>, &'r [String]),
         seed: u64,
         deadline: Instant,
     ) -> Self {
@@ -87,6 +94,8 @@ impl<'r> Nemesis<'r> {
             },
             out,
             faults,
+            expected,
+            last_end: (Instant::now(), Duration::ZERO),
             queue: VecDeque::new(),
             overtaken: 0,
             rng: StdRng::seed_from_u64(seed),
@@ -151,7 +160,7 @@ impl<'r> Nemesis<'r> {
     /// Removes from the queue the first fault that is compatible with the active faults.
     fn next_fault(&mut self) -> Option<Fault> {
         if self.queue.is_empty() {
-            self.queue = shuffle_faults(&self.faults, &mut self.rng);
+            self.queue = shuffle_faults(&self.faults, self.expected, &mut self.rng);
         }
         let is_replacing = self.injector.cluster.unfinished_replacement.is_some();
         let is_compatible = |fault: &Fault| {
@@ -187,7 +196,12 @@ impl<'r> Nemesis<'r> {
             if let Some(over) = over {
                 let active = self.active.remove(over);
                 self.heal(active).await;
-                self.next = self.next.max(Instant::now() + self.random_ms(200, 1_000));
+                self.last_end = (Instant::now(), self.random_ms(200, 1_000));
+                self.next = self.next.max(self.last_end.0 + self.last_end.1);
+            } else if now < self.last_end.0 + COVERAGE_LIMIT
+                && self.injector.shared.coverage.lock().is_waiting()
+            {
+                self.next = self.next.max(now + self.last_end.1);
             } else if now >= self.next && self.active.len() < MAX_ACTIVE_FAULTS {
                 if let Some(fault) = self.next_fault() {
                     self.inject(fault).await;
@@ -220,6 +234,8 @@ impl<'r> Nemesis<'r> {
             lost_bytes: None,
         };
         self.begun += 1;
+        let coverage = &self.injector.shared.coverage;
+        coverage.lock().begin_fault(record.number);
         let was_replacing = self.injector.cluster.unfinished_replacement.is_some();
         self.begin_change(&record);
         let injected = self.injector.inject(fault).await;
@@ -250,6 +266,7 @@ impl<'r> Nemesis<'r> {
                 });
             }
             Err(why) => {
+                coverage.lock().skip_fault(record.number);
                 record.outcome = FaultOutcome::Skipped;
                 record.reason = Some(error_text(why));
                 self.log(fault.into_str(), &record);
@@ -271,8 +288,11 @@ impl<'r> Nemesis<'r> {
                 record.reason = Some(error_text(why));
             }
         }
-        record.end_ns = self.injector.shared.recorder.now_ns();
+        let shared = self.injector.shared;
+        record.end_ns = shared.recorder.now_ns();
         self.log(&format!("heal-{}", record.fault), &record);
+        shared.coverage.lock().end_fault(record.number);
+        shared.healed_nodes.send_replace(active.nodes);
         self.save(record);
     }
 
@@ -305,8 +325,9 @@ impl<'r> Nemesis<'r> {
     }
 }
 
-/// Shuffles the faults so that every group occurs once before any group occurs twice.
-fn shuffle_faults(faults: &[Fault], rng: &mut StdRng) -> VecDeque<Fault> {
+/// Shuffles the faults so that every group occurs once before any group occurs twice. In each round, the `expected`
+/// groups come first.
+fn shuffle_faults(faults: &[Fault], expected: &[String], rng: &mut StdRng) -> VecDeque<Fault> {
     let mut faults = faults.to_vec();
     faults.shuffle(rng);
     let mut rounds: BTreeMap<&str, usize> = BTreeMap::new();
@@ -317,7 +338,9 @@ fn shuffle_faults(faults: &[Fault], rng: &mut StdRng) -> VecDeque<Fault> {
             *round += 1;
             (*round, fault)
         })
-        .sorted_by_key(|(round, _)| *round);
+        .sorted_by_key(|(round, fault)| {
+            (*round, !expected.iter().any(|name| fault.has_name(name)))
+        });
     order.map(|(_, fault)| fault).collect()
 }
 
@@ -327,12 +350,19 @@ mod tests {
 
     #[test]
     fn shuffle_faults_repeats_no_group_early() {
-        let order = |seed| shuffle_faults(Fault::ALL, &mut StdRng::seed_from_u64(seed));
+        let order = |seed| {
+            shuffle_faults(
+                Fault::ALL,
+                &["kill".to_owned()],
+                &mut StdRng::seed_from_u64(seed),
+            )
+        };
         assert_eq!(order(3), order(3));
         assert_ne!(order(3), order(4));
         let groups: BTreeSet<&str> = Fault::ALL.iter().map(|fault| fault.group()).collect();
         let order = order(3);
         assert_eq!(order.len(), Fault::ALL.len());
+        assert_eq!(order[0].group(), "kill");
         let first = order.iter().take(groups.len());
         assert!(first.map(|fault| fault.group()).all_unique());
     }

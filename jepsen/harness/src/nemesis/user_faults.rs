@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::COVERAGE_LIMIT;
 use super::shell::Shell;
 use crate::arguments::RemoteArguments;
 use crate::command::{error_text, message};
@@ -94,7 +95,8 @@ impl<'r> UserFaults<'r> {
         Ok(())
     }
 
-    /// Causes the faults in turn. Between two faults, the cluster is left alone for as long as a fault lasts.
+    /// Causes the faults in turn. Between two faults, the cluster is left alone for as long as a fault lasts, and
+    /// until the first one counts.
     async fn run_commands(&mut self, end: Instant, seed: u64) -> Result<()> {
         let arguments = self.arguments;
         let mut rng = StdRng::seed_from_u64(seed);
@@ -125,6 +127,11 @@ impl<'r> UserFaults<'r> {
             sleep_until(heal_at).await;
             self.heal().await?;
             next = Instant::now() + arguments.fault_time;
+            let limit = end.min(Instant::now() + COVERAGE_LIMIT);
+            while self.shared.coverage.lock().is_waiting() && Instant::now() < limit {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            next = next.max(Instant::now());
         }
         Ok(())
     }
@@ -194,6 +201,7 @@ impl<'r> UserFaults<'r> {
             reason: None,
             lost_bytes: None,
         };
+        self.shared.coverage.lock().begin_fault(record.number);
         self.active = Some(ActiveFault { record, heal });
     }
 
@@ -216,6 +224,7 @@ impl<'r> UserFaults<'r> {
         record.end_ns = recorder.now_ns();
         let function = format!("heal-{}", record.fault);
         recorder.nemesis(&function, &record.target, record.reason.as_deref());
+        self.shared.coverage.lock().end_fault(record.number);
         // If the disk is full, writing the results will fail too, and that error is reported.
         let _ = self.out.push(&record);
         self.records.push(record);

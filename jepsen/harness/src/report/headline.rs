@@ -38,6 +38,14 @@ const NEXT_IF_UNKNOWN: [(&str, &str); 16] = [
         "Repeat the run on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long.",
     ),
     ("too busy", "Repeat the run on a less busy machine."),
+    (
+        "counted:",
+        "See under “Details” why operations failed. If the system is only slow, repeat the run with a longer --time.",
+    ),
+    (
+        "no time to see",
+        "Repeat the run with a longer --within, and let it end by itself.",
+    ),
     ("another client", NEXT_IF_UNMET),
     (
         "client ",
@@ -52,20 +60,12 @@ const NEXT_IF_UNKNOWN: [(&str, &str); 16] = [
         "Repeat the run with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why.",
     ),
     (
-        "met the fault",
-        "Repeat the run with a longer --time, a higher --rate, or faults that last longer.",
-    ),
-    (
         NO_CHECK,
         "Repeat the run with a stronger --isolation, another workload, or other faults.",
     ),
     ("succeeded at", NEXT_IF_UNSERVED),
     ("granted at", NEXT_IF_UNSERVED),
     ("one node and", NEXT_IF_UNMET),
-    (
-        "fewer than",
-        "See under “Details” why operations failed. If few failed, repeat the run with a longer --time or a higher --rate.",
-    ),
 ];
 
 impl Headline {
@@ -81,14 +81,15 @@ impl Headline {
             .iter()
             .filter(|check| check.counts && check.verdict == results.verdict)
             // The coverage says why a run was cut short, which is why other checks have seen too little.
-            .min_by_key(|check| check.check != "coverage");
+            .min_by_key(|check| {
+                (
+                    check.check != "coverage",
+                    check.describe_two_holders().is_none(),
+                )
+            });
         match (results.verdict, deciding) {
             (RunVerdict::Invalid, Some(check)) => Headline {
-                reason: sentence(&format!(
-                    "the check “{}” failed: {}",
-                    check.check,
-                    first_clause(check.first_finding())
-                )),
+                reason: sentence(&reason_if_invalid(check)),
                 next: next_if_invalid(run, check),
             },
             (RunVerdict::Unknown, Some(check)) => Headline {
@@ -112,6 +113,14 @@ impl Headline {
 
 fn first_clause(text: &str) -> &str {
     text.split("; ").next().unwrap_or(text)
+}
+
+fn reason_if_invalid(check: &CheckResult) -> String {
+    let finding = first_clause(check.first_finding());
+    match check.describe_two_holders() {
+        Some(holders) => holders.to_owned(),
+        None => format!("the check “{}” failed: {finding}", check.check),
+    }
 }
 
 fn reason_if_unknown(check: &CheckResult) -> String {

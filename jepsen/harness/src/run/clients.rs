@@ -20,7 +20,7 @@ use crate::run_directory::{HISTORY, OUT_OF_TIME, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess};
 use crate::workload::{Client, Shared, Workload};
 
-/// How long the first fault waits for a successful operation.
+/// How long the first fault waits for successful operations.
 pub(super) const SERVE_LIMIT: Duration = Duration::from_secs(20);
 /// The time limits for all attempts at `setup` together, and for a single attempt.
 const SETUP_LIMIT: Duration = Duration::from_secs(60);
@@ -57,15 +57,21 @@ impl Clients {
         let features = plan.system.features.clone();
         let history = std::fs::File::create(directory.path(HISTORY)).context(HISTORY)?;
         let recorder = Recorder::new(history);
-        let shared = Shared::new(recorder, features, handles, members, stopping);
+        let shared = Shared::new(
+            recorder,
+            plan.used_workloads(),
+            features,
+            handles,
+            members,
+            stopping,
+        );
         let shared = Arc::new(shared);
         // The secrets of leases come from this seed. A cluster that already runs remembers those of earlier runs.
         let seed = match plan.remote {
             Some(_) => rand::random(),
             None => plan.seed,
         };
-        // One step of a workload makes about four requests.
-        let pause = Duration::from_secs_f64(4.0 * plan.clients as f64 / plan.rate);
+        let pace = Duration::from_secs_f64(plan.clients as f64 / plan.rate);
         let mut tasks = JoinSet::new();
         for (number, process) in processes.into_iter().enumerate() {
             let workload = plan.workloads[number % plan.workloads.len()];
@@ -73,10 +79,17 @@ impl Clients {
             let handle = process.handle();
             // The clients of each workload begin at different nodes.
             let first_turn = number / plan.workloads.len() + number % plan.workloads.len();
-            let client = Client::new(number, first_turn, process, rng, shared.clone());
+            let client = Client::new(
+                (number, workload),
+                first_turn,
+                pace,
+                process,
+                rng,
+                shared.clone(),
+            );
             // With `--within`, there may be no time to finish a step.
             let hurry = plan.limits.within.map(|_| (stop.subscribe(), handle));
-            tasks.spawn(run_client(workload, client, pause, hurry));
+            tasks.spawn(run_client(workload, client, hurry));
         }
         Ok(Clients {
             shared,
@@ -94,10 +107,20 @@ impl Clients {
     pub(super) async fn wait_for_successes(&self, count: u64, deadline: Instant) -> bool {
         let succeeded = || self.shared.recorder.counts().0;
         let wanted = succeeded() + count;
-        while succeeded() < wanted && Instant::now() < deadline && self.are_all_running() {
+        self.wait_until(|| succeeded() >= wanted, deadline).await
+    }
+
+    /// Waits until each workload has been granted a lock, or has changed data.
+    pub(super) async fn wait_for_all_workloads(&self, deadline: Instant) {
+        let is_ready = || self.shared.coverage.lock().is_ready_for_faults();
+        self.wait_until(is_ready, deadline).await;
+    }
+
+    async fn wait_until(&self, is_so: impl Fn() -> bool, deadline: Instant) -> bool {
+        while !is_so() && Instant::now() < deadline && self.are_all_running() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        succeeded() >= wanted
+        is_so()
     }
 
     /// Lets the clients go on after everything is healed, to show the recovery. While they have not reached all that a
@@ -107,6 +130,11 @@ impl Clients {
         tokio::time::sleep(RECOVERY).await;
         // If the history is unusable, the judge says so.
         let has_gaps = || {
+            if self.shared.coverage.lock().is_waiting()
+                || self.shared.long_holds.is_waiting_for_control()
+            {
+                return true;
+            }
             let (reach, history) = (plan.reach(&self.shared), self.shared.recorder.history());
             history.is_ok_and(|history| reach.find_gaps(&history).is_ok_and(|it| !it.is_empty()))
         };
@@ -136,7 +164,10 @@ impl Clients {
             self.tasks.shutdown().await;
         }
         cut_short.extend(shared.failed_clients());
+        let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
+            uncovered: shared.coverage.lock().uncovered(),
+            long_holds: has_long_holds.then(|| shared.long_holds.conclude()),
             recorder: shared.recorder.clone(),
             reach: plan.reach(shared),
             streams: shared.event_streams(),
@@ -218,18 +249,23 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Repeats the workload until the run stops. With `hurry`, the last step ends as soon as no request is open.
+/// Repeats the workload until the run stops. The end of a fault ends the pause between two steps. With `hurry`, the last step ends as soon as no request is open.
 async fn run_client(
     workload: Workload,
     mut client: Client,
-    pause: Duration,
     hurry: Option<(watch::Receiver<bool>, ClientHandle)>,
 ) {
+    let mut healed_nodes = client.shared.healed_nodes.subscribe();
     let repeat = async {
         while !client.should_stop() {
-            let pause = pause.mul_f64(client.rng.random_range(0.0..2.0));
-            tokio::time::sleep(pause).await;
+            // One step of a workload makes about four requests.
+            let pause = client.pace.mul_f64(4.0 * client.rng.random_range(0.0..2.0));
+            let has_healed = tokio::time::timeout(pause, healed_nodes.changed()).await;
             client.take_turn();
+            if has_healed.is_ok() {
+                let nodes = healed_nodes.borrow_and_update().clone();
+                client.visit_healed_node(&nodes).await;
+            }
             workload.step(&mut client).await;
         }
     };

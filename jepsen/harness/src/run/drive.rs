@@ -64,7 +64,7 @@ async fn use_cluster(
         .start_deadline()
         .min(Instant::now() + SERVE_LIMIT.min(limits.time));
     tokio::select! {
-        _ = clients.wait_for_successes(1, serves_by) => {}
+        () = clients.wait_for_all_workloads(serves_by) => {}
         why = interrupt.wait() => cut_short.push(why),
     }
 
@@ -75,7 +75,7 @@ async fn use_cluster(
         cluster,
         &shared,
         directory.lines(NEMESIS).with_context(folder)?,
-        plan.faults.clone(),
+        (plan.faults.clone(), &plan.expected_faults),
         plan.seed,
         end,
     );

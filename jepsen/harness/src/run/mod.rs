@@ -4,6 +4,7 @@
 //! nemesis, and records what happens. `remote` does so for a cluster that already runs. Then [`judge`] decides, and
 //! [`report`] writes the page. Everything is written to a [`RunDirectory`], and `limits` bounds how long it all takes.
 
+mod chosen_faults;
 mod clients;
 mod drive;
 mod environment;
@@ -11,7 +12,6 @@ mod interrupt;
 mod limits;
 mod remote;
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use tokio::time::Instant;
 
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
-use crate::command::{error_text, message, printable, random_seed};
-use crate::judge::{Reach, RunRecord, judge};
+use crate::command::{message, printable, random_seed};
+use crate::judge::{Reach, Recorded, RunRecord, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
 use crate::run_directory::{
@@ -37,7 +37,8 @@ use crate::run_directory::{
 use crate::system::palisade::applied_log;
 use crate::system::remote::Remote;
 use crate::system::{self, Feature, LockEvent, System};
-use crate::workload::{self, Shared, Workload};
+use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
+use chosen_faults::choose_faults;
 use limits::{Limits, Phase, RECOVERY};
 
 /// How much of a finding is printed. The report shows the whole finding.
@@ -79,20 +80,11 @@ async fn limit_start<T>(
 }
 
 const DEFAULT_NODES: usize = 3;
-/// The faults that are injected without `--nemesis`.
-const DEFAULT_NEMESIS: [&str; 3] = ["partition", "kill", "pause"];
+/// So many clients of a workload are enough to cause conflicts.
+const CLIENTS_OF_WORKLOAD: usize = 3;
 
-/// Returns the workloads that `name` selects. Without a name, returns the first workload that the system supports.
-fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>> {
-    let is_possible = |workload: &Workload| workload.missing_feature(&system.features).is_none();
-    let Some(name) = name else {
-        let first = Workload::ALL
-            .iter()
-            .copied()
-            .find(is_possible)
-            .context("the adapter offers nothing that a workload could use")?;
-        return Ok(vec![first]);
-    };
+/// Returns the workloads that `name` selects, as far as the system supports them.
+fn choose_workloads(name: &str, system: &System) -> Result<Vec<Workload>> {
     let mut workloads = workload::by_name(name)?;
     if let [only] = workloads[..]
         && let Some(missing) = only.missing_feature(&system.features)
@@ -100,7 +92,10 @@ fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>
         let (system, missing) = (&system.name, missing.description());
         bail!("{name}: {system} has no {missing}");
     }
-    workloads.retain(is_possible);
+    workloads.retain(|workload| workload.missing_feature(&system.features).is_none());
+    if workloads.is_empty() {
+        bail!("the adapter offers nothing that a workload could use");
+    }
     Ok(workloads)
 }
 
@@ -108,11 +103,11 @@ struct Plan {
     system: Arc<System>,
     /// The value of `--workload`.
     workload: &'static str,
-    /// The value of `--nemesis`.
+    /// The value of `--nemesis`, or the groups that are used without it.
     nemesis: Vec<String>,
     workloads: Vec<Workload>,
     faults: Vec<Fault>,
-    /// Faults, or groups of faults, that must occur.
+    /// Faults, or groups of faults, that must count.
     expected_faults: Vec<String>,
     /// Notes on the faults, workloads, checks and options that the run does not use.
     left_out: Vec<String>,
@@ -180,88 +175,22 @@ impl Plan {
         if remote.is_some() && arguments.workload.as_deref() == Some(Workload::Events.into_str()) {
             bail!("--workload events needs the nodes' logs, so it does not work with --endpoints");
         }
-        // A fault can be injected if the system promises to survive it, and if this machine has what the fault needs.
-        let workloads = choose_workloads(arguments.workload.as_deref(), &system)?;
-        let possible = system
-            .faults
-            .as_deref()
-            .map(nemesis::select)
-            .transpose()
-            .with_context(|| format!("the faults of {name}"))?;
-        let offered = |fault: Fault| {
-            let missing = fault
-                .needed_features()
-                .iter()
-                .find(|feature| !features.contains(feature));
-            match (missing, &possible) {
-                (Some(missing), _) => Err(anyhow!("{name} has no {}", missing.description())),
-                (None, Some(possible)) if !possible.contains(&fault) => {
-                    let why = match fault.group() {
-                        "partition" | "links" => {
-                            "; it works only if nodes dial each other at the ports in `peers`"
-                        }
-                        _ => "",
-                    };
-                    Err(anyhow!("not among the faults of {name}{why}"))
-                }
-                _ => Ok(()),
-            }
+        let asked_workload = arguments.workload.as_deref();
+        let mut workloads = choose_workloads(asked_workload.unwrap_or(workload::MIXED), &system)?;
+        let (faults, expected_faults) = match remote {
+            Some(_) => (
+                Vec::new(),
+                nemesis::expected_user_faults(&arguments.remote)?,
+            ),
+            None => choose_faults(&arguments.nemesis, &system, &mut left_out)?,
         };
-        let usable = |fault: Fault| offered(fault).and_then(|()| fault.check_library());
-        // Refuse faults that were asked for and that the system does not offer.
-        for asked in arguments.nemesis.iter().filter(|asked| *asked != "all") {
-            let faults = nemesis::select(std::slice::from_ref(asked))?;
-            let mut refused = faults.iter().map(|fault| offered(*fault).err());
-            if let Some(Some(why)) = refused.next()
-                && refused.all(|why| why.is_some())
-            {
-                bail!("--nemesis {asked}: {why:#}");
-            }
-        }
         let mut nemesis = arguments.nemesis.clone();
-        if nemesis.is_empty() && remote.is_none() {
-            nemesis = DEFAULT_NEMESIS.map(String::from).to_vec();
-            // Leave out default faults that are impossible here. The user has not asked for them, so this is no error.
-            nemesis.retain(|group| {
-                Fault::ALL
-                    .iter()
-                    .filter(|fault| fault.group() == group)
-                    .any(|fault| usable(*fault).is_ok())
-            });
-            if nemesis.is_empty() {
-                nemesis.push("none".to_owned());
-            }
+        if nemesis.is_empty() {
+            nemesis.extend(faults.iter().map(|fault| fault.group().to_owned()).dedup());
+            nemesis.extend(faults.is_empty().then(|| "none".to_owned()));
         }
-        // Leave out the faults that are impossible on this machine, and note why.
-        let mut faults = Vec::new();
-        let mut impossible: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for fault in nemesis::select(&nemesis)? {
-            match usable(fault) {
-                Ok(()) => faults.push(fault),
-                Err(why) => impossible
-                    .entry(error_text(why))
-                    .or_default()
-                    .push(fault.into_str()),
-            }
-        }
-        let impossible = impossible.into_iter();
-        left_out.extend(impossible.map(|(why, faults)| format!("{}: {why}", faults.join(", "))));
-        // Each fault or group in `--nemesis` must occur. For `all`, every group that is possible here must occur.
-        let mut expected_faults = Vec::new();
-        for name in &nemesis {
-            match &**name {
-                "none" => {}
-                "all" => {
-                    expected_faults.extend(faults.iter().map(|fault| fault.group().to_owned()))
-                }
-                name => expected_faults.push(name.to_owned()),
-            }
-        }
-        let mut expected_faults: Vec<String> =
-            expected_faults.into_iter().sorted().dedup().collect();
         let mut sends_setup = features.contains(&Feature::Setup);
         if remote.is_some() {
-            expected_faults = nemesis::expected_user_faults(&arguments.remote)?;
             nemesis.clone_from(&expected_faults);
             left_out.push(remote::describe_unchecked(&system));
             if arguments.remote.setup && !sends_setup {
@@ -270,23 +199,40 @@ impl Plan {
             // An adapter may have been written for a cluster of its own, and drop tables in its `setup`.
             sends_setup = arguments.remote.setup;
         }
-        // Three clients for each workload are enough to cause conflicts.
-        let clients = workloads.len().saturating_mul(3).max(10);
+        // A restore waits only for short leases, and forgets the others.
+        if faults.contains(&Fault::Restore) && workloads.contains(&Workload::LongHolds) {
+            let why = "long-holds: the fault `restore` forgets its leases";
+            workloads.retain(|workload| *workload != Workload::LongHolds);
+            if workloads.is_empty() {
+                bail!(why);
+            }
+            left_out.push(why.to_owned());
+        }
+        let clients = (workloads.len() * CLIENTS_OF_WORKLOAD).max(10);
         let clients = arguments.clients.unwrap_or(clients);
+        let wanted_workloads = workloads.clone();
+        if asked_workload.is_none() {
+            workloads.truncate((clients / CLIENTS_OF_WORKLOAD).max(1));
+        }
         let used = &workloads[..clients.min(workloads.len())];
         let workloads_left_out: Vec<Workload> = Workload::ALL
             .iter()
             .copied()
             .filter(|it| it.missing_feature(features).is_none() && !used.contains(it))
             .collect();
-        if !workloads_left_out.is_empty() {
-            let names = workloads_left_out.iter().map(|it| it.into_str()).join(", ");
-            let advice = if used.len() < workloads.len() {
-                "each needs a client, see --clients"
-            } else {
-                "--workload mixed runs them all"
-            };
-            left_out.push(format!("other workloads of {name} ({names}): {advice}"));
+        let names = |workloads: &[Workload]| workloads.iter().map(|it| it.into_str()).join(", ");
+        if used.len() < wanted_workloads.len() {
+            let names = names(&wanted_workloads[used.len()..]);
+            left_out.push(format!(
+                "other workloads of {name} ({names}): they need more --clients"
+            ));
+        } else if asked_workload.is_some_and(|asked| asked != workload::MIXED)
+            && !workloads_left_out.is_empty()
+        {
+            let names = names(&workloads_left_out);
+            left_out.push(format!(
+                "other workloads of {name} ({names}): without --workload, all run"
+            ));
         }
         Ok(Plan {
             workload: match &workloads[..] {
@@ -308,6 +254,26 @@ impl Plan {
             left_out,
             nodes,
         })
+    }
+
+    /// The workloads that have a client.
+    fn used_workloads(&self) -> &[Workload] {
+        &self.workloads[..self.clients.min(self.workloads.len())]
+    }
+
+    /// Notes what was planned and may be missing in a valid run, and has not taken place.
+    fn describe_missed(&self, recorded: &Recorded) -> Vec<String> {
+        let had_turn = |group: &&str| recorded.faults.iter().any(|fault| fault.group == *group);
+        let is_expected =
+            |fault: &&Fault| self.expected_faults.iter().any(|name| fault.has_name(name));
+        let optional = self.faults.iter().filter(|fault| !is_expected(fault));
+        let groups = optional.map(|fault| fault.group()).dedup();
+        let groups = groups.filter(|group| !had_turn(group)).join(", ");
+        let faults =
+            (!groups.is_empty()).then(|| format!("{groups}: these faults need a longer --time"));
+        let long_holds = recorded.long_holds.and_then(LongHoldsOutcome::describe);
+        let long_holds = long_holds.map(|why| format!("long-holds: {why}"));
+        faults.into_iter().chain(long_holds).collect()
     }
 
     fn start_deadline(&self) -> Instant {
@@ -351,7 +317,14 @@ impl Plan {
             ("--rate", self.rate.to_string()),
             ("--seed", self.seed.to_string()),
         ] {
-            if self.remote.is_none() || !["--nemesis", "--nodes"].contains(&option) {
+            // The defaults differ from the same choice in words: they need fewer faults, and fit the clients.
+            let is_needed = match option {
+                "--workload" => arguments.workload.is_some(),
+                "--nemesis" => !arguments.nemesis.is_empty(),
+                "--nodes" => self.remote.is_none(),
+                _ => true,
+            };
+            if is_needed {
                 words.extend([option.to_owned(), value]);
             }
         }
@@ -507,6 +480,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
     let duration_ms = recorded.recorder.now_ns() / 1_000_000;
     description.ended_unix_ms = Some(ended_unix_ms);
     description.clock_began_unix_ms = Some(ended_unix_ms.saturating_sub(duration_ms));
+    description.left_out.extend(plan.describe_missed(&recorded));
     let history = recorded.recorder.history()?;
     directory.write(RUN, &description).with_context(in_folder)?;
     write_file(&directory, HISTORY_EDN, |out| write_edn(&history, out))?;
@@ -527,7 +501,6 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
         expected_faults: &plan.expected_faults,
         features: &plan.system.features,
         isolation: isolation.unwrap_or(Isolation::StrictSerializable),
-        time: plan.limits.time,
         search_until: plan
             .limits
             .deadline(Phase::Search, Instant::now())

@@ -43,8 +43,12 @@ pub(super) async fn drive(
 
     // Nothing is broken unless the cluster works at first.
     let serves_by = plan.start_deadline().min(Instant::now() + SERVE_LIMIT);
+    let serving = async {
+        clients.wait_for_all_workloads(serves_by).await;
+        shared.recorder.counts().0 > 0
+    };
     let served = tokio::select! {
-        serves = clients.wait_for_successes(1, serves_by) => Ok(serves),
+        serves = serving => Ok(serves),
         why = interrupt.wait() => Err(why),
     };
     let cut_short = match served {

@@ -27,7 +27,7 @@ use crate::command::{error_text, printable};
 use crate::history::{Completion, Invocation, map};
 
 use super::remote::{Access, Remote};
-use super::{System, WatchEnd, Watched, palisade, read_answer, request_line};
+use super::{RENEW_HAS_NO_KEY, System, WatchEnd, Watched, palisade, read_answer, request_line};
 
 const SUBCOMMAND: &str = "client";
 
@@ -220,6 +220,10 @@ impl ClientProcess {
         self.handle.clone()
     }
 
+    pub(crate) fn is_adapter(&self) -> bool {
+        self.is_adapter
+    }
+
     pub(crate) async fn wait_while_paused(&mut self) {
         let mut is_paused = self.handle.is_paused.subscribe();
         // This cannot fail, because `self.handle` owns the sender.
@@ -266,6 +270,12 @@ impl ClientProcess {
             .exchange(line, timeout, read)
             .await
             .unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")));
+        if self.is_adapter
+            && request.function == "renew"
+            && let State::Failed { why, .. } = &mut *self.handle.state.lock()
+        {
+            *why += &format!(". Note that {RENEW_HAS_NO_KEY}");
+        }
         let Some(remote) = remote else {
             return answer;
         };

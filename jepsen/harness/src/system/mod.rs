@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use adapter::Adapter;
 use palisade::Palisade;
 pub(crate) use protocol::{
-    HeldLock, Lease, LockEvent, LockRequest, WatchEnd, Watched, held_locks, read_answer,
-    request_line,
+    HeldLock, Lease, LockEvent, LockRequest, RENEW_HAS_NO_KEY, WatchEnd, Watched, held_locks,
+    read_answer, request_line,
 };
 
 macro_rules! features {

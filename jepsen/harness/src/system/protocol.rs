@@ -18,6 +18,10 @@ use sha2::{Digest, Sha256};
 use crate::command::error_text;
 use crate::history::{ChosenIds, Completion, Invocation, map, number};
 
+/// What authors of adapters overlook most often.
+pub(crate) const RENEW_HAS_NO_KEY: &str =
+    "the `key` of a `renew` is null: find the lock by its `lease`, or remember it at `acquire`";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LockRequest {
     pub(crate) lock: String,

@@ -7,14 +7,15 @@ use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::{EventKind, Value};
 use rand::RngExt;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 
-use super::Workload;
 use super::shared::{LOCKS_OF_LONG_HOLDS, Shared, StaleToken, Subscription};
+use super::{Workload, long_holds};
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::client_process::ClientProcess;
 use crate::system::{Feature, HeldLock, Lease, LockRequest, WatchEnd, Watched, held_locks};
 
-/// The TTL of all leases: the shortest that Palisade allows by default, so that leases expire during a run.
+/// The TTL of most leases: the shortest that Palisade allows by default, so that leases expire during a run.
 pub(super) const TTL_MS: u64 = 2_000;
 /// How long a client waits for a response, in addition to the `wait_ms` of the request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +39,8 @@ pub(super) enum Acquired {
 }
 
 pub(crate) struct Client {
-    number: usize,
+    pub(super) number: usize,
+    workload: Workload,
     /// The client's current process number in the history. As in Jepsen, it grows by the number of clients.
     process: u64,
     node: usize,
@@ -48,24 +50,31 @@ pub(crate) struct Client {
     turn_ends: Instant,
     connection: ClientProcess,
     pub(super) timeout: Duration,
+    /// The time for one request, at the rate that the run aims for.
+    pub(crate) pace: Duration,
+    /// When a request last succeeded.
+    pub(super) succeeded: Instant,
     pub(crate) rng: StdRng,
     /// The number of outages that had begun when this client last read all objects.
-    pub(super) outages_seen: usize,
+    pub(super) outages_seen: Option<usize>,
     pub(super) subscription: Option<Subscription>,
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl Client {
     /// The client begins at the member with the index `first_turn`, counted round and round.
     pub(crate) fn new(
-        number: usize,
+        (number, workload): (usize, Workload),
         first_turn: usize,
+        pace: Duration,
         connection: ClientProcess,
         rng: StdRng,
         shared: Arc<Shared>,
     ) -> Self {
         Client {
             number,
+            workload,
+            pace,
             process: number as u64,
             node: 0,
             turn: first_turn,
@@ -73,7 +82,8 @@ impl Client {
             connection,
             timeout: TIMEOUT,
             rng,
-            outages_seen: 0,
+            outages_seen: Some(0),
+            succeeded: Instant::now(),
             subscription: None,
             shared,
         }
@@ -89,11 +99,26 @@ impl Client {
         }
     }
 
+    /// Goes to one of the nodes that have just come back, and reads first, because such a node may be out of date.
+    pub(crate) async fn visit_healed_node(&mut self, nodes: &[usize]) {
+        let mut members = self.shared.members();
+        members.retain(|node| nodes.contains(node));
+        let Some(node) = members.choose(&mut self.rng) else {
+            return;
+        };
+        self.node = *node;
+        self.outages_seen = None;
+        if self.workload.data_check().is_none() {
+            long_holds::read_newest_hold(self).await;
+        }
+    }
+
     pub(crate) fn should_stop(&self) -> bool {
         *self.shared.stop.borrow()
     }
 
     pub(crate) async fn end(&mut self) {
+        long_holds::release_all(self).await;
         self.connection.end().await;
     }
 
@@ -113,7 +138,7 @@ impl Client {
     /// Chooses one of the `count` locks that the workload currently uses.
     pub(super) fn choose_lock(&mut self, workload: Workload, count: u64) -> String {
         let slot = self.rng.random_range(0..count);
-        self.shared.use_lock(workload.into_str(), slot)
+        self.shared.use_lock(workload, slot)
     }
 
     /// Chooses one of so many locks that about three clients compete for each. So more clients cause more grants, and
@@ -129,6 +154,14 @@ impl Client {
         if !others.is_empty() {
             self.node = others[self.rng.random_range(0..others.len())];
         }
+    }
+
+    pub(super) fn node(&self) -> usize {
+        self.node
+    }
+
+    pub(super) fn is_adapter(&self) -> bool {
+        self.connection.is_adapter()
     }
 
     fn node_name(&self) -> String {
@@ -152,14 +185,27 @@ impl Client {
 
     /// Makes one attempt, and records it.
     pub(super) async fn send(&mut self, request: &Invocation) -> Completion {
+        self.send_and_amend(request, |answer| answer).await
+    }
+
+    /// Makes one attempt, and records the answer as `amend` reads it.
+    pub(super) async fn send_and_amend(
+        &mut self,
+        request: &Invocation,
+        amend: fn(Completion) -> Completion,
+    ) -> Completion {
+        let asked = self.shared.coverage.lock().epoch();
         let request = &self.with_access_token(request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), request);
-        let answer = self.connection.call(self.node, request, self.timeout).await;
+        let answer = amend(self.connection.call(self.node, request, self.timeout).await);
         recorder.complete(self.process, request, answer.clone());
-        let error = answer.error.as_ref();
-        let code = error.and_then(|error| error.field("code")?.as_str());
-        match (answer.kind, code) {
+        let (client, coverage) = ((self.number, self.workload), &self.shared.coverage);
+        coverage.lock().note_answer(client, asked, request, &answer);
+        if answer.kind == EventKind::Ok {
+            self.succeeded = Instant::now();
+        }
+        match (answer.kind, answer.code()) {
             (EventKind::Info, _) => {
                 // The operation stays open in the history, and a process can do only one thing at a time.
                 self.process += self.shared.processes.len() as u64;
@@ -211,12 +257,14 @@ impl Client {
         mut more: Vec<(&'static str, Value)>,
     ) -> Acquired {
         let wait_ms = if self.has(Feature::Wait) { wait_ms } else { 0 };
-        more.extend([("ttl_ms", number(TTL_MS)), ("wait_ms", number(wait_ms))]);
+        more.push(("wait_ms", number(wait_ms)));
+        if more.iter().all(|(name, _)| *name != "ttl_ms") {
+            more.push(("ttl_ms", number(TTL_MS)));
+        }
         let answer = self.send(&lease.acquire(locks, request_id, more)).await;
         let waits = answer.value.field("granted") == Some(&Value::Bool(false));
-        let code = answer.error.as_ref().and_then(|error| error.field("code"));
         match answer.kind {
-            EventKind::Fail if code == Some(&Value::text("run_done")) => Acquired::Done,
+            EventKind::Fail if answer.code() == Some("run_done") => Acquired::Done,
             EventKind::Fail => Acquired::Failed,
             EventKind::Ok if !waits => Acquired::Granted(Grant {
                 lease: lease.clone(),
@@ -232,11 +280,6 @@ impl Client {
         if self.send(&request).await.kind == EventKind::Info && self.chance(0.5) {
             self.send(&request).await;
         }
-    }
-
-    /// Renews a lease. Returns whether that is known to have succeeded.
-    pub(super) async fn renew(&mut self, lease: &Lease) -> bool {
-        self.send(&lease.renew()).await.kind == EventKind::Ok
     }
 
     pub(super) async fn read_holders(&mut self, lock: &str) {

@@ -5,7 +5,7 @@ use rand::RngExt;
 
 use super::Workload;
 use super::client::Client;
-use super::shared::LOCKS_OF_LONG_HOLDS;
+use super::shared::SLOTS;
 use crate::history::{Invocation, map, number};
 
 /// How many objects a workload uses at a time.
@@ -33,15 +33,15 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
         let key = match workload {
             Workload::Transactions => format!("{}/all", workload.into_str()),
             _ => {
-                let newest = shared.object_number(workload.into_str(), slot, REQUESTS);
-                let replaced = newest / LOCKS_OF_LONG_HOLDS;
+                let newest = shared.object_number(workload, slot, REQUESTS);
+                let replaced = newest / SLOTS;
                 let back = if reads_first && client.chance(0.1) {
                     // Sometimes read an object that was already replaced, to notice if it has lost data.
                     client.rng.random_range(0..=replaced)
                 } else {
                     0
                 };
-                let number = newest - back * LOCKS_OF_LONG_HOLDS;
+                let number = newest - back * SLOTS;
                 format!("{}/{number}", workload.into_str())
             }
         };
@@ -76,11 +76,11 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
 /// of the previous value. Returns whether every read succeeded.
 async fn read_after_outage(client: &mut Client, workload: Workload) -> bool {
     let (shared, name) = (client.shared.clone(), workload.into_str());
-    let outages = shared.outages();
+    let outages = Some(shared.outages());
     if client.outages_seen == outages {
         return true;
     }
-    let newest = |slot| shared.newest_object(name, slot, REQUESTS);
+    let newest = |slot| shared.newest_object(workload, slot, REQUESTS);
     let objects: Vec<u64> = (0..OBJECTS).filter_map(newest).collect();
     if workload == Workload::Transactions && !objects.is_empty() {
         let reads = objects.iter().map(|list| read_of(*list));
@@ -123,7 +123,7 @@ fn transaction(client: &mut Client) -> Value {
     let shared = client.shared.clone();
     let steps = (0..client.rng.random_range(1..=MAX_TRANSACTION_STEPS)).map(|_| {
         let slot = client.rng.random_range(0..OBJECTS);
-        let list = shared.object_number(Workload::Transactions.into_str(), slot, REQUESTS);
+        let list = shared.object_number(Workload::Transactions, slot, REQUESTS);
         if client.chance(0.5) {
             let value = Value::Integer(shared.unique_value());
             Value::list([Value::text("append"), number(list), value])

@@ -93,7 +93,7 @@ async fn use_partner(client: &mut Client, mode: Mode, first: &Grant) {
 
 async fn hold_and_release(client: &mut Client, grant: &Grant) {
     client.pause(0, 60).await;
-    if client.has(Feature::Renew) && client.chance(0.3) && !client.renew(&grant.lease).await {
+    if client.has(Feature::Renew) && client.chance(0.3) && !client.renew(grant).await {
         // The client cannot rely on the lock any more.
         return;
     }
@@ -118,7 +118,7 @@ pub(super) async fn lease_churn(client: &mut Client) {
     };
     for _ in 0..client.rng.random_range(1..3) {
         client.pause(TTL_MS - 300, TTL_MS + 150).await;
-        if client.should_stop() || !client.renew(&grant.lease).await {
+        if client.should_stop() || !client.renew(&grant).await {
             break;
         }
     }
@@ -143,7 +143,7 @@ pub(super) async fn election(client: &mut Client) {
     };
     for _ in 0..client.rng.random_range(1..5) {
         client.pause(50, 300).await;
-        if !client.renew(&grant.lease).await {
+        if !client.renew(&grant).await {
             return;
         }
         if let (true, Some(token)) = (client.has(Feature::Update), grant.locks[0].1) {

@@ -1,19 +1,22 @@
 //! What clients do. A workload is a short sequence of requests, which every client repeats until the run ends.
 //!
-//! [`Workload`] lists the workloads, the features that they need, and how they are judged. `data`, `locks`,
-//! `resources`, `one_of`, `once`, `events`, `waiters` and `fence` implement each workload as a function of a [`Client`]. The client sends
-//! requests, records them and makes random choices.
-//! All clients use [`Shared`]: the history, the lock names, and the protected [`Resources`].
+//! [`Workload`] lists the workloads, the features that they need, and how they are judged. Each workload is a function
+//! of a [`Client`], which sends requests, records them and makes random choices. All clients use [`Shared`]: the
+//! history, the lock names, the protected [`Resources`], and which faults count (`fault_coverage`).
 
 mod access_tokens;
 mod client;
 mod data;
 mod events;
+mod fault_coverage;
 mod fence;
+mod late_holders;
 mod locks;
+mod long_holds;
 mod newest_tokens;
 mod once;
 mod one_of;
+mod renewals;
 mod resources;
 mod shared;
 mod waiters;
@@ -28,6 +31,8 @@ use crate::system::Feature;
 
 pub(crate) use access_tokens::{AccessToken, TEAMS};
 pub(crate) use client::Client;
+pub(crate) use fault_coverage::{Part, Uncovered};
+pub(crate) use long_holds::LongHoldsOutcome;
 pub(crate) use shared::{Resources, Shared};
 pub(crate) use waiters::LONG_TTL_MS;
 
@@ -41,7 +46,7 @@ pub(crate) enum DataCheck {
 }
 
 macro_rules! workloads {
-    ($($name:ident [$($need:ident),*] [$($function:literal),*] $description:literal;)*) => {
+    ($($name:ident [$($need:ident),*] $description:literal;)*) => {
         /// The name of a workload is a value of `--workload`. It is also the prefix of the workload's keys.
         #[derive(Clone, Copy, Debug, IntoStaticStr, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[strum(serialize_all = "kebab-case", const_into_str)]
@@ -59,39 +64,36 @@ macro_rules! workloads {
             fn needed_features(self) -> &'static [Feature] {
                 match self { $(Workload::$name => &[$(Feature::$need),*],)* }
             }
-
-            /// The functions that must succeed often enough. Otherwise the run proves nothing.
-            pub(crate) fn required_functions(self) -> &'static [&'static str] {
-                match self { $(Workload::$name => &[$($function),*],)* }
-            }
         }
     };
 }
 
-// Columns: name, needed features, required functions, description.
+// Columns: name, needed features, description.
 workloads! {
-    Lock [Lock] ["acquire", "release"] "acquire a lock, renew it, and release it or let it expire; read holders";
-    FencedCounter [Lock] ["acquire", "release", "unguarded-write"] "read and write counters under a lock: one that checks fencing tokens, one that does not";
-    ReadWrite [Lock, Shared] ["acquire", "release"] "shared and exclusive holders of the same locks";
-    LeaseChurn [Lock, Renew] ["acquire", "renew"] "renew leases shortly before or after they expire";
-    Semaphore [Lock, Permits] ["acquire", "release"] "more clients than a lock has permits";
-    Election [Lock, Wait, Read] ["acquire", "read"] "candidates lead, change their value, and resign or crash; others read who leads";
-    SeveralLocks [Lock, SeveralLocks, Tokens] ["acquire", "release", "guarded-write"] "read and write two resources that one request locks";
-    OneOf [Lock, OneOf, Tokens] ["acquire", "release", "guarded-write"] "workers with different lists take any free lock of a pool, repeat the request, and use that lock's resource";
-    Once [Lock, Once] ["acquire", "release"] "candidates for a job succeed, fail or crash, until the cluster says that its run is done";
-    BlindRetries [Lock, RequestIds] ["acquire", "release"] "repeat requests with the same id, after very short timeouts";
-    Events [Lock, Events] ["acquire", "release", "watch"] "subscribe to events, fall behind, and continue at other nodes";
-    Failover [Lock, RequestIds, Wait, Renew] ["acquire", "release"] "wait for a lock, with or without ids; repeat the request at other nodes; hold the lock for a while";
-    LongWaits [Lock, RequestIds, Wait, Renew, Shared] ["acquire", "release"] "shared and exclusive requests wait for seconds, each at one node";
-    FenceChecks [Lock, Fence] ["acquire", "fence"] "locks change hands, and others ask any node whether a fencing token is current";
-    Register [Register] ["read", "write"] "read and write registers";
-    CasRegister [CasRegister] ["read", "write", "cas"] "read, write and compare-and-set registers";
-    Set [Set] ["add", "read"] "add elements to sets, and read the sets";
-    List [List] ["append", "read"] "append elements to lists, and read the lists";
-    Counter [Counter] ["add", "read"] "increment and read counters";
-    Queue [Queue] ["enqueue", "dequeue"] "enqueue and dequeue, first in, first out";
-    Bank [Bank] ["transfer", "read"] "transfer money between accounts, and read all balances";
-    Transactions [Transactions] ["txn"] "append to several lists and read them in one transaction";
+    Lock [Lock] "acquire a lock, renew it, and release it or let it expire; read holders";
+    LongHolds [Lock] "hold locks across faults, with a TTL of minutes, while others ask for them";
+    LateHolders [Lock] "let a wanted lock expire, and renew and release it when another client has it";
+    FencedCounter [Lock] "read and write counters under a lock: one that checks fencing tokens, one that does not";
+    ReadWrite [Lock, Shared] "shared and exclusive holders of the same locks";
+    LeaseChurn [Lock, Renew] "renew leases shortly before or after they expire";
+    Semaphore [Lock, Permits] "more clients than a lock has permits";
+    Election [Lock, Wait, Read] "candidates lead, change their value, and resign or crash; others read who leads";
+    SeveralLocks [Lock, SeveralLocks, Tokens] "read and write two resources that one request locks";
+    OneOf [Lock, OneOf, Tokens] "workers with different lists take any free lock of a pool, repeat the request, and use that lock's resource";
+    Once [Lock, Once] "candidates for a job succeed, fail or crash, until the cluster says that its run is done";
+    BlindRetries [Lock, RequestIds] "repeat requests with the same id, after very short timeouts";
+    Events [Lock, Events] "subscribe to events, fall behind, and continue at other nodes";
+    Failover [Lock, RequestIds, Wait, Renew] "wait for a lock, with or without ids; repeat the request at other nodes; hold the lock for a while";
+    LongWaits [Lock, RequestIds, Wait, Renew, Shared] "shared and exclusive requests wait for seconds, each at one node";
+    FenceChecks [Lock, Fence] "locks change hands, and others ask any node whether a fencing token is current";
+    Register [Register] "read and write registers";
+    CasRegister [CasRegister] "read, write and compare-and-set registers";
+    Set [Set] "add elements to sets, and read the sets";
+    List [List] "append elements to lists, and read the lists";
+    Counter [Counter] "increment and read counters";
+    Queue [Queue] "enqueue and dequeue, first in, first out";
+    Bank [Bank] "transfer money between accounts, and read all balances";
+    Transactions [Transactions] "append to several lists and read them in one transaction";
 }
 
 impl Workload {
@@ -121,6 +123,8 @@ impl Workload {
     pub(crate) async fn step(self, client: &mut Client) {
         match self {
             Workload::Lock => locks::use_lock(client, self, Mode::Exclusive).await,
+            Workload::LongHolds => long_holds::long_holds(client).await,
+            Workload::LateHolders => late_holders::late_holders(client).await,
             Workload::FencedCounter => resources::fenced_counter(client).await,
             Workload::ReadWrite => locks::read_write(client).await,
             Workload::LeaseChurn => locks::lease_churn(client).await,

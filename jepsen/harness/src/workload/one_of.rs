@@ -52,7 +52,7 @@ fn choose_list(client: &mut Client) -> Vec<LockRequest> {
     if client.chance(0.5) {
         slots.truncate(client.rng.random_range(1..slots.len()));
     }
-    let lock = |slot| client.shared.use_lock(Workload::OneOf.into_str(), slot);
+    let lock = |slot| client.shared.use_lock(Workload::OneOf, slot);
     slots
         .into_iter()
         .map(|slot| LockRequest::exclusive(&lock(slot)))

@@ -36,7 +36,7 @@ pub(super) async fn fenced_counter(client: &mut Client) {
 /// Reads and writes two resources that one request locks.
 pub(super) async fn several_locks(client: &mut Client) {
     let shared = client.shared.clone();
-    let locks = shared.choose_two_locks(Workload::SeveralLocks.into_str(), &mut client.rng);
+    let locks = shared.choose_two_locks(Workload::SeveralLocks, &mut client.rng);
     let request = locks.map(|lock| LockRequest::exclusive(&lock));
     let lease = Lease::random(&mut client.rng);
     let Some(grant) = client.acquire(&request, &lease, 3_000, None).await else {
@@ -44,7 +44,7 @@ pub(super) async fn several_locks(client: &mut Client) {
     };
     use_resources(client, &grant).await;
     if client.has(Feature::Renew) && client.chance(0.2) {
-        client.renew(&grant.lease).await;
+        client.renew(&grant).await;
     }
     client.release(&grant).await;
 }

@@ -10,16 +10,23 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
+use super::Workload;
 use super::access_tokens::AccessTokens;
+use super::fault_coverage::FaultCoverage;
+use super::late_holders::LastHolders;
+use super::long_holds::LongHolds;
 use super::newest_tokens::NewestTokens;
+use super::renewals::Renewals;
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::system::client_process::ClientHandle;
 use crate::system::{Feature, LockEvent, Watched};
 
+/// The most locks or objects that a workload uses at a time. Each has a slot, which is its number modulo this.
+pub(super) const SLOTS: u64 = 8;
 /// How many locks a workload uses at a time.
 pub(super) const LOCKS: u64 = 3;
 /// The same for a workload with long holds. It has more locks, so that clients rarely wait for each other.
-pub(super) const LOCKS_OF_LONG_HOLDS: u64 = 8;
+pub(super) const LOCKS_OF_LONG_HOLDS: u64 = SLOTS;
 /// The same for a workload with resources. With so few locks, another client gets the lock of a paused client.
 pub(super) const LOCKS_OF_RESOURCES: u64 = 2;
 /// How often a lock is used before a new lock replaces it. This keeps each lock's history short enough to search.
@@ -38,6 +45,12 @@ pub(crate) struct Shared {
     members: Mutex<Vec<usize>>,
     /// Becomes true when clients should stop.
     pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) coverage: Mutex<FaultCoverage>,
+    /// The nodes of the fault that has ended last.
+    pub(crate) healed_nodes: watch::Sender<Vec<usize>>,
+    pub(crate) long_holds: LongHolds,
+    pub(super) last_holders: LastHolders,
+    pub(super) renewals: Renewals,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
     pub(super) newest_tokens: NewestTokens,
@@ -55,6 +68,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(
         recorder: Recorder,
+        workloads: &[Workload],
         features: Vec<Feature>,
         processes: Vec<ClientHandle>,
         members: Vec<usize>,
@@ -67,6 +81,11 @@ impl Shared {
             processes,
             members: Mutex::new(members),
             stop,
+            coverage: Mutex::new(FaultCoverage::new(workloads)),
+            healed_nodes: watch::Sender::default(),
+            long_holds: LongHolds::default(),
+            last_holders: LastHolders::default(),
+            renewals: Renewals::default(),
             resources: Resources::default(),
             streams: Streams::default(),
             newest_tokens: NewestTokens::default(),
@@ -119,7 +138,8 @@ impl Shared {
     }
 
     pub(crate) fn mistake(&self) -> Option<String> {
-        self.processes.iter().find_map(ClientHandle::mistake)
+        let of_answers = self.processes.iter().find_map(ClientHandle::mistake);
+        of_answers.or_else(|| self.renewals.describe_mistake())
     }
 
     /// Describes a suspicious answer of the adapter, if there was one.
@@ -148,7 +168,7 @@ impl Shared {
         format!("r{}", self.next_request.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) fn choose_two_locks(&self, workload: &'static str, rng: &mut StdRng) -> [String; 2] {
+    pub(super) fn choose_two_locks(&self, workload: Workload, rng: &mut StdRng) -> [String; 2] {
         let first = rng.random_range(0..LOCKS);
         let second = (first + rng.random_range(1..LOCKS)) % LOCKS;
         [first, second].map(|slot| self.use_lock(workload, slot))
@@ -163,20 +183,21 @@ impl Shared {
     }
 
     /// Counts a use of this slot, and returns the name of its lock. After [`USES`] uses, the slot gets a new lock.
-    pub(super) fn use_lock(&self, workload: &'static str, slot: u64) -> String {
+    pub(super) fn use_lock(&self, workload: Workload, slot: u64) -> String {
         let number = self.object_number(workload, slot, USES);
-        format!("{workload}/{number}")
+        format!("{}/{number}", workload.into_str())
     }
 
     /// Returns the number of the newest object in this slot, or `None` if the slot was never used.
     pub(super) fn newest_object(
         &self,
-        workload: &'static str,
+        workload: Workload,
         slot: u64,
         most_uses: u64,
     ) -> Option<u64> {
-        let uses = *self.uses.lock().get(&(workload, slot))?;
-        Some(slot + LOCKS_OF_LONG_HOLDS * (uses.saturating_sub(1) / most_uses))
+        let uses = *self.uses.lock().get(&(workload.into_str(), slot))?;
+        let earlier = self.coverage.lock().find_object_to_revisit(workload, slot);
+        earlier.or(Some(slot + SLOTS * (uses.saturating_sub(1) / most_uses)))
     }
 
     /// Tells clients that nodes go down or come back, perhaps without some of their data.
@@ -197,12 +218,18 @@ impl Shared {
         self.outages.load(Ordering::SeqCst)
     }
 
+    /// Returns the number of the slot's object. After a fault, this is the object from before it, until the fault counts.
+    pub(super) fn object_number(&self, workload: Workload, slot: u64, most_uses: u64) -> u64 {
+        let earlier = self.coverage.lock().find_object_to_revisit(workload, slot);
+        earlier.unwrap_or_else(|| self.count_use(workload.into_str(), slot, most_uses))
+    }
+
     /// Counts a use of this slot, and returns the number of its object. After `most_uses` uses, the object changes.
-    pub(super) fn object_number(&self, workload: &'static str, slot: u64, most_uses: u64) -> u64 {
+    pub(super) fn count_use(&self, workload: &'static str, slot: u64, most_uses: u64) -> u64 {
         let mut all = self.uses.lock();
         let uses = all.entry((workload, slot)).or_default();
         *uses += 1;
-        slot + LOCKS_OF_LONG_HOLDS * ((*uses - 1) / most_uses)
+        slot + SLOTS * ((*uses - 1) / most_uses)
     }
 }
 
@@ -353,13 +380,13 @@ mod tests {
     fn use_lock_limits_the_uses_of_a_lock() {
         let (_, stop) = watch::channel(false);
         let recorder = Recorder::new(tempfile::tempfile().unwrap());
-        let shared = Shared::new(recorder, Vec::new(), Vec::new(), Vec::new(), stop);
+        let shared = Shared::new(recorder, &[], Vec::new(), Vec::new(), Vec::new(), stop);
         let mut rng = StdRng::seed_from_u64(1);
         let mut uses: BTreeMap<String, u64> = BTreeMap::new();
         for _ in 0..1_000 {
-            let lock = shared.use_lock("lock", rng.random_range(0..LOCKS));
+            let lock = shared.use_lock(Workload::Lock, rng.random_range(0..LOCKS));
             *uses.entry(lock).or_default() += 1;
-            let [one, other] = shared.choose_two_locks("several-locks", &mut rng);
+            let [one, other] = shared.choose_two_locks(Workload::SeveralLocks, &mut rng);
             assert_ne!(one, other);
         }
         assert!(uses.values().all(|uses| *uses <= USES), "{uses:?}");

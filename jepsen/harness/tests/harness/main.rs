@@ -8,6 +8,7 @@
 #![cfg(test)]
 
 mod check;
+mod classic_bugs;
 mod real_time;
 mod remote;
 mod wrong_systems;

@@ -289,7 +289,7 @@ mod real_time {
             }
         });
         drop(earlier);
-        let run = servers.run("--system ./my-adapter --time 2s", &[]);
+        let run = servers.run("--system ./my-adapter --workload register --time 2s", &[]);
         run.must_end(0, "other workloads of my-adapter (cas-register)");
         assert_eq!(
             run.json("run.json")["workloads_left_out"][0],

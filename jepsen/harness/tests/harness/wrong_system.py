@@ -10,6 +10,9 @@ The variable WRONG says what is wrong with it. NODE is a name such as n2.
     always-grants       a lock is granted although it is held
     drops-writes        changes are acknowledged, and forgotten
     refuses-NODE        the node refuses every request
+    ignores-ttl         nothing, but the adapter gives every lease the same short life
+    renews-by-key       nothing, but the adapter looks for the lock in the `key` of a renewal
+    needs-key           the same, and the adapter's client ends without it
     starts-late         nothing, but nodes open other ports at once, and their port for clients only after 8 s
 """
 
@@ -74,9 +77,12 @@ def use_lock(data: Json, f: str, key: str, value: Any) -> Any:
         if holders and WRONG != "always-grants":
             raise RefusedError("lock_held")
         token = time.monotonic_ns()
-        holds.append({"key": key, "lease": value["lease"], "token": token, "until": now + LIFE_S})
+        life = LIFE_S if WRONG == "ignores-ttl" else max(LIFE_S, value["ttl_ms"] / 1000)
+        holds.append({"key": key, "lease": value["lease"], "token": token, "until": now + life})
         return {"token": token}
     own = [hold for hold in holds if hold["lease"] == value["lease"]]
+    if WRONG == "renews-by-key":
+        own = [hold for hold in own if hold["key"] == key]
     for hold in own:
         hold["until"] = now + LIFE_S if f == "renew" else now
     if f == "renew" and not own:
@@ -156,6 +162,8 @@ def become_node(spec: Json) -> None:
 
 if sys.argv[1] == "client":
     for request in map(json.loads, sys.stdin):
+        if WRONG == "needs-key":
+            request["key"].encode()
         print(json.dumps(ask(request["node"], request)), flush=True)
 elif sys.argv[1] == "node":
     become_node(json.loads(sys.argv[2]))

@@ -62,11 +62,33 @@ fn run_waits_for_a_node_that_opens_other_ports_first() {
     run.interrupt();
 }
 
+#[test]
+fn run_judges_data_beside_renewals() {
+    let arguments = "--workload mixed --nemesis none --time 1h --nodes 1 --clients 14";
+    let run = begin("nothing", arguments);
+    run.until_recorded("history.jsonl", 1, |event| event["f"] == "renew");
+    run.until_recorded("history.jsonl", 2, |event| event["key"] == "register/0");
+    assert_eq!(run.interrupt().check("register")["verdict"], "valid");
+}
+
+#[test]
+fn run_says_that_renew_has_no_key() {
+    let arguments = "--workload election --nemesis none --time 1h --nodes 1 --clients 2";
+    let told = "the `key` of a `renew` is null";
+    begin("needs-key", arguments).must_be_unknown_as(told);
+    let run = begin("renews-by-key", arguments);
+    run.until_recorded("history.jsonl", 3, |event| {
+        event["f"] == "renew" && event["type"] == "ok"
+    });
+    run.press_ctrl_c();
+    run.must_be_unknown_as(told);
+}
+
 mod real_time {
     use super::*;
 
     const ON_DATA: &str = "register cas-register set list counter queue bank transactions";
-    const ON_LOCKS: &str = "lock fenced-counter lease-churn election";
+    const ON_LOCKS: &str = "lock long-holds late-holders fenced-counter lease-churn election";
     /// The workloads that only Palisade offers, as far as they work with `--endpoints`.
     const OF_PALISADE: &str =
         "read-write semaphore several-locks blind-retries failover long-waits";
@@ -139,6 +161,16 @@ mod real_time {
     #[ignore = "real time: `make campaigns` runs it"]
     fn workloads_name_a_node_that_only_refuses() {
         assert_of_all("refuses-n1", (2, " at n1"));
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_does_not_blame_a_system_whose_adapter_ignores_the_ttl() {
+        let run = begin("ignores-ttl", "--nodes 1 --clients 6 --time 20s").finish();
+        run.must_end(
+            0,
+            "left out: long-holds: a lease ended long before its `ttl_ms`",
+        );
     }
 
     #[test]

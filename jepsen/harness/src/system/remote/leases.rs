@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::history::{Completion, Invocation};
 
-/// A lease that was not used for this long has expired: this is much longer than the TTL and the wait of any workload.
+/// A lease has expired if it was not used for its TTL and this time, which is much longer than any wait.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(15);
 
 /// The key is the secret of the lease.
@@ -20,7 +20,7 @@ pub(crate) struct Leases(Mutex<BTreeMap<String, Usage>>);
 struct Usage {
     /// The acquires that have neither failed nor been released.
     open_requests: u32,
-    last: Instant,
+    forgotten: Instant,
 }
 
 impl Leases {
@@ -29,18 +29,17 @@ impl Leases {
         let Some(secret) = &request.secret else {
             return;
         };
-        let last = Instant::now();
+        let now = Instant::now();
+        let ttl_ms = request.value.field("ttl_ms").and_then(Value::as_integer);
+        let ttl = Duration::from_millis(ttl_ms.map_or(0, i64::unsigned_abs));
         let mut leases = self.0.lock();
-        leases.retain(|_, usage| usage.open_requests > 0 && usage.last + FORGOTTEN_AFTER > last);
-        let before = leases.get(secret).map_or(0, |usage| usage.open_requests);
-        let open_requests = before + u32::from(request.function == "acquire");
-        leases.insert(
-            secret.clone(),
-            Usage {
-                open_requests,
-                last,
-            },
-        );
+        leases.retain(|_, usage| usage.open_requests > 0 && usage.forgotten > now);
+        let usage = leases.entry(secret.clone()).or_insert(Usage {
+            open_requests: 0,
+            forgotten: now,
+        });
+        usage.open_requests += u32::from(request.function == "acquire");
+        usage.forgotten = usage.forgotten.max(now + ttl + FORGOTTEN_AFTER);
     }
 
     pub(crate) fn note_answer(&self, request: &Invocation, answer: &Completion) {

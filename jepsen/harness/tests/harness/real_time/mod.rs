@@ -37,6 +37,8 @@ workloads! {
     failovers_are_valid: "failover" under "late,tokens", seed 70;
     fence_checks_are_valid: "fence-checks" under "late-replies,stall", seed 71;
     one_of_a_pool_is_valid: "one-of" under "kill,partition", seed 72;
+    long_holds_are_valid: "long-holds" under "kill,partition,power", seed 74;
+    late_holders_are_valid: "late-holders" under "pause,late", seed 75;
     runs_are_valid: "once" under "kill,partition,pause", seed 73;
 }
 
@@ -178,8 +180,11 @@ fn run_is_unknown_if_the_system_was_always_down() {
     let late = "import time; time.sleep(4)\n        for line in sys.stdin:";
     let adapter = folder.path().join("my-adapter");
     edit(&adapter, &[("for line in sys.stdin:", late)]);
-    let run = run_adapter(folder.path(), "--nemesis none --time 1s --seed 1");
-    run.must_end(2, "before everything was healed");
+    let run = run_adapter(folder.path(), "--nemesis kill --time 1s --seed 1");
+    run.must_end(
+        2,
+        "no fault `kill` counted: no key of `register` was written",
+    );
 }
 
 #[test]
