@@ -6,6 +6,7 @@ use jepsen_checker::lock_checks::GrantHistory;
 use jepsen_checker::{History, Malformed, Operation};
 
 use crate::run_directory::{CheckResult, FindingRecord, TWO_HOLDERS};
+use crate::system::RENEW_HAS_NO_KEY;
 
 /// The checks whose findings consist of two grants of one lock.
 const OF_OVERLAPS: [&str; 2] = ["early expiry", "holder overlap"];
@@ -17,6 +18,7 @@ const SHOWN_DIGITS: usize = 6;
 pub(super) fn name_clients(
     history: &History,
     clients: u64,
+    is_adapter: bool,
     checks: &mut [CheckResult],
 ) -> Result<(), Malformed> {
     let client_of = |operation: &Operation| operation.client % clients;
@@ -33,7 +35,7 @@ pub(super) fn name_clients(
         if OF_OVERLAPS.contains(&&*check.check) {
             let record = GrantHistory::read(history)?;
             for finding in &mut check.findings {
-                name_two_holders(&record, finding, client_of);
+                name_two_holders(&record, finding, is_adapter, client_of);
             }
         }
     }
@@ -43,6 +45,7 @@ pub(super) fn name_clients(
 fn name_two_holders(
     record: &GrantHistory<'_>,
     finding: &mut FindingRecord,
+    is_adapter: bool,
     client_of: impl Fn(&Operation) -> u64,
 ) {
     let history = record.history;
@@ -52,18 +55,21 @@ fn name_two_holders(
             .lines
             .contains(&history.event(acquire.invocation).line);
         let is_its_lock = finding.words.starts_with(&format!("{} ", grant.lock));
-        (is_evidence && is_its_lock).then(|| (&grant.lock, client_of(acquire)))
+        (is_evidence && is_its_lock).then(|| (grant, client_of(acquire)))
     });
-    let holders = match grants.collect::<Vec<_>>()[..] {
-        [(lock, one), (_, other)] if one == other => {
-            format!("two leases of client {one} {TWO_HOLDERS} {lock} at once")
-        }
-        [(lock, one), (_, other)] => {
-            format!("two clients {TWO_HOLDERS} {lock} at once: client {one} and client {other}")
-        }
-        _ => return,
+    let [(first, one), (_, other)] = grants.collect::<Vec<_>>()[..] else {
+        return;
+    };
+    let lock = &first.lock;
+    let holders = if one == other {
+        format!("two leases of client {one} {TWO_HOLDERS} {lock} at once")
+    } else {
+        format!("two clients {TWO_HOLDERS} {lock} at once: client {one} and client {other}")
     };
     finding.words = format!("{holders}; {}", finding.words);
+    if is_adapter && record.renewals.iter().any(|it| it.holder == first.holder) {
+        finding.words += &format!(". The first lease was renewed. Note that {RENEW_HAS_NO_KEY}");
+    }
 }
 
 /// Replaces each id of a lease by its first digits and its client.
@@ -97,7 +103,7 @@ mod tests {
         let history = story("lock/3", &lines);
         let report = holder_overlap(&GrantHistory::read(&history).unwrap());
         let mut checks = [record_report(&history, &report)];
-        name_clients(&history, 10, &mut checks).unwrap();
+        name_clients(&history, 10, true, &mut checks).unwrap();
         let expected = r#"two clients held the lock "lock/3" at once: client 2 and client 7"#;
         assert_eq!(checks[0].describe_two_holders(), Some(expected));
         let words = checks[0].first_finding();

@@ -31,7 +31,7 @@ use jepsen_checker::lock_checks::{
 use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::transactions::Isolation;
 use jepsen_checker::{
-    CheckReport, Conclusion, EventIndex, FailMeaning, History, Malformed, OperationId,
+    CheckReport, Conclusion, EventIndex, FailMeaning, History, Malformed, Operation, OperationId,
     OperationOutcome,
 };
 use lock_specification::AppliedLog;
@@ -52,6 +52,10 @@ pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
 /// The reason why a run is unknown in which every check of the answers is excused.
 pub(crate) const NO_CHECK: &str =
     "no check of the answers applies at this isolation level or under these faults";
+
+/// The reason why a run is unknown in which a system with long leases grants nothing in the end.
+pub(crate) const WAITS_FOR_LEASES: &str = "no lock was granted after the faults, perhaps because the system waits for \
+                                           the leases of `long-holds` (if so, let the adapter refuse a long `ttl_ms`)";
 
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
@@ -98,6 +102,7 @@ pub(crate) struct RunRecord<'a> {
     pub(crate) search_until: Instant,
     /// Whether the cluster already ran, so that the harness has seen only what clients saw.
     pub(crate) is_remote: bool,
+    pub(crate) is_adapter: bool,
 }
 
 pub(crate) struct Judged {
@@ -170,6 +175,10 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
             {
                 cut_short.push(why.clone());
             }
+            // A correct system may wait after a restart until its longest lease has ended.
+            _ if recovery.verdict == RunVerdict::Invalid && may_wait_for_long_leases(run) => {
+                cut_short.push(format!("{WAITS_FOR_LEASES}; {}", recovery.first_finding()));
+            }
             _ => checks.push(recovery),
         }
     }
@@ -197,7 +206,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         let why = format!("this is the adapter's mistake: {mistake}");
         checks.push(new_result("adapter", promise, RunVerdict::Unknown, why));
     }
-    client_names::name_clients(history, recorded.reach.clients, &mut checks)?;
+    client_names::name_clients(history, recorded.reach.clients, run.is_adapter, &mut checks)?;
     let survived = describe_faults(faults, |fault| recorded.is_counted(fault));
     let (verdict, why) = combine_verdicts(&checks, &survived);
     let results = Results {
@@ -362,6 +371,16 @@ fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
         (_, 0) => format!("; in {cuts} power cuts all data had been synced"),
         _ => format!("; {cuts} power cuts took {bytes} unsynced bytes"),
     }
+}
+
+fn may_wait_for_long_leases(run: &RunRecord<'_>) -> bool {
+    let healed = run.history.last_remark(HEALED);
+    let is_late_grant = |it: &Operation| {
+        &*it.function == "acquire" && it.answer().is_some() && Some(it.invocation) > healed
+    };
+    run.is_adapter
+        && run.recorded.long_holds == Some(LongHoldsOutcome::Usable)
+        && !run.history.operations().iter().any(is_late_grant)
 }
 
 /// Returns the most frequent error if no request succeeded after all faults were healed. Returns `None` if a request

@@ -1,7 +1,7 @@
 //! The first lines of a report: the reason for the verdict in one sentence, and what to do next.
 
 use super::shorten;
-use crate::judge::NO_CHECK;
+use crate::judge::{NO_CHECK, WAITS_FOR_LEASES};
 use crate::run_directory::{
     CheckResult, INTERRUPTED, OUT_OF_TIME, Results, RunDescription, RunVerdict,
 };
@@ -19,7 +19,7 @@ const NEXT_IF_UNSERVED: &str = "See under “Details” why operations failed. I
                                 requests, add \"some_nodes_refuse\": true to the adapter's `info`.";
 
 /// Words in the reason for the verdict *unknown*, and what helps then. The first row that matches counts.
-const NEXT_IF_UNKNOWN: [(&str, &str); 16] = [
+const NEXT_IF_UNKNOWN: [(&str, &str); 17] = [
     (
         "may still be broken",
         "Heal the cluster yourself now. Then repeat the run.",
@@ -39,12 +39,16 @@ const NEXT_IF_UNKNOWN: [(&str, &str); 16] = [
     ),
     ("too busy", "Repeat the run on a less busy machine."),
     (
+        WAITS_FOR_LEASES,
+        "Repeat the run with --workload lock. If no lock is granted then either, the system does not recover.",
+    ),
+    (
         "counted:",
         "See under “Details” why operations failed. If the system is only slow, repeat the run with a longer --time.",
     ),
     (
-        "no time to see",
-        "Repeat the run with a longer --within, and let it end by itself.",
+        "long hold was lost",
+        "Repeat the run without --within, and let it end by itself. Make sure that the adapter answers `lock_held` and `was_held`.",
     ),
     ("another client", NEXT_IF_UNMET),
     (

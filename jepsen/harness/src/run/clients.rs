@@ -130,17 +130,18 @@ impl Clients {
         tokio::time::sleep(RECOVERY).await;
         // If the history is unusable, the judge says so.
         let has_gaps = || {
-            if self.shared.coverage.lock().is_waiting()
-                || self.shared.long_holds.is_waiting_for_control()
-            {
-                return true;
-            }
             let (reach, history) = (plan.reach(&self.shared), self.shared.recorder.history());
             history.is_ok_and(|history| reach.find_gaps(&history).is_ok_and(|it| !it.is_empty()))
         };
-        while Instant::now() + EXTENSION_STEP < until && self.are_all_running() && has_gaps() {
+        let is_waiting = || self.shared.coverage.lock().is_waiting();
+        while Instant::now() + EXTENSION_STEP < until
+            && self.are_all_running()
+            && (is_waiting() || has_gaps())
+        {
             tokio::time::sleep(EXTENSION_STEP).await;
         }
+        let is_decided = || !self.shared.long_holds.is_waiting_for_control();
+        self.wait_until(is_decided, healed_by + RECOVERY).await;
     }
 
     /// Stops the clients. If a client does not answer its last request, the run cannot be valid. `cut_short` has the

@@ -506,6 +506,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
             .deadline(Phase::Search, Instant::now())
             .into_std(),
         is_remote: plan.remote.is_some(),
+        is_adapter: plan.system.adapter().is_some(),
     })
     .context("the history cannot be judged")?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jepsen_checker::lock_operation::Mode;
+use jepsen_checker::lock_operation::{Mode, shortest_life_ns};
 use jepsen_checker::{EventKind, Value};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -26,11 +26,34 @@ const STAY: Duration = Duration::from_secs(1);
 pub(super) struct Grant {
     pub(super) lease: Lease,
     pub(super) locks: Vec<HeldLock>,
+    /// When the request was sent.
+    pub(super) asked: Instant,
+    /// The TTL that the answer names.
+    pub(super) ttl_ms: Option<u64>,
+}
+
+impl Grant {
+    pub(super) fn new(lease: Lease, locks: &[LockRequest], asked: Instant, answer: &Value) -> Self {
+        let ttl_ms = answer.field("ttl_ms").and_then(Value::as_integer);
+        Grant {
+            lease,
+            locks: held_locks(locks, answer),
+            asked,
+            ttl_ms: ttl_ms.map(i64::unsigned_abs),
+        }
+    }
+
+    /// Whether a lease with this TTL that was never renewed may have expired by now.
+    pub(super) fn may_have_expired(&self, ttl_ms: u64) -> bool {
+        self.asked.elapsed() >= Duration::from_nanos(shortest_life_ns(Some(ttl_ms)))
+    }
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Acquired {
     Granted(Grant),
+    /// Another lease has the lock.
+    Held,
     Failed,
     /// The request names a run that has succeeded.
     Done,
@@ -189,10 +212,10 @@ impl Client {
     }
 
     /// Makes one attempt, and records the answer as `amend` reads it.
-    pub(super) async fn send_and_amend(
+    async fn send_and_amend(
         &mut self,
         request: &Invocation,
-        amend: fn(Completion) -> Completion,
+        amend: impl FnOnce(Completion) -> Completion,
     ) -> Completion {
         let asked = self.shared.coverage.lock().epoch();
         let request = &self.with_access_token(request);
@@ -236,7 +259,7 @@ impl Client {
         let acquired = self.try_acquire(locks, lease, wait_ms, &request_id, more);
         match acquired.await {
             Acquired::Granted(grant) => Some(grant),
-            Acquired::Failed | Acquired::Done => None,
+            Acquired::Held | Acquired::Failed | Acquired::Done => None,
             Acquired::Pending => {
                 let lock = match locks {
                     [only] => Some(&*only.lock),
@@ -261,25 +284,39 @@ impl Client {
         if more.iter().all(|(name, _)| *name != "ttl_ms") {
             more.push(("ttl_ms", number(TTL_MS)));
         }
+        let asked = Instant::now();
         let answer = self.send(&lease.acquire(locks, request_id, more)).await;
         let waits = answer.value.field("granted") == Some(&Value::Bool(false));
         match answer.kind {
             EventKind::Fail if answer.code() == Some("run_done") => Acquired::Done,
+            EventKind::Fail if answer.code() == Some("lock_held") => Acquired::Held,
             EventKind::Fail => Acquired::Failed,
-            EventKind::Ok if !waits => Acquired::Granted(Grant {
-                lease: lease.clone(),
-                locks: held_locks(locks, &answer.value),
-            }),
+            EventKind::Ok if !waits => {
+                Acquired::Granted(Grant::new(lease.clone(), locks, asked, &answer.value))
+            }
             _ => Acquired::Pending,
         }
     }
 
     /// Releases locks. If the outcome is unknown, may try again.
     pub(super) async fn release(&mut self, grant: &Grant) {
-        let request = grant.lease.release(&grant.locks);
-        if self.send(&request).await.kind == EventKind::Info && self.chance(0.5) {
-            self.send(&request).await;
+        if self.release_once(grant).await.kind == EventKind::Info && self.chance(0.5) {
+            self.release_once(grant).await;
         }
+    }
+
+    /// An adapter's success without `was_held` does not tell whether a late release had an effect.
+    pub(super) async fn release_once(&mut self, grant: &Grant) -> Completion {
+        let (request, is_adapter) = (grant.lease.release(&grant.locks), self.is_adapter());
+        let doubt = |answer: Completion| {
+            let is_bare = answer.kind == EventKind::Ok && answer.value.field("was_held").is_none();
+            if is_adapter && is_bare && grant.may_have_expired(TTL_MS) {
+                Completion::unknown("the answer to a late release has no `was_held`")
+            } else {
+                answer
+            }
+        };
+        self.send_and_amend(&request, doubt).await
     }
 
     pub(super) async fn read_holders(&mut self, lock: &str) {

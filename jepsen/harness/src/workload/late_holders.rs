@@ -4,14 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jepsen_checker::EventKind;
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::time::Instant;
 
 use super::Workload;
 use super::client::{Acquired, Client, Grant, TTL_MS};
-use crate::history::Completion;
 use crate::system::{Feature, Lease, LockRequest};
 
 /// How long a client asks for the lock, or waits for the next holder, before it goes on to its next step.
@@ -52,17 +50,7 @@ pub(super) async fn late_holders(client: &mut Client) {
     if client.has(Feature::Renew) && !shared.is_healed() && client.chance(0.7) {
         client.send(&lease.renew()).await;
     }
-    let release = lease.release(&grant.locks);
-    client.send_and_amend(&release, doubt_bare_success).await;
-}
-
-/// Without `was_held`, a success does not tell whether a late release had an effect.
-fn doubt_bare_success(answer: Completion) -> Completion {
-    if answer.kind == EventKind::Ok && answer.value.field("was_held").is_none() {
-        Completion::unknown("the answer to a late release has no `was_held`")
-    } else {
-        answer
-    }
+    client.release_once(&grant).await;
 }
 
 /// Asks again and again. All clients do so at the same moments, which finds a check that is not atomic with its change.
@@ -84,7 +72,7 @@ async fn contend(client: &mut Client, lock: &str) -> Option<Grant> {
         let acquired = client.try_acquire(&locks, &lease, wait_ms, &request_id, Vec::new());
         match acquired.await {
             Acquired::Granted(grant) => return Some(grant),
-            Acquired::Failed | Acquired::Done => {}
+            Acquired::Held | Acquired::Failed | Acquired::Done => {}
             Acquired::Pending => break,
         }
         if client.has(Feature::Read) && client.chance(0.2) {

@@ -169,7 +169,7 @@ pub(super) async fn blind_retries(client: &mut Client) {
         let acquired = client.try_acquire(&request, &lease, wait_ms, &request_id, Vec::new());
         match acquired.await {
             Acquired::Granted(grant) => held = Some(grant),
-            Acquired::Failed | Acquired::Done => break,
+            Acquired::Held | Acquired::Failed | Acquired::Done => break,
             Acquired::Pending => {}
         }
         if held.is_some() && client.chance(0.6) {

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jepsen_checker::lock_operation::shortest_life_ns;
 use jepsen_checker::{EventKind, Value};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -17,7 +16,7 @@ use super::Workload;
 use super::client::{Acquired, Client, Grant, TIMEOUT, TTL_MS};
 use super::fault_coverage::Epoch;
 use super::shared::{LOCKS, SLOTS};
-use crate::history::number;
+use crate::history::{Completion, number};
 use crate::system::{Feature, Lease, LockRequest};
 
 /// The first TTL is longer than a run waits for a restart. The others are for systems that refuse it.
@@ -25,7 +24,9 @@ const LONG_TTLS_MS: [u64; 3] = [300_000, 60_000, 15_000];
 /// With more holds, a client releases its oldest although not every node has refused it.
 const HOLDS_OF_CLIENT: usize = 3;
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
-const LONGEST_CONTROL: Duration = Duration::from_secs(25);
+const LONGEST_CONTROL: Duration = Duration::from_secs(45);
+/// After this time, the end of a run begins no further release.
+const LAST_RELEASES: Duration = Duration::from_secs(2);
 /// The errors of a release that say that the hold has ended.
 const NOT_HELD: [&str; 4] = ["not_held", "token_stale", "lease_ended", "lease_not_found"];
 
@@ -36,7 +37,7 @@ pub(crate) enum LongHoldsOutcome {
     NeverGranted,
     /// A long lease has ended early without any fault.
     TtlIgnored,
-    /// A hold was lost, and the run ended before the control.
+    /// A hold was lost, and the control had no time, or no clear answers.
     InDoubt,
 }
 
@@ -45,12 +46,12 @@ impl LongHoldsOutcome {
     pub(crate) fn describe(self) -> Option<&'static str> {
         Some(match self {
             Self::Usable => return None,
-            Self::NeverGranted => "no lease with a `ttl_ms` of 15 s or more was granted",
+            Self::NeverGranted => "no lease with a long `ttl_ms` was granted",
             Self::TtlIgnored => {
                 "a lease ended long before its `ttl_ms` without any fault; pass `ttl_ms` on to the system"
             }
             Self::InDoubt => {
-                "a long hold was lost, but there was no time to see whether the adapter passes `ttl_ms` on"
+                "a long hold was lost, but the run could not find out whether the adapter passes `ttl_ms` on"
             }
         })
     }
@@ -70,8 +71,9 @@ struct State {
 struct Hold {
     client: usize,
     grant: Grant,
-    asked: Instant,
-    is_of_adapter: bool,
+    ttl_ms: u64,
+    /// Whether the system is known to have got the TTL.
+    is_ttl_certain: bool,
     is_after_faults: bool,
     /// The nodes that have answered another client's request for the lock, and when.
     contended: BTreeSet<(Epoch, usize)>,
@@ -102,7 +104,10 @@ impl Hold {
 
 impl LongHolds {
     pub(crate) fn is_waiting_for_control(&self) -> bool {
-        matches!(self.0.lock().control, Control::Needed(_) | Control::Running)
+        match self.0.lock().control {
+            Control::Needed(age) => age < LONGEST_CONTROL,
+            control => control == Control::Running,
+        }
     }
 
     pub(crate) fn conclude(&self) -> LongHoldsOutcome {
@@ -116,11 +121,14 @@ impl LongHolds {
     }
 
     fn note_loss(&self, hold: &Hold) {
-        let (mut state, age) = (self.0.lock(), hold.asked.elapsed());
-        // No adapter may end a lease sooner, whatever it does with the TTL.
-        let is_certain = age < Duration::from_nanos(shortest_life_ns(Some(TTL_MS)));
+        if hold.grant.may_have_expired(hold.ttl_ms) {
+            return;
+        }
+        let (mut state, age) = (self.0.lock(), hold.grant.asked.elapsed());
+        // Every adapter must keep a lease for the usual TTL.
+        let is_certain = hold.is_ttl_certain || !hold.grant.may_have_expired(TTL_MS);
         state.control = match state.control {
-            _ if is_certain || !hold.is_of_adapter => Control::Passed,
+            _ if is_certain => Control::Passed,
             Control::Passed | Control::Failed => state.control,
             _ if hold.is_after_faults => Control::Failed,
             Control::NotNeeded => Control::Needed(age),
@@ -129,14 +137,16 @@ impl LongHolds {
         };
     }
 
-    /// Returns how long the control must hold its lock, if this client is to run it.
+    /// Returns the age of the lost hold, if this client is to run the control. A shorter control would prove nothing.
     fn begin_control(&self) -> Option<Duration> {
         let mut state = self.0.lock();
-        let Control::Needed(age) = state.control else {
-            return None;
-        };
-        state.control = Control::Running;
-        Some(LONGEST_CONTROL.min(2 * age))
+        match state.control {
+            Control::Needed(age) if age < LONGEST_CONTROL => {
+                state.control = Control::Running;
+                Some(age)
+            }
+            _ => None,
+        }
     }
 
     fn list(&self, is_wanted: impl Fn(&Hold) -> bool) -> Vec<Hold> {
@@ -170,8 +180,9 @@ pub(super) async fn long_holds(client: &mut Client) {
     client.release(&grant).await;
     read_newest_hold(client).await;
     for hold in shared.long_holds.list(|hold| hold.client != me) {
-        if client.node() == node && !hold.contended.contains(&(epoch, node)) {
-            contend(client, hold.lock(), epoch).await;
+        let is_open = !hold.contended.contains(&(epoch, node));
+        if client.should_stop() || is_open && !contend(client, hold.lock(), epoch).await {
+            return;
         }
     }
     let has_room = shared.long_holds.list(|hold| hold.client == me).len() <= HOLDS_OF_CLIENT;
@@ -180,15 +191,15 @@ pub(super) async fn long_holds(client: &mut Client) {
     }
     release_contended_holds(client).await;
     if shared.is_healed()
-        && let Some(duration) = shared.long_holds.begin_control()
+        && let Some(age) = shared.long_holds.begin_control()
     {
-        let is_kept = run_control(client, duration).await;
+        let is_kept = run_control(client, LONGEST_CONTROL.min(age + age / 2)).await;
         let control = &mut shared.long_holds.0.lock().control;
         *control = match (is_kept, *control) {
             (_, decided @ (Control::Passed | Control::Failed)) => decided,
             (Some(false), _) => Control::Failed,
             (Some(true), _) => Control::Passed,
-            (None, _) => Control::Needed(duration / 2),
+            (None, _) => Control::Needed(age),
         };
     }
 }
@@ -212,23 +223,26 @@ async fn ask(client: &mut Client, lock: &str, ttl_ms: u64) -> Acquired {
     acquired.await
 }
 
-async fn contend(client: &mut Client, lock: &str, epoch: Epoch) {
+/// Returns whether the node has answered, and the client is still there.
+async fn contend(client: &mut Client, lock: &str, epoch: Epoch) -> bool {
     let (shared, node) = (client.shared.clone(), client.node());
     let acquired = try_lock(client, lock).await;
+    if matches!(acquired, Acquired::Pending) || client.node() != node {
+        return false;
+    }
     // The holder may have begun to release it.
     let Some(hold) = shared.long_holds.list(|hold| hold.lock() == lock).pop() else {
-        return;
+        return true;
     };
-    match acquired {
-        Acquired::Pending => return,
-        Acquired::Granted(_) => shared.long_holds.note_loss(&hold),
-        Acquired::Failed | Acquired::Done => {}
+    if let Acquired::Granted(_) = acquired {
+        shared.long_holds.note_loss(&hold);
     }
     for hold in &mut shared.long_holds.0.lock().holds {
         if hold.lock() == lock {
             hold.contended.insert((epoch, node));
         }
     }
+    true
 }
 
 async fn take_hold(client: &mut Client) -> Option<Hold> {
@@ -240,20 +254,21 @@ async fn take_hold(client: &mut Client) -> Option<Hold> {
         LOCKS + SLOTS * shared.unique_value().unsigned_abs()
     );
     for ttl_ms in LONG_TTLS_MS {
-        let (asked, is_after_faults) = (Instant::now(), shared.is_healed());
+        let is_after_faults = shared.is_healed();
         match ask(client, &lock, ttl_ms).await {
             Acquired::Granted(grant) => {
-                shared.long_holds.0.lock().has_granted = true;
+                let real_ms = grant.ttl_ms.unwrap_or(ttl_ms);
+                shared.long_holds.0.lock().has_granted |= real_ms > TTL_MS;
                 return Some(Hold {
                     client: me,
                     grant,
-                    asked,
-                    is_of_adapter: client.is_adapter(),
+                    ttl_ms: real_ms,
+                    is_ttl_certain: real_ms != ttl_ms || !client.is_adapter(),
                     is_after_faults,
                     contended: BTreeSet::new(),
                 });
             }
-            Acquired::Failed | Acquired::Done => {}
+            Acquired::Held | Acquired::Failed | Acquired::Done => {}
             Acquired::Pending => break,
         }
     }
@@ -273,7 +288,7 @@ async fn release_contended_holds(client: &mut Client) {
             shared.members().len()
         };
         let epoch = shared.coverage.lock().epoch();
-        if hold.count_nodes(epoch) >= needed {
+        if hold.count_nodes(epoch) >= needed && !client.should_stop() {
             release(client, &hold).await;
             is_too_many = false;
         }
@@ -283,40 +298,41 @@ async fn release_contended_holds(client: &mut Client) {
 /// Call this at the end of a run, so that a cluster that goes on running keeps no locks.
 pub(super) async fn release_all(client: &mut Client) {
     let (shared, me) = (client.shared.clone(), client.number);
+    let began = Instant::now();
     for hold in shared.long_holds.list(|hold| hold.client == me) {
-        if !release(client, &hold).await {
+        if began.elapsed() > LAST_RELEASES || release(client, &hold).await.kind == EventKind::Fail {
             return;
         }
     }
 }
 
-/// Returns whether the release has succeeded.
-async fn release(client: &mut Client, hold: &Hold) -> bool {
+async fn release(client: &mut Client, hold: &Hold) -> Completion {
     let shared = client.shared.clone();
     let is_other = |other: &Hold| other.lock() != hold.lock();
     shared.long_holds.0.lock().holds.retain(is_other);
-    let grant = &hold.grant;
-    let answer = client.send(&grant.lease.release(&grant.locks)).await;
+    let answer = client.release_once(&hold.grant).await;
     if answer.value.field("was_held") == Some(&Value::Bool(false))
         || answer.code().is_some_and(|code| NOT_HELD.contains(&code))
     {
         shared.long_holds.note_loss(hold);
     }
-    answer.kind == EventKind::Ok
+    answer
 }
 
-/// Returns whether a new hold lasts for `duration`, or `None` if a request fails or the run ends.
+/// Returns whether a new hold lasts for `duration`, or `None` if the answers do not tell or the run ends.
 async fn run_control(client: &mut Client, duration: Duration) -> Option<bool> {
     let hold = take_hold(client).await?;
-    while hold.asked.elapsed() < duration && !client.should_stop() {
+    let duration = duration.min(Duration::from_millis(hold.ttl_ms).mul_f64(0.9));
+    while hold.grant.asked.elapsed() < duration && !client.should_stop() {
         client.pause(100, 100).await;
     }
-    let is_over = hold.asked.elapsed() >= duration;
+    let is_over = hold.grant.asked.elapsed() >= duration;
     let acquired = try_lock(client, hold.lock()).await;
-    release(client, &hold).await;
+    let released = release(client, &hold).await;
+    let was_held = released.value.field("was_held") == Some(&Value::Bool(true));
     match acquired {
         Acquired::Granted(_) => Some(false),
-        Acquired::Failed if is_over => Some(true),
-        _ => None,
+        Acquired::Held if is_over => Some(true),
+        _ => (is_over && was_held).then_some(true),
     }
 }

@@ -37,7 +37,7 @@ async fn try_run(client: &mut Client, lock: &str, run: &str) -> bool {
     let token = match acquired.await {
         Acquired::Granted(grant) => grant.locks[0].1,
         Acquired::Done => return true,
-        Acquired::Failed => return false,
+        Acquired::Held | Acquired::Failed => return false,
         Acquired::Pending => {
             client
                 .cancel_sometimes(Some(lock), &lease, &request_id)

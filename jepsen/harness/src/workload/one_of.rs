@@ -26,7 +26,7 @@ pub(super) async fn use_pool(client: &mut Client) {
         let acquired = client.try_acquire(&locks, &lease, wait_ms, &request_id, more);
         match acquired.await {
             Acquired::Granted(grant) => held = Some(grant),
-            Acquired::Failed | Acquired::Done => break,
+            Acquired::Held | Acquired::Failed | Acquired::Done => break,
             Acquired::Pending => {}
         }
         // Sometimes ask again as if the grant was lost on its way. The repeat must get the same lock.

@@ -13,7 +13,7 @@ use super::Workload;
 use super::client::{Client, Grant};
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::palisade::Patience;
-use crate::system::{Lease, LockRequest, held_locks};
+use crate::system::{Lease, LockRequest};
 
 /// The longest TTL of any workload. It outlasts most faults, so a holder still counts on its lock when they end.
 pub(crate) const LONG_TTL_MS: u64 = 4_000;
@@ -109,7 +109,8 @@ async fn acquire(
             ("wait_ms", number(WAIT_MS)),
         ]
     };
-    let until = Instant::now() + REPEAT_FOR;
+    let began = Instant::now();
+    let until = began + REPEAT_FOR;
     loop {
         let request = match &ids {
             Some((lease, request_id)) => Invocation {
@@ -125,10 +126,12 @@ async fn acquire(
         let (lease, request_id) = ids.as_ref()?;
         let still_waits = answer.value.field("granted") == Some(&Value::Bool(false));
         if answer.kind == EventKind::Ok && !still_waits {
-            return Some(Grant {
-                lease: lease.clone(),
-                locks: held_locks(&locks, &answer.value),
-            });
+            return Some(Grant::new(
+                lease.clone(),
+                &locks,
+                began.into_std(),
+                &answer.value,
+            ));
         }
         if answer.kind == EventKind::Fail && !is_temporary(&answer) {
             return None;

@@ -30,8 +30,7 @@ def node(spec):
     It serves clients at `listen` and other nodes at `listen_peer`. It must advertise its address in `peers`, so that
     the others dial it there, where the harness breaks the network. `data` is its folder, which may not exist yet.
 
-    `exec` replaces this process by the server. Otherwise faults would not reach the server, and its connections to
-    `peers` would be closed.
+    `exec` replaces this process by the server. Otherwise the server's connections to `peers` would be closed.
     """
     server = pathlib.Path(__file__).resolve().with_name("kv_server.py")
     command = [sys.executable, str(server), spec["data"], spec["listen"], spec["listen_peer"]]

@@ -64,6 +64,6 @@ mod real_time {
     #[ignore = "real time: `make campaigns` runs it"]
     fn run_gives_a_slow_system_fewer_faults() {
         let run = begin("none", "20", "--time 40s").finish();
-        run.must_end(0, "these faults need a longer --time");
+        run.must_end(0, "checks passed under");
     }
 }
