@@ -88,7 +88,7 @@ mod real_time {
     use super::*;
 
     const ON_DATA: &str = "register cas-register set list counter queue bank transactions";
-    const ON_LOCKS: &str = "lock long-holds late-holders fenced-counter lease-churn election";
+    const ON_LOCKS: &str = "lock fenced-counter lease-churn election";
     /// The workloads that only Palisade offers, as far as they work with `--endpoints`.
     const OF_PALISADE: &str =
         "read-write semaphore several-locks blind-retries failover long-waits";
@@ -127,7 +127,9 @@ mod real_time {
     #[test]
     #[ignore = "real time: `make campaigns` runs it"]
     fn workloads_accept_a_correct_system() {
-        assert_of_all("nothing", (0, "passed without faults"));
+        let valid = (0, "passed without faults");
+        assert_of_all("nothing", valid);
+        assert_of_adapter("nothing", "long-holds late-holders", valid);
     }
 
     #[test]
