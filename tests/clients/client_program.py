@@ -25,6 +25,7 @@ class Program:
             shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
             text=True, cwd=ROOT, env={**inherited, **variables}, start_new_session=True,
         )  # fmt: skip
+        self.log = ""
 
     def ask(self, function: str, **fields: Any) -> dict[str, Any]:
         self.send(function, **fields)
@@ -71,4 +72,6 @@ class Program:
 
     def close(self) -> str:
         """Closes the program's input and waits for its end. Returns what it wrote to standard error."""
-        return self.process.communicate()[1]
+        if self.process.returncode is None:
+            self.log = self.process.communicate()[1]
+        return self.log

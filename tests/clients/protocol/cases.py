@@ -6,6 +6,7 @@ from __future__ import annotations
 import itertools
 import tempfile
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -30,9 +31,9 @@ class User:
     def __init__(self, program: Program, nodes: Nodes) -> None:
         self.program, self.nodes = program, nodes
 
-    def open(self, script: Script, **options: Any) -> None:
+    def open(self, script: Script, **options: Any) -> Json:
         self.nodes.script = script
-        self.ok("open", **{"endpoints": ",".join(self.nodes.urls), "request_timeout_ms": 50_000, **options})
+        return self.ok("open", **{"endpoints": ",".join(self.nodes.urls), "request_timeout_ms": 50_000, **options})
 
     def ok(self, function: str, **fields: Any) -> Json:
         answer = self.program.ask(function, **fields)
@@ -55,6 +56,10 @@ class User:
     def take(self, count: int, ttl_ms: int) -> None:
         answer = self.ok("take", count=count, prefix="many/", ttl_ms=ttl_ms)
         assert answer["errors"] == 0, answer
+
+    def node_of_a_read(self) -> int:
+        self.ok("fence", name="a", token=7)
+        return self.nodes.to("/v1/fence")[-1].node
 
     def wait_for_loss(self) -> str:
         eventually("the lock is lost", lambda: self.program.ask("check").get("error") == "lost")
@@ -138,6 +143,60 @@ def slow_cluster_gets_a_long_attempt_at_a_node_that_has_answered(user: User) -> 
     number, node = next((number, node) for number, (node, ms) in enumerate(attempts) if ms >= 2_000)
     assert node in slow_nodes, f"the long attempt went to the silent node: {attempts}"
     assert number < 6, f"two rounds have failed before it: {attempts}"
+
+
+@case(nodes=3)
+def calls_move_to_each_new_leader(user: User) -> None:
+    user.open(healthy)
+    first = user.node_of_a_read()
+    for leader in ((first + 2) % 3, (first + 1) % 3):
+        user.nodes.leader = leader
+        eventually("the leader gets the calls", lambda: {user.node_of_a_read() for _ in range(5)} == {user.nodes.leader})
+    user.nodes.script = lambda request, answer: DROP if request.node == user.nodes.leader else None
+    assert user.node_of_a_read() != user.nodes.leader
+
+
+@case(nodes=3)
+def leader_that_the_client_cannot_reach_gets_no_call(user: User) -> None:
+    user.open(healthy)
+    user.nodes.silent_node = user.nodes.leader = leader = (user.node_of_a_read() + 2) % 3
+    began = time.monotonic()
+
+    def count_checks() -> int:
+        user.node_of_a_read()
+        return sum(check.node == leader for check in user.nodes.health_checks)
+
+    eventually("the client has looked for the leader three times", lambda: count_checks() >= 3)
+    assert time.monotonic() - began >= 1, "the client looks for the leader too often"
+    # On a busy machine, calls can time out at both other nodes.
+    assert sum(it.node == leader for it in user.nodes.requests) < len(user.nodes.requests) / 10
+
+
+@case(nodes=3)
+def short_program_does_not_look_for_the_leader(user: User) -> None:
+    user.nodes.leader = 3
+    user.open(healthy)
+    user.hold()
+    user.ok("unlock")
+    user.program.close()
+    is_repeated = len(user.nodes.requests) > 2
+    assert is_repeated or not user.nodes.health_checks, user.nodes.health_checks
+
+
+@case()
+def connection_of_an_abandoned_request_is_reset(user: User) -> None:
+    """After an ordinary close, the kernel still sends the request again if its packet was lost."""
+    expected = "closed" if user.open(at_first((UPDATE,), reply(HANG))).get("cannot_reset") else "reset"
+    user.hold()
+    user.ok("set_value", value="old")
+    assert eventually("the client gives up", lambda: user.nodes.to(UPDATE)[0].end) == expected
+    user.ok("unlock")
+    user.nodes.script = always(ACQUIRE, reply(HANG))
+    before = len(user.nodes.to(ACQUIRE))
+    user.program.send("lock", name="b", ttl_ms=LONG_TTL_MS)
+    waiting = eventually("the request waits", lambda: user.nodes.to(ACQUIRE)[before:])[0]
+    user.program.send("cancel")
+    assert eventually("the client cancels", lambda: waiting.end) == expected
 
 
 @case(nodes=2)

@@ -26,6 +26,8 @@ class Request:
     """The JSON of a POST, or the query of a GET."""
     timeout_ms: int
     authorization: str | None
+    end: str | None = None
+    """How the client has given up an unanswered request: "closed" or "reset"."""
 
 
 @dataclass
@@ -111,11 +113,15 @@ class Nodes:
         """What the script has raised."""
         self.cluster = HealthyCluster()
         self.requests: list[Request] = []
+        self.leader: int | None = None
+        """The node that responses name as the leader. Without one, they are those of nodes before 0.4.0."""
+        self.silent_node: int | None = None
+        """The node that answers nothing, not even health checks."""
+        self.health_checks: list[Request] = []
         self.connections = itertools.count()
         self.first_known_connection = 0
         self.forgotten_requests: list[Request] = []
         self.mutex = threading.Lock()
-        self.has_ended = threading.Event()
         self.servers = [Server(self, number) for number in range(count)]
         self.urls = [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
 
@@ -132,18 +138,18 @@ class Nodes:
                 self.forgotten_requests.append(request)
             return HANG
         if request.path in HEALTH_CHECKS:
-            return Answer()
+            self.health_checks.append(request)
+            return HANG if request.node == self.silent_node else Answer()
         try:
             with self.mutex:
                 self.requests.append(request)
                 healthy = self.cluster.answer(request.path, request.body)
-            return self.script(request, healthy) or Answer(healthy)
+            return HANG if request.node == self.silent_node else self.script(request, healthy) or Answer(healthy)
         except Exception as error:
             self.errors.append(error)
             return DROP
 
     def close(self) -> None:
-        self.has_ended.set()
         for server in self.servers:
             server.shutdown()
             server.server_close()
@@ -184,7 +190,7 @@ class Handler(BaseHTTPRequestHandler):
         request = Request(self.server.number, self.number, path, body, timeout_ms, self.headers["authorization"])
         answer = nodes.answer(request)
         if answer is HANG:
-            nodes.has_ended.wait()
+            request.end = self.wait_for_end()
         if answer is HANG or answer is DROP:
             self.close_connection = True
             return
@@ -194,8 +200,17 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(answer.status)
         self.send_header("content-type", "application/json" if answer.status < 400 else "application/problem+json")
         self.send_header("content-length", str(len(text)))
+        if nodes.leader is not None:
+            self.send_header("palisade-leader", "self" if nodes.leader == request.node else f"{nodes.leader:016x}")
         self.end_headers()
         self.wfile.write(text)
+
+    def wait_for_end(self) -> str:
+        try:
+            self.rfile.read()
+        except ConnectionResetError:
+            return "reset"
+        return "closed"
 
     def log_message(self, *_: object) -> None:
         pass
