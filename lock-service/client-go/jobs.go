@@ -82,24 +82,8 @@ func (c *Client) doJob(ctx context.Context, name, run string, work Work, options
 	if err != nil {
 		return false, err
 	}
-	defer func() {
-		// After a report, Unlock only ends the lease, and its ErrLost says nothing about the work.
-		if err := lock.Unlock(ctx); err != nil && !errors.Is(err, ErrLost) {
-			c.log(name, ": ", err)
-		}
-	}()
-	workErr := work(lock.Context(), lock)
-	err = lock.finish(ctx, workErr)
-	var lost *Error
-	switch {
-	case workErr == nil:
-		return true, err
-	case errors.Is(err, ErrLost) && errors.As(err, &lost):
-		return true, &Error{kind: ErrLost, detail: lost.detail, cause: workErr}
-	case err != nil:
-		c.log(err)
-	}
-	return true, workErr
+	_, err = lock.run(ctx, work)
+	return true, err
 }
 
 // checkJob returns an error if the options do not fit a job, or need one.

@@ -15,28 +15,40 @@ type Work func(ctx context.Context, lock *Lock) error
 // lost, WithLock returns an error that matches ErrLost, even if the work returned nil. In that case, somebody else may
 // have held the lock during the work.
 func (c *Client) WithLock(ctx context.Context, name string, work Work, options ...Option) (err error) {
-	_, err = c.withLock(ctx, name, work, options)
+	lock, err := c.Lock(ctx, name, options...)
+	if err != nil {
+		return err
+	}
+	_, err = lock.run(ctx, work)
 	return err
 }
 
-// withLock is like WithLock, but also reports whether this lock was lost. ErrLost alone does not show this, because the
-// work may have acquired and lost another lock.
-func (c *Client) withLock(ctx context.Context, name string, work Work, options []Option) (isLost bool, err error) {
-	lock, err := c.Lock(ctx, name, options...)
-	if err != nil {
-		return false, err
-	}
+// run does the work, reports its result if it is a job, and releases the lock. isLost says whether this lock was lost.
+// ErrLost alone does not show this, because the work may have acquired and lost another lock.
+func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
+	c, isJob := l.handle.lease.client, l.handle.lease.order.isJob
+	var endErr error
 	defer func() {
-		unlockErr := lock.Unlock(ctx)
-		var lost *Error
-		if errors.Is(unlockErr, ErrLost) && errors.As(unlockErr, &lost) {
-			isLost, err = true, &Error{kind: ErrLost, detail: lost.detail, cause: err}
-		} else if unlockErr != nil {
+		if unlockErr := l.Unlock(ctx); unlockErr != nil && !errors.Is(unlockErr, ErrLost) {
 			// Only log the error. The work is done, and the caller must not repeat it because the release failed.
-			c.log(name, ": ", unlockErr)
+			c.log(l.first, ": ", unlockErr)
+		} else if !isJob { // After a report, Unlock only ends the lease, and its ErrLost says nothing about the work.
+			endErr = unlockErr
+		}
+		var lost *Error
+		switch {
+		case errors.Is(endErr, ErrLost) && errors.As(endErr, &lost):
+			isLost, err = true, &Error{kind: ErrLost, detail: lost.detail, cause: err}
+		case err == nil:
+			err = endErr
+		case endErr != nil:
+			c.log(endErr)
 		}
 	}()
-	return false, work(lock.Context(), lock)
+	if err = work(l.Context(), l); isJob {
+		endErr = l.finish(ctx, err)
+	}
+	return false, err
 }
 
 // Lead waits until this process is the leader, and then calls work. If the process loses the leadership, Lead waits and
@@ -62,8 +74,11 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 		go f.follow(following)
 	}
 	for {
-		isLost, err := c.withLock(ctx, name, work, options)
-		if !isLost {
+		lock, err := c.Lock(ctx, name, options...)
+		if err != nil {
+			return err
+		}
+		if isLost, err := lock.run(ctx, work); !isLost {
 			return err
 		}
 		if ctx.Err() != nil {
