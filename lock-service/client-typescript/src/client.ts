@@ -1,4 +1,5 @@
 import os from "node:os";
+import { types } from "node:util";
 
 import { acquire, heldByCaller } from "./acquire.js";
 import { timers } from "./clock.js";
@@ -6,7 +7,7 @@ import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
 import { LockLostError, RefusedError } from "./errors.js";
 import { createNodes } from "./gateway.js";
-import { dueField, endJob, runFields, type Failure } from "./jobs.js";
+import { checkEnded, dueField, endJob, runFields, type Failure } from "./jobs.js";
 import type { Json } from "./json.js";
 import type { Attempt, ConnectionOptions, History, Holder, LockEvent, Observer, OnceResult } from "./types.js";
 import { smallestTtl } from "./lease.js";
@@ -87,7 +88,10 @@ export interface LeadOptions extends LockOptions {
 
 /** The options of `record`. All times are in milliseconds. */
 export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "limit"> {
-  /** Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. */
+  /**
+   * Aborts the wait, but not the work. Work that returns has succeeded. Work that stops by throwing this signal's
+   * `reason`, or an error with that `cause`, is unfinished.
+   */
   readonly signal?: AbortSignal | undefined;
   /**
    * When the job's next success is due, if this call succeeds: the next scheduled start, plus the time that the job may
@@ -186,7 +190,7 @@ export class Client {
     ...rest: [(lock: Lock) => T] | [LockOptions, (lock: Lock) => T]
   ): Promise<Awaited<T>> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
-    if (typeof work !== "function") throw new TypeError("withLock needs a function that does the work");
+    checkWork(work, "withLock needs a function that does the work");
     return this.runAndRelease(await this.lock(names, options), work);
   }
 
@@ -206,7 +210,7 @@ export class Client {
     ...rest: [RunWork<T>] | [OnceOptions, RunWork<T>]
   ): Promise<OnceResult<Awaited<T>>> {
     const [all, work] = rest.length === 1 ? [{} as OnceOptions, rest[0]] : rest;
-    if (typeof work !== "function") throw new TypeError("once needs a lock, a run, and a function that does the work");
+    checkWork(work, "once needs a lock, a run, and a function that does the work");
     rejectUnknownOptions(all, [...LOCK_OPTIONS, "nextDue", "maxAttempts", "retryFailed"]);
     const { nextDue, maxAttempts, retryFailed, ...options } = all;
     const job = { ...runFields(run, maxAttempts, retryFailed), ...dueField(nextDue) };
@@ -217,8 +221,7 @@ export class Client {
       if (error instanceof RefusedError && error.code === "run_done") return { ran: false };
       throw error;
     }
-    const end = endJob.bind(undefined, lock, options.signal);
-    return { ran: true, value: await this.runAndRelease(lock, () => work(lock, lock.attempt as Attempt), end) };
+    return { ran: true, value: await this.runJob(lock, options.signal, () => work(lock, lock.attempt as Attempt)) };
   }
 
   /** Like `once` without a run: every call runs `work`, and the cluster records the hold and its result. */
@@ -226,17 +229,21 @@ export class Client {
   record<T>(name: string, options: JobOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
   async record<T>(name: string, ...rest: [(lock: Lock) => T] | [JobOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
     const [all, work] = rest.length === 1 ? [{} as JobOptions, rest[0]] : rest;
-    if (typeof work !== "function") throw new TypeError("record needs a function that does the work");
+    checkWork(work, "record needs a function that does the work");
     rejectUnknownOptions(all, [...LOCK_OPTIONS, "nextDue"]);
     const { nextDue, ...options } = all;
     const lock = await this.checkAndAcquire(name, options, { job: dueField(nextDue) });
-    return this.runAndRelease(lock, work, endJob.bind(undefined, lock, options.signal));
+    return this.runJob(lock, options.signal, work);
   }
 
   /** Returns the holds that `once` and `record` have recorded. With `run`, returns only its attempts, and its state. */
   async history(name: string, run?: string): Promise<History> {
     const query = new URLSearchParams({ lock: name, ...(run === undefined ? {} : { run }) });
     return (await this.cluster.call(`/v1/history?${query.toString()}`, undefined)) as unknown as History;
+  }
+
+  private runJob<T>(lock: Lock, signal: AbortSignal | undefined, work: (lock: Lock) => T): Promise<Awaited<T>> {
+    return this.runAndRelease(lock, () => checkEnded(work(lock)), endJob.bind(undefined, lock, signal));
   }
 
   private async runAndRelease<T>(
@@ -341,6 +348,7 @@ export class Client {
   ): Promise<Awaited<T>> {
     if (hasOneOf(name)) throw new TypeError("`lead` cannot use `oneOf`: each of its locks would have a leader");
     const [{ onLeader, ...options }, work] = rest.length === 1 ? [{} as LeadOptions, rest[0]] : rest;
+    checkWork(work, "lead needs a function that does the work");
     const ownLeaseIds = new Set<string>();
     const end = new AbortController();
     if (onLeader) void reportLeaders(this.cluster, name, ownLeaseIds, onLeader, end.signal);
@@ -401,6 +409,11 @@ export class Client {
   close(): Promise<void> {
     return this.cluster.close();
   }
+}
+
+function checkWork(work: unknown, message: string): void {
+  if (typeof work !== "function") throw new TypeError(message);
+  if (types.isGeneratorFunction(work)) throw new TypeError(`${message}: a generator would run after the release`);
 }
 
 function rejectUnknownOptions(options: object, known: readonly string[]): void {

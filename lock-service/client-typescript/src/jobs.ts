@@ -1,5 +1,6 @@
 /** Jobs are holds that the cluster records, together with the result of their work. */
 
+import { ChildProcess } from "node:child_process";
 import { types } from "node:util";
 
 import { LockLostError } from "./errors.js";
@@ -32,11 +33,8 @@ export function dueField(nextDue: unknown): Json {
 
 /** Reports the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */
 export async function endJob(lock: Lock, signal: AbortSignal | undefined, failure: Failure | undefined): Promise<void> {
-  // Work that was told to stop may be incomplete, even if it has returned.
-  if (signal?.aborted) {
-    await lock.release();
-    throw signal.reason;
-  }
+  // The run has not failed if the program has stopped its work. Another process may take over.
+  if (failure && isAbortOf(signal, failure.error)) return lock.release();
   try {
     await lock.finish(failure ? { result: "failed", message: typeOf(failure.error) } : { result: "succeeded" });
   } catch (error) {
@@ -45,6 +43,26 @@ export async function endJob(lock: Lock, signal: AbortSignal | undefined, failur
     if (isHidden) warn(`${lock.name}: the failure of the job may not be recorded: ${String(error)}`);
     throw error;
   }
+}
+
+/** Whether the error is what `fetch`, or a function of Node.js, throws because `signal` is aborted. */
+function isAbortOf(signal: AbortSignal | undefined, error: unknown): boolean {
+  return signal?.aborted === true && (error === signal.reason || (error as Error | undefined)?.cause === signal.reason);
+}
+
+/** Returns what the work of a job has returned, but throws if that shows that the work has not succeeded yet. */
+export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
+  const value = await returned;
+  const misuse = (what: string): TypeError => new TypeError(`the work has returned ${what}; it must await its end`);
+  if (types.isGeneratorObject(value)) throw misuse("a generator");
+  if (value instanceof ChildProcess && value.exitCode !== 0) throw misuse("a child process that has not succeeded");
+  if (Array.isArray(value)) {
+    // In a race, a promise that has settled wins against a later entry.
+    const pending = Symbol();
+    const results = await Promise.all(value.filter(types.isPromise).map((each) => Promise.race([each, pending])));
+    if (results.includes(pending)) throw misuse("a list of promises");
+  }
+  return value;
 }
 
 /** Others can read the history, so it does not get the error's message, which may contain secrets. */

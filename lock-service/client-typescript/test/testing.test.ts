@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import os from "node:os";
@@ -112,19 +113,76 @@ onBoth("a waiter takes over a run whose holder has lost the lock", async (cluste
   assert.deepEqual(await waiter, { ran: true, value: { number: 2, previous: "unfinished" } });
 });
 
+onBoth("a signal that is aborted during the work does not change its result", async (_, client) => {
+  const endings = { succeeded: () => "done", failed: () => Promise.reject(new RangeError()) };
+  for (const [result, end] of Object.entries(endings)) {
+    const calls: ((options: { signal: AbortSignal }, work: () => unknown) => Promise<unknown>)[] = [
+      (options, work) => client.once("late", result, options, work),
+      (options, work) => client.record("late", options, work),
+    ];
+    for (const call of calls) {
+      const waiting = new AbortController();
+      const job = call({ signal: waiting.signal }, () => {
+        waiting.abort();
+        return end();
+      });
+      await (result === "failed" ? assert.rejects(job, RangeError) : job);
+      assert.equal((await client.history("late")).holds[0]?.result, result);
+    }
+  }
+});
+
+onBoth("a generator function is refused before it gets a lock", async (cluster, client) => {
+  await cluster.hold("generator");
+  const options = { timeout: 0 };
+  const works: (() => unknown)[] = [
+    function* () {
+      yield never();
+    },
+    async function* () {
+      yield await Promise.resolve(never());
+    },
+  ];
+  for (const work of works) {
+    await assert.rejects(client.withLock("generator", options, work), TypeError);
+    await assert.rejects(client.lead("generator", options, work), TypeError);
+    await assert.rejects(client.once("generator", "v1", options, work), TypeError);
+    await assert.rejects(client.record("generator", options, work), TypeError);
+  }
+});
+
+onBoth("work that returns before it has succeeded is no success", async (_, client) => {
+  async function* generate(): AsyncGenerator {
+    yield await Promise.resolve(never());
+  }
+  const cases: [() => unknown, ErrorConstructor][] = [
+    [() => generate(), TypeError],
+    [() => [Promise.resolve(), new Promise(() => undefined)], TypeError],
+    [() => [Promise.resolve(), Promise.reject(new RangeError())], RangeError],
+    [() => spawn(process.execPath, ["--version"]), TypeError],
+  ];
+  for (const [number, [work, error]] of cases.entries()) {
+    await assert.rejects(client.once("early", `v${number}`, work), error);
+    await assert.rejects(client.record("early", work), error);
+  }
+  assert.equal((await client.history("early")).last_success, undefined);
+  await client.record("early", () => [Promise.resolve(), "done"]);
+});
+
 onBoth("work that may be incomplete reports no result", async (cluster, client) => {
-  const [stopping, failing] = [new AbortController(), new AbortController()];
-  const [reason, error] = [new Error("the program stops"), new Error("the work was stopped")];
   const options = { maxAttempts: 4 };
-  const returns = client.once("stopped", "v1", { ...options, signal: stopping.signal }, () => {
-    stopping.abort(reason);
-  });
-  await assert.rejects(returns, reason);
-  const throws = client.once("stopped", "v1", { ...options, signal: failing.signal }, () => {
-    failing.abort();
-    throw error;
-  });
-  await assert.rejects(throws, error);
+  const stops = [
+    (signal: AbortSignal) => Promise.reject(signal.reason as Error),
+    (signal: AbortSignal) => sleep(TEST_TIMEOUT, undefined, { signal }),
+  ];
+  for (const stop of stops) {
+    const stopping = new AbortController();
+    const stopped = client.once("stopped", "v1", { ...options, signal: stopping.signal }, () => {
+      stopping.abort();
+      return stop(stopping.signal);
+    });
+    await assert.rejects(stopped, { name: "AbortError" });
+  }
   await assert.rejects(
     client.once("stopped", "v1", options, (lock) => lock.release()),
     LockLostError,
