@@ -14,6 +14,7 @@ import random
 from typing import Callable
 
 from ._background import CHECK_INTERVAL, now, warn
+from ._cluster import Cluster
 from ._errors import LockHeld, Refused, RunFailed, Stopped, Unavailable
 from ._lease import Lease
 from ._renewal import Renewal
@@ -36,8 +37,8 @@ class Acquisition:
     Pass each answer to `record`, and each error to `record_error`. Any method raises the error that ends the wait.
     """
 
-    def __init__(self, lease: Lease) -> None:
-        self._lease, self._options, self._nodes = lease, lease.options, lease.cluster.nodes
+    def __init__(self, lease: Lease, cluster: Cluster) -> None:
+        self._lease, self._options, self._nodes, self._local = lease, lease.options, cluster.nodes, cluster.local
         self._until = math.inf if self._options.timeout is None else now() + self._options.timeout
         self._lease_fields = {"ttl_ms": math.ceil(self._options.ttl * 1000), "owner": self._options.owner}
         self.is_done = self.must_end_lease = False
@@ -51,7 +52,7 @@ class Acquisition:
         # Confirms a grant whose reply may be old.
         self._renewal: Renewal | None = None
         self._warn_at = now() + LONG_WAIT_FOR_ONESELF
-        lease.begin_wait()
+        lease.begin_wait(self._local.keeper, self._local.observations)
 
     def pause(self) -> float:
         """Returns how long to sleep before asking again, or 0 if the next request may be sent."""
@@ -182,7 +183,7 @@ class Acquisition:
 
     def _own_obstacle(self, is_own: Callable[[Lease, object], bool]) -> str | None:
         """Returns the name of a lock if the caller's own leases are enough to prevent the grant."""
-        leases = list(self._lease.cluster.local.keeper.leases.values())
+        leases = list(self._local.keeper.leases.values())
         held = [lock for other in leases if is_own(other, self._lease.caller) for lock in other.options.locks]
         blocked = []
         for lock in self._options.locks:

@@ -32,6 +32,8 @@ LONGEST_FORK_DELAY = 1.0
 # Has one item for each further warning that may be written at the same time. If no item is left, the log handlers are
 # stuck, and new warnings are dropped.
 _warning_slots = deque(range(100))
+# Has an item for each background job that `close` and the end of the process wait for.
+unfinished: set[object] = set()
 # The threads that `start` has started. The value says whether the thread will take long.
 _threads: dict[int, Callable[[], object]] = {}
 # The threads for which a fork has waited in vain.
@@ -221,6 +223,7 @@ def _begin_child() -> None:
     global _warning_slots
     _warning_slots = deque(range(100))
     _threads.clear()
+    unfinished.clear()
 
 
 if hasattr(os, "register_at_fork"):

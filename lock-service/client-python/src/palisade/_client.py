@@ -217,7 +217,8 @@ class BaseClient(Generic[L]):
             stop=stop,
             observer=self._observer,
         )
-        return self._lock_type(Lease(self._cluster, options), lost)
+        lease = Lease(options, self._cluster.local.keeper, self._cluster.nodes.timeout)
+        return self._lock_type(self._cluster, lease, lost)
 
     def _job_lock(self, name: str, work: object, job: Json, next_due: datetime | None, options: dict[str, Any]) -> L:
         """Creates a lock object whose hold is recorded. `job` has the fields of the request that name its run."""

@@ -16,9 +16,6 @@ from ._own_transport import OwnAsyncTransport, OwnTransport
 from ._tasks import Tasks
 from ._threads import Http, Threads, Turns
 
-# How many leases the background ends at the same time.
-PARALLEL_RELEASES = 16
-
 
 class Local:
     """The connections and threads of a client in one process. A forked child gets its own."""
@@ -29,7 +26,6 @@ class Local:
         # Background jobs have their own connections and need no turns, so that the program's calls cannot delay them.
         self.background = Threads(nodes, own or Connections())
         self.keeper = Keeper(nodes, self.background)
-        self.releases = Workers(PARALLEL_RELEASES)
         self.observations = Workers(1, functools.partial(call_in_thread_or_here, "palisade-observer"))
 
     def close(self) -> None:

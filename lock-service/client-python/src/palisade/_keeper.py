@@ -13,21 +13,21 @@ import functools
 import os
 import threading
 import time
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from ._attempt import PROBE, Attempt
-from ._background import CHECK_INTERVAL, log, now, start, start_or_call, wait_for_threads, warn
+from ._background import CHECK_INTERVAL, Workers, log, now, start, start_or_call, unfinished, wait_for_threads, warn
 from ._call import ATTEMPT
 from ._connections import close_idle_connections
-from ._errors import PalisadeError
+from ._errors import PalisadeError, Refused
+from ._lease import Lease, Ticket
 from ._nodes import NoAnswer, Node, Nodes
-from ._renewal import Renewal, Ticket, gather_batches
-from ._request import Request
+from ._renewal import Renewal, gather_batches
+from ._request import LEASE_IS_GONE, Request
 from ._threads import Threads
 
-if TYPE_CHECKING:
-    from ._lease import Lease
-
+# How many leases the background ends at the same time.
+PARALLEL_RELEASES = 16
 # How long `close`, or a process that ends, waits for the leases that are being freed.
 LONGEST_END = 3.0
 # How often the loop probes the nodes at which requests wait. It checks all leases at least as often, because nothing
@@ -47,8 +47,6 @@ class Pausable(Protocol):
 
 
 pausables: set[Pausable] = set()
-# Has an item for each background job that `close` and the end of the process wait for.
-unfinished: set[object] = set()
 # The keepers that have leases.
 _keepers: set[Keeper] = set()
 _is_paused = False
@@ -59,6 +57,7 @@ class Keeper:
 
     def __init__(self, nodes: Nodes, background: Threads) -> None:
         self._nodes, self._background = nodes, background
+        self._releases = Workers(PARALLEL_RELEASES)
         # By secret. Any thread may add or remove a lease. Each change is a single atomic operation.
         self.leases: dict[str, Lease] = {}
         # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
@@ -68,7 +67,7 @@ class Keeper:
         self._next_check = self._next_probe = 0.0
 
     def add(self, secret: str, lease: Lease) -> None:
-        """Watches a lease until it is removed from `leases`."""
+        """Watches a lease until it is removed."""
         global _is_paused
         self.leases[secret] = lease
         _keepers.add(self)
@@ -80,6 +79,14 @@ class Keeper:
             # While Python exits, it may start no thread. A lock then lasts until its first deadline. `warn` would need
             # a thread too.
             log.warning("%s, so %s will not be renewed", NO_THREAD, lease.options.names)
+
+    def remove(self, secret: str) -> None:
+        self.leases.pop(secret, None)
+
+    def end_later(self, secret: str, requests: list[Request]) -> None:
+        """Sends the requests that end a lease, in the background."""
+        unfinished.add(secret)
+        self._releases.submit(functools.partial(self._end, secret, requests))
 
     def resume(self) -> bool:
         """Starts the thread if it is needed. Returns False if that is impossible."""
@@ -140,6 +147,16 @@ class Keeper:
                 warn("a renewal has failed: %r", error)
             renewal.record_error(error)
 
+    def _end(self, secret: str, requests: list[Request]) -> None:
+        try:
+            for request in requests:
+                self._background.call(request)
+        except PalisadeError as error:
+            if not (isinstance(error, Refused) and error.code in LEASE_IS_GONE):
+                warn("a lock could not be released and becomes free after its TTL: %s", error)
+        finally:
+            unfinished.discard(secret)
+
     def _probe(self, node: Node) -> None:
         """Nothing else detects a hung node, whose connections stay open."""
         attempt = Attempt(self._nodes, node, Request(PROBE), {}, ATTEMPT)
@@ -189,7 +206,6 @@ def _begin_child() -> None:
     """Forgets the parent's leases in a forked child. Under gevent, the keepers' threads may live on in it."""
     while _keepers:
         _keepers.pop().leases.clear()
-    unfinished.clear()
     pausables.clear()
 
 

@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import math
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Callable
+from typing import Any, Callable, NamedTuple, Protocol
 
-from ._background import CHECK_INTERVAL, call_in_thread, now, warn
-from ._cluster import Cluster
+from ._background import CHECK_INTERVAL, Workers, call_in_thread, now, warn
 from ._connections import LONGEST_OVERTIME
 from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable
-from ._keeper import unfinished
 from ._observer import Observer, Reporter
-from ._renewal import Ticket
 from ._request import LEASE_IS_GONE, NOT_HELD, Json, Position, Request, position_of
 from ._statement import WithStatement
-from ._threads import Threads
 
 # How long a caller waits for a release, unless the client's timeout is shorter. After this time, the client keeps
 # trying in the background.
@@ -72,6 +67,29 @@ class Options:
         return {"one_of": [lock["name"] for lock in self.locks]} if self.is_one_of else {"locks": self.locks}
 
 
+class Ticket(NamedTuple):
+    """The state of a lease when its renewal begins. The renewal says nothing about a later secret or grant."""
+
+    lease: Lease
+    secret: str
+    granted: dict[str, int] | None
+    position: Position
+    # From when on a renewal is of no use to this lease.
+    until: float
+
+
+class Keeping(Protocol):
+    """What a lease needs from its `Keeper`."""
+
+    def add(self, secret: str, lease: Lease) -> None: ...
+
+    def remove(self, secret: str) -> None: ...
+
+    def check_by(self, time: float) -> None: ...
+
+    def end_later(self, secret: str, requests: list[Request]) -> None: ...
+
+
 class Lease:
     """The caller creates and ends the lease, and the keeper renews it.
 
@@ -79,7 +97,7 @@ class Lease:
     leave locked.
     """
 
-    def __init__(self, cluster: Cluster, options: Options) -> None:
+    def __init__(self, options: Options, keeper: Keeping, call_timeout: float) -> None:
         # A renewal is due after a third of the TTL. It must have half a second before the local deadline, which
         # `_times` computes.
         smallest = (0.75 + options.stop_time) / (1 - 0.01 - 1 / 3)
@@ -87,9 +105,8 @@ class Lease:
             raise ValueError(
                 f"a ttl of {options.ttl} s is too short to stop in {options.stop_time} s: take {smallest:.1f} s or more"
             )
-        self.cluster, self.options = cluster, options
-        self._keeper = cluster.local.keeper
-        self.reporter = Reporter(cluster, options.observer, options.locks)
+        self.options, self._keeper, self._call_timeout = options, keeper, call_timeout
+        self.reporter = Reporter(options.observer, options.locks)
         # Called once, in the keeper's thread, if the lock is lost. Must not block. It tells the program first, and then
         # calls `report_end`.
         self.on_loss: Callable[[Lease, LockLost], object] = lambda *_: None
@@ -198,9 +215,10 @@ class Lease:
 
     # The steps of `Acquisition`.
 
-    def begin_wait(self) -> None:
-        self._process, self._keeper = os.getpid(), self.cluster.local.keeper
-        self.reporter.begin_wait()
+    def begin_wait(self, keeper: Keeping, observations: Workers) -> None:
+        """Takes the threads of this process, which may be a child of the one that has created the lock object."""
+        self._process, self._keeper = os.getpid(), keeper
+        self.reporter.begin_wait(observations)
 
     def choose_secret(self) -> None:
         """Stores the secret before anything is sent, so that the lease can be ended after an interruption."""
@@ -295,7 +313,7 @@ class Lease:
         """Returns None if the lease needs no more renewals."""
         # Do this before reading the state. If a grant comes in between, it schedules its own renewal.
         self.renew_at = self.may_renew_at = math.inf
-        until = self.deadline - REPORT_TIME if self.tokens else now() + self.cluster.nodes.timeout
+        until = self.deadline - REPORT_TIME if self.tokens else now() + self._call_timeout
         ticket = Ticket(self, self.secret or "", self._granted, self._position, until)
         return ticket if now() < until and self.needs_renewal(ticket) else None
 
@@ -428,7 +446,7 @@ class Lease:
             yield []
             return
         self._loss = self._loss or RELEASED
-        until = now() + min(LONGEST_RELEASE, self.cluster.nodes.timeout)
+        until = now() + min(LONGEST_RELEASE, self._call_timeout)
         self._caller_ends_until = until + LONGEST_OVERTIME
         try:
             yield _end_requests(self.secret, self.undecided, until, self.options.traceparent)
@@ -450,13 +468,11 @@ class Lease:
     def _end_later(self) -> None:
         """Tries for one TTL, because the lease expires after that anyway."""
         if (secret := self.secret) is not None:
-            local, requests = self.cluster.local, _end_requests(secret, self.undecided, now() + self.options.ttl, None)
-            unfinished.add(secret)
-            local.releases.submit(functools.partial(_end_in_background, local.background, secret, requests))
+            self._keeper.end_later(secret, _end_requests(secret, self.undecided, now() + self.options.ttl, None))
             self.forget_secret()
 
     def _stop_renewals(self) -> None:
-        self._keeper.leases.pop(self.secret or "", None)
+        self._keeper.remove(self.secret or "")
 
 
 def _end_requests(secret: str, undecided: str | None, until: float, traceparent: str | None) -> list[Request]:
@@ -468,17 +484,6 @@ def _end_requests(secret: str, undecided: str | None, until: float, traceparent:
     cancel = [] if undecided is None else [("/v1/cancel", {"lease": secret, "request_id": undecided})]
     steps = [*cancel, ("/v1/leases/revoke", {"lease": secret})]
     return [Request(path, body, until=until, traceparent=traceparent) for path, body in steps]
-
-
-def _end_in_background(background: Threads, secret: str, requests: list[Request]) -> None:
-    try:
-        for request in requests:
-            background.call(request)
-    except PalisadeError as error:
-        if not (isinstance(error, Refused) and error.code in LEASE_IS_GONE):
-            warn("a lock could not be released and becomes free after its TTL: %s", error)
-    finally:
-        unfinished.discard(secret)
 
 
 def _tokens(holds: list[Json]) -> dict[str, int]:

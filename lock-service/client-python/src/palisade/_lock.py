@@ -20,6 +20,7 @@ from typing import Any, Callable, TypeVar, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, is_background, warn
+from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
@@ -52,8 +53,8 @@ def _ends_with_statement(method: F) -> F:
 class BaseLock:
     """What `Lock` and `AsyncLock` have in common."""
 
-    def __init__(self, lease: Lease, lost: Lost | None) -> None:
-        self._lease, self._lost = lease, lost
+    def __init__(self, cluster: Cluster, lease: Lease, lost: Lost | None) -> None:
+        self._cluster, self._lease, self._lost = cluster, lease, lost
         self._is_unused = threading.Lock()  # The first `acquire` locks it, and nothing unlocks it.
         self._owner: object = None
         # The threads or tasks whose `acquire` failed because this object had already been used.
@@ -135,8 +136,8 @@ class BaseLock:
 class Lock(BaseLock):
     """A lock for programs with threads. Use each object only once, preferably in a `with` statement."""
 
-    def __init__(self, lease: Lease, lost: Lost | None) -> None:
-        super().__init__(lease, lost)
+    def __init__(self, cluster: Cluster, lease: Lease, lost: Lost | None) -> None:
+        super().__init__(cluster, lease, lost)
         self._is_updating = threading.Lock()
 
     def acquire(self) -> Lock:
@@ -179,7 +180,7 @@ class Lock(BaseLock):
             try:
                 for name in self._lease.tokens:
                     requests.append(request := self._lease.update_request(name, value, self.check))
-                    self._lease.record_update(self._lease.cluster.threads().call(request))
+                    self._lease.record_update(self._cluster.threads().call(request))
             except PalisadeError as error:
                 self._lease.record_failed_update(error, requests)
                 raise
@@ -224,16 +225,16 @@ class Lock(BaseLock):
         self.check()
         request = self._lease.begin_finish(error)
         try:
-            self._lease.cluster.threads().call(request)
+            self._cluster.threads().call(request)
         except (Refused, Unavailable) as failure:
             raise self._lease.record_failed_finish(failure, request) from None
         finally:
             self._end()
 
     def _wait(self) -> None:
-        threads = self._lease.cluster.threads()
+        threads = self._cluster.threads()
         self._lease.on_loss = functools.partial(_report_loss_in_thread, self._lost)
-        acquisition = Acquisition(self._lease)
+        acquisition = Acquisition(self._lease, self._cluster)
         while not acquisition.is_done:
             if acquisition.must_end_lease:
                 self._end_lease()
@@ -256,7 +257,7 @@ class Lock(BaseLock):
     def _end_lease(self) -> None:
         with self._lease.ending() as requests:
             for request in requests:
-                self._lease.cluster.threads().call(request)
+                self._cluster.threads().call(request)
 
 
 class AsyncLock(BaseLock):
@@ -299,7 +300,7 @@ class AsyncLock(BaseLock):
             try:
                 for name in self._lease.tokens:
                     requests.append(request := self._lease.update_request(name, value, self.check))
-                    self._lease.record_update(await self._lease.cluster.tasks().call(request))
+                    self._lease.record_update(await self._cluster.tasks().call(request))
             except PalisadeError as error:
                 self._lease.record_failed_update(error, requests)
                 raise
@@ -373,14 +374,14 @@ class AsyncLock(BaseLock):
         self.check()
         request = self._lease.begin_finish(error)
         try:
-            await self._lease.cluster.tasks().call(request)
+            await self._cluster.tasks().call(request)
         except (Refused, Unavailable) as failure:
             raise self._lease.record_failed_finish(failure, request) from None
         finally:
             await self._end()
 
     async def _wait(self) -> None:
-        tasks, acquisition = self._lease.cluster.tasks(), Acquisition(self._lease)
+        tasks, acquisition = self._cluster.tasks(), Acquisition(self._lease, self._cluster)
         while not acquisition.is_done:
             if acquisition.must_end_lease:
                 await self._end_lease()
@@ -400,7 +401,7 @@ class AsyncLock(BaseLock):
     async def _end_lease(self) -> None:
         with self._lease.ending() as requests:
             for request in requests:
-                await self._lease.cluster.tasks().call(request)
+                await self._cluster.tasks().call(request)
 
 
 async def _cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:

@@ -6,9 +6,7 @@ import functools
 from dataclasses import dataclass
 from typing import Any, Callable, Literal, NamedTuple
 
-from ._background import log, now, warn
-from ._cluster import Cluster
-from ._keeper import unfinished
+from ._background import Workers, log, now, unfinished, warn
 from ._request import Json
 from ._trace import end_span, start_span, traceparent_of
 
@@ -51,8 +49,11 @@ class _Phase(NamedTuple):
 class Reporter:
     """Reports on one lock object. Several threads may call `end`, and only the first call counts."""
 
-    def __init__(self, cluster: Cluster, observer: Observer | None, locks: list[Json]) -> None:
-        self._cluster, self._observer = cluster, observer
+    # Calls the observer. It is known from `begin_wait` on.
+    _observations: Workers
+
+    def __init__(self, observer: Observer | None, locks: list[Json]) -> None:
+        self._observer = observer
         self._names = tuple(str(lock.get("name")) for lock in locks)
         # Has the current phase, if there is one. Taking it out is atomic.
         self._phase: list[_Phase] = []
@@ -63,8 +64,9 @@ class Reporter:
     def is_open(self) -> bool:
         return bool(self._phase)
 
-    def begin_wait(self) -> None:
-        if self._observer and len(self._cluster.local.observations.waiting) >= MAX_BACKLOG:
+    def begin_wait(self, observations: Workers) -> None:
+        self._observations = observations
+        if self._observer and len(observations.waiting) >= MAX_BACKLOG:
             warn("the observer is too slow, and hears nothing of this use of %s", ", ".join(self._names))
             self._observer = None
         span = start_span("palisade.wait", self._attributes(None))
@@ -102,7 +104,7 @@ class Reporter:
     def _tell(self, observation: Observation) -> None:
         if self._observer is not None:
             unfinished.add(id(observation))
-            self._cluster.local.observations.submit(functools.partial(_call, self._observer, observation))
+            self._observations.submit(functools.partial(_call, self._observer, observation))
 
 
 def _call(observer: Observer, observation: Observation) -> None:

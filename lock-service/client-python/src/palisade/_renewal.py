@@ -2,30 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
-
 from ._background import now
 from ._errors import Refused, Unavailable
-from ._request import Json, Position, Request, position_of
-
-if TYPE_CHECKING:
-    from ._lease import Lease
+from ._lease import Lease, Ticket
+from ._request import Json, Request, position_of
 
 # A node refuses a request with more leases, or if the names of their locks are longer together.
 MAX_LEASES, MAX_HELD_BYTES = 1024, 1 << 20
 # How long after a failed renewal was sent the next one begins.
 RETRY_INTERVAL = 0.5
-
-
-class Ticket(NamedTuple):
-    """The state of a lease when its renewal begins. The renewal says nothing about a later secret or grant."""
-
-    lease: Lease
-    secret: str
-    granted: dict[str, int] | None
-    position: Position
-    # From when on a renewal is of no use to this lease.
-    until: float
 
 
 def gather_batches(leases: list[Lease], time: float) -> list[list[Ticket]]:
