@@ -97,9 +97,8 @@ type Client struct {
 	observer    func(context.Context, Observation)
 	waitContext func(context.Context) context.Context
 	// It is nil unless the client belongs to a fake cluster.
-	fake fakelink.Cluster
-	// The number of the node to ask first. Clients begin with different nodes, which spreads the load.
-	first  int
+	fake   fakelink.Cluster
+	leader leader
 	budget budget
 	// A semaphore with room for maxRequests.
 	requests chan struct{}
@@ -164,13 +163,14 @@ func New(config Config) (*Client, error) {
 		owner:       config.Owner,
 		timeout:     config.Timeout,
 		log:         func(...any) {},
-		first:       int(random() * float64(len(nodes))),
 		budget:      budget{left: maxRetryBurst, refilledAt: now()},
 		requests:    make(chan struct{}, maxRequests),
 		freeing:     make(map[string]int),
 	}
 	c.cleaned = sync.NewCond(&c.mutex)
 	c.renewer = newRenewer(c)
+	c.leader.preferred.Store(nodes[int(random()*float64(len(nodes)))])
+	c.leader.searching, c.leader.stopSearching = context.WithCancel(context.Background())
 	if config.HTTPClient != nil {
 		c.fake, _ = config.HTTPClient.Transport.(fakelink.Cluster)
 	}
@@ -190,8 +190,8 @@ func New(config Config) (*Client, error) {
 	if limitsConnections(config.HTTPClient) {
 		c.log("the HTTPClient has MaxConnsPerHost. Each wait needs a connection, so waits can block renewals")
 	}
-	for _, node := range nodes {
-		node.client = c
+	for number, node := range nodes {
+		node.client, node.number = c, number
 	}
 	return c, nil
 }
@@ -199,6 +199,7 @@ func New(config Config) (*Client, error) {
 // Close waits until the client has finished freeing locks in the background, for example after a cancelled Lock. It
 // waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still hold.
 func (c *Client) Close() {
+	c.leader.stopSearching()
 	until := now() + c.timeout
 	defer time.AfterFunc(c.timeout, c.cleaned.Broadcast).Stop()
 	c.mutex.Lock()

@@ -96,19 +96,17 @@ func (p *progress) trace(ctx context.Context) context.Context {
 	})
 }
 
-// open sends a request, and returns as soon as the response begins. The request is a POST if it has a body. limit is
-// how long the node may take. discard closes the connection, even after the body has been read.
-func (c *Client) open(
+// newRequest returns a GET, or a POST if there is a body. limit is how long the node may take.
+func (c *Client) newRequest(
 	ctx context.Context, n *node, path string, body []byte, limit time.Duration, token string,
-) (response *http.Response, discard func(), err error) {
+) (*http.Request, error) {
 	method := http.MethodGet
 	if body != nil {
 		method = http.MethodPost
 	}
-	var p progress
-	request, err := http.NewRequestWithContext(p.trace(ctx), method, n.url+c.pathPrefix+path, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, method, n.url+c.pathPrefix+path, bytes.NewReader(body))
 	if err != nil {
-		return nil, nil, &noReply{reason: err.Error()}
+		return nil, err
 	}
 	// Some proxies, such as tinyproxy, close each connection after one response without saying so. Tunnels stay open.
 	request.Close = c.hasProxy && request.URL.Scheme == "http" || n.hasSuspectConnection.Swap(false)
@@ -121,6 +119,19 @@ func (c *Client) open(
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
+	return request, nil
+}
+
+// open sends a request, and returns as soon as the response begins. discard closes the connection, even after the body
+// has been read.
+func (c *Client) open(
+	ctx context.Context, n *node, path string, body []byte, limit time.Duration, token string,
+) (response *http.Response, discard func(), err error) {
+	var p progress
+	request, err := c.newRequest(p.trace(ctx), n, path, body, limit, token)
+	if err != nil {
+		return nil, nil, &noReply{reason: err.Error()}
+	}
 	response, err = c.http.Do(request)
 	used := p.connection.Load()
 	if err != nil {
@@ -132,6 +143,7 @@ func (c *Client) open(
 		}
 		return nil, nil, failure
 	}
+	c.noteLeader(n, response, path != healthPath)
 	return response, func() {
 		// With HTTP/2, which the program's transport may use, responses cannot get out of step.
 		if used != nil && response.ProtoMajor < 2 {

@@ -20,12 +20,15 @@ const (
 	longestBackoff = 5 * time.Second
 	// How often the client probes a node at which requests wait. It is also the timeout of each probe.
 	probeInterval = time.Second
+	healthPath    = "/healthz"
 )
 
 // node is one node of the cluster, and what the client knows of it.
 type node struct {
 	url    string
 	client *Client
+	// Its index in client.nodes.
+	number int
 	// With HTTP/2, which the program's client may use, a dead connection outlives a failed request. So the next request
 	// tells net/http to use its connection for the last time.
 	hasSuspectConnection atomic.Bool
@@ -42,9 +45,9 @@ type node struct {
 // nextNode chooses among the nodes that this round has not asked yet. It returns the number of the first node that
 // works. If none works, it chooses the node whose backoff ends first. It returns -1 if all nodes have been asked.
 func (c *Client) nextNode(asked []bool) int {
-	best, bestUntil := -1, forever
+	best, bestUntil, first := -1, forever, c.leader.preferred.Load().number
 	for i := range c.nodes {
-		number := (c.first + i) % len(c.nodes)
+		number := (first + i) % len(c.nodes)
 		if asked[number] {
 			continue
 		}
@@ -106,7 +109,7 @@ func (n *node) startBackoff() {
 func (n *node) isAlive() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), probeInterval)
 	defer cancel()
-	response, _, err := n.client.open(ctx, n, "/healthz", nil, probeInterval, "")
+	response, _, err := n.client.open(ctx, n, healthPath, nil, probeInterval, "")
 	if err != nil {
 		return false
 	}
