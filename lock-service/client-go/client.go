@@ -62,6 +62,7 @@ type Config struct {
 	Transport func(http.RoundTripper) http.RoundTripper
 	// HTTPClient sends the requests, instead of the client's own transport. Only its Transport and Jar are used. It
 	// must not limit its connections, because each wait needs one. It excludes CA, Certificate, Key and Proxy.
+	// It should use HTTP/1.1, and call SetLinger(0) on its connections, so that no abandoned request arrives later.
 	HTTPClient *http.Client
 	// Proxy is an HTTP proxy for all requests, as http://HOST:PORT or http://USER:PASSWORD@HOST:PORT. Default: none,
 	// whatever HTTP_PROXY says.

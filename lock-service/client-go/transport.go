@@ -98,7 +98,13 @@ func newTransport(config Config, storedCA []byte, nodes []*node) (*http.Transpor
 	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, connectTime)
 		defer cancel()
-		return names.DialContext(ctx, network, address)
+		conn, err := names.DialContext(ctx, network, address)
+		if tcp, isTCP := conn.(*net.TCPConn); isTCP {
+			// Closing then resets the connection. Otherwise the kernel would still deliver a request that was given up,
+			// perhaps after a newer one. Where the system refuses this, the connection is still useful.
+			_ = tcp.SetLinger(0)
+		}
+		return conn, err
 	}
 	return transport, nil
 }

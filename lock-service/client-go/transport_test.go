@@ -1,6 +1,7 @@
 package palisade_test
 
 import (
+	"bufio"
 	"bytes"
 	"compress/gzip"
 	"context"
@@ -19,6 +20,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -246,6 +248,50 @@ func TestProxyCarriesHTTPAndHTTPSAndExplainsItsRefusals(t *testing.T) {
 	}
 	proxy, _ := startProxy(t, false)
 	expectError(t, "refused CONNECT: Forbidden", secure, palisade.Config{Proxy: "http://user:secret%40@" + proxy})
+}
+
+func TestAnAbandonedRequestResetsItsConnectionUnderTLSAndAtAProxy(t *testing.T) {
+	ca, key := certificateFiles(t)
+	pair, err := tls.LoadX509KeyPair(ca, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, way := range []string{"https", "http by proxy", "https by proxy"} {
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer listener.Close()
+		scheme, _, hasProxy := strings.Cut(way, " ")
+		config := palisade.Config{Endpoints: []string{scheme + "://" + listener.Addr().String()}, CA: ca, Timeout: patience}
+		if hasProxy {
+			config.Proxy = "http://" + listener.Addr().String()
+		}
+		ctx, cancel := context.WithCancel(background)
+		c := newClient(t, config)
+		go func() { _, _ = c.Holders(ctx, "a") }()
+		var raw net.Conn
+		eventually(t, "a request arrives", func() bool {
+			if raw, err = listener.Accept(); err != nil {
+				t.Fatal(err)
+			}
+			connection := raw
+			if way == "https by proxy" {
+				_, _ = http.ReadRequest(bufio.NewReader(raw))
+				fmt.Fprint(raw, "HTTP/1.1 200 OK\r\n\r\n")
+			}
+			if scheme == "https" {
+				connection = tls.Server(raw, &tls.Config{Certificates: []tls.Certificate{pair}})
+			}
+			_, err := http.ReadRequest(bufio.NewReader(connection))
+			return err == nil
+		})
+		cancel()
+		if _, err := io.ReadAll(raw); !errors.Is(err, syscall.ECONNRESET) {
+			t.Error(way, err)
+		}
+		raw.Close()
+	}
 }
 
 func TestCertificateIsShownToAGateway(t *testing.T) {
