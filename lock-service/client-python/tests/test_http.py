@@ -177,6 +177,23 @@ class Both:
         self.holders(RawServer(self, answer).url)
         self.assertNotIn(used[0], used[1:])
 
+    def test_search_for_the_leader_delays_no_close_and_leaves_no_connection(self):
+        def answer_late(*_):
+            is_closed.wait(PATIENCE)
+            return response(b"ok")
+
+        is_closed = threading.Event()
+        follower = RawServer(self, lambda *_: response(VIEW, OK + b"palisade-leader: 07\r\n"))
+        other = RawServer(self, answer_late)
+        client = self.client([follower.url, other.url])
+        client._cluster.nodes._preferred = 0
+        with mock.patch.object(_call, "ATTEMPT", PATIENCE), mock.patch("palisade._threads.ATTEMPT", 3 * PATIENCE):
+            self.call(*[lambda: client.holders("a")] * 3, lambda: eventually("it looks", lambda: other.heads))
+            self.call(client.close)
+        self.assertEqual(other.closed, [])
+        is_closed.set()
+        eventually("its connection is closed", lambda: other.closed)
+
     def test_ended_wait_closes_its_connection(self):
         def answer(head, body, connection):
             if body.get("wait_ms"):

@@ -114,7 +114,8 @@ async def _send(
             timeout=timeout,
         )
         try:
-            if attempt.is_stream(response.headers.get("content-type", "")):
+            attempt.record_headers(response.headers)
+            if attempt.is_stream:
                 return stream_response(_read_events(attempt, response))
             reading = _read_body(response)
             body = await (asyncio.wait_for(reading, attempt.body_limit) if attempt.is_long else reading)

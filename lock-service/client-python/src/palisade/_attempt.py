@@ -6,6 +6,7 @@ import json
 import os
 import re
 import ssl
+from collections.abc import Mapping
 from typing import Any, Callable, NamedTuple, TypeVar
 
 from ._background import CHECK_INTERVAL, Mailbox, now
@@ -25,6 +26,7 @@ LONGEST_CONNECT = 1.0
 # How long the client waits for the body of a response after the head has arrived. Nodes send both together.
 LONGEST_BODY = 2.0
 PROBE = "/healthz"
+LEADER_HEADER = "palisade-leader"
 PROXY_LOGIN = (
     "the proxy answered 407: it needs a user and password, or others; set proxy=http://USER:PASSWORD@HOST:PORT"
 )
@@ -72,6 +74,10 @@ class Attempt:
         if self.is_long:
             # On a connection that died while it was idle, a long request would wait in vain.
             self.headers["connection"] = "close"
+        # What the response says about the leader: `self`, the id of another node, or nothing.
+        self.leader: str | None = None
+        # Whether the response is the stream of events that the request asks for.
+        self.is_stream = False
         self._connect = min(limit, LONGEST_CONNECT)
         # A proxy, or the program's own transport, resolves names itself.
         self._lookup = nodes.names.look_up(node.endpoint.host, self._connect) if self.route.is_direct else None
@@ -108,13 +114,11 @@ class Attempt:
                 raise no_answer("the node gives no sign of life")
             self.request.check_stop()
 
-    def is_stream(self, content_type: str) -> bool:
-        """Whether the response is the stream of events that the request asks for."""
-        if not content_type.lower().startswith("text/event-stream"):
-            return False
-        if not self.request.is_stream:
+    def record_headers(self, headers: Mapping[str, str]) -> None:
+        self.leader = headers.get(LEADER_HEADER)
+        self.is_stream = headers.get("content-type", "").lower().startswith("text/event-stream")
+        if self.is_stream and not self.request.is_stream:
             raise no_answer(FOREIGN)
-        return True
 
     def parse(self, status: int, body: bytearray) -> Response:
         try:

@@ -57,10 +57,11 @@ class Cluster:
 
     def tasks(self) -> Tasks:
         """Makes the calls of the running loop."""
-        loop = asyncio.get_running_loop()
+        loop, background = asyncio.get_running_loop(), self.local.background
         found = self._tasks.get(loop)
         if found is None:
             # Forget the loops that are closed, because a program can call `asyncio.run` many times.
             self._tasks = {other: tasks for other, tasks in list(self._tasks.items()) if not other.is_closed()}
-            found = self._tasks[loop] = Tasks(self.nodes, self._own_async)
+            found = self._tasks[loop] = Tasks(self.nodes, self._own_async, background)
+        found.background = background  # A forked child may go on with its parent's loop.
         return found

@@ -51,7 +51,8 @@ class Connections:
         if sys.is_finalizing():
             # A finalizer may release a lock after Python has emptied `sys.modules`. httpx imports these on each use.
             sys.modules.update(httpcore=httpcore, ssl=ssl, warnings=warnings)
-        idle = self._idle.setdefault((attempt.node, target.address), deque())
+        pools = self._idle
+        idle = pools.setdefault((attempt.node, target.address), deque())
         connection = None
         try:
             request = build_request(attempt, target)
@@ -63,14 +64,16 @@ class Connections:
             if isinstance(error, ERRORS):
                 raise _interruption_in(error) or failure_of(attempt, error) from None
             raise
-        if response.is_own and connection.is_idle():
+        if response.is_own and connection.is_idle() and pools is self._idle:
             idle.append(connection)
         elif not (response.is_own and "events" in response.reply):
             connection.close()
         return response
 
     def close(self) -> None:
-        for idle in list(self._idle.values()):
+        """Closes the idle connections, and the others as soon as their requests have ended."""
+        pools, self._idle = self._idle, {}
+        for idle in list(pools.values()):
             with contextlib.suppress(IndexError):
                 while True:
                     idle.pop().close()
@@ -117,7 +120,8 @@ class _Connection(httpx.HTTPTransport):
         backend = self._backend
         backend.limit, backend.check = attempt.limit, attempt.check
         response = self.handle_request(request)
-        if attempt.is_stream(response.headers.get("content-type", "")):
+        attempt.record_headers(response.headers)
+        if attempt.is_stream:
             backend.until = math.inf
             return stream_response(EventBody(attempt, response))
         backend.until, body = now() + attempt.body_limit, bytearray()

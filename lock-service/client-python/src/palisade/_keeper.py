@@ -162,6 +162,7 @@ class Keeper:
         attempt = Attempt(self._nodes, node, Request(PROBE), {}, ATTEMPT)
         try:
             self._background.send(attempt)
+            self._nodes.record_leader(node, attempt.leader)
         except NoAnswer as failure:
             node.hung_at = now()
             self._nodes.record_failure(node, attempt.began, failure)

@@ -5,6 +5,7 @@ Threads share these objects without a mutex. At worst, one more thread sends a r
 
 from __future__ import annotations
 
+import math
 import random
 
 from ._background import now
@@ -24,6 +25,10 @@ TEST_BACKOFF = 2.0
 # answer. So many calls that fail together do not multiply the load on a cluster in trouble.
 MAX_RETRY_BURST = 30.0
 RETRIES_PER_SECOND = 10.0
+# After this many responses of followers, the client looks for the leader. So a program that takes one lock and ends
+# opens no further connections.
+RESPONSES_BEFORE_SEARCH = 3
+SEARCH_INTERVAL = 1.0
 
 
 class NoAnswer(Exception):
@@ -90,8 +95,9 @@ class Nodes:
         # The hosts to which the client connects.
         self.names = HostNames([route.proxy.url.raw_host.decode()] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]
-        # Clients begin with different nodes, which spreads the load. Each client uses its node until that node fails.
+        # Clients begin with different nodes. Each uses its node until that node fails, or another says that it leads.
         self._preferred = random.randrange(len(self.all))
+        self._follower_responses, self._searched_at = 0, -math.inf
         self._retries_left, self._refilled_at = MAX_RETRY_BURST, now()
 
     def choose(self, asked: list[Node]) -> Node:
@@ -116,6 +122,21 @@ class Nodes:
         # Prefer the next node from now on, unless another call has already changed the preferred node.
         if self.all[self._preferred] is node:
             self._preferred = (self._preferred + 1) % len(self.all)
+
+    def record_leader(self, node: Node, leader: str | None) -> None:
+        """`leader` is what a response of this node says about the leader."""
+        if leader == "self":
+            self._preferred = self.all.index(node)
+
+    def plan_search(self, node: Node, leader: str | None) -> list[Node]:
+        """Counts the response to a call. Returns the nodes to ask whether they lead, if it is time for that."""
+        if leader in (None, "self"):
+            return []
+        self._follower_responses += 1
+        if self._follower_responses < RESPONSES_BEFORE_SEARCH or now() < self._searched_at + SEARCH_INTERVAL:
+            return []
+        self._follower_responses, self._searched_at = 0, now()
+        return [other for other in self.all if other is not node]
 
     def take_retry(self) -> bool:
         """Returns whether the budget allows another attempt, and counts it."""

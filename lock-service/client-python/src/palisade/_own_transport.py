@@ -65,7 +65,8 @@ class _Exchange:
         response, body = self._transport.handle_request(request), bytearray()
         self._stream = stream = response.extensions.get("network_stream")
         try:
-            if attempt.is_stream(response.headers.get("content-type", "")):
+            attempt.record_headers(response.headers)
+            if attempt.is_stream:
                 return stream_response(EventBody(attempt, response))
             for piece in response.iter_bytes():
                 if self.is_given_up:
@@ -103,7 +104,8 @@ class OwnAsyncTransport:
             response = await self._transport.handle_async_request(build_request(attempt, target))
             pieces, body = _read_pieces(attempt, response), bytearray()
             try:
-                if attempt.is_stream(response.headers.get("content-type", "")):
+                attempt.record_headers(response.headers)
+                if attempt.is_stream:
                     return stream_response(pieces)
                 async for piece in pieces:
                     append_piece(body, piece)

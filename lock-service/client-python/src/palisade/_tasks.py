@@ -13,6 +13,7 @@ from ._call import PARALLEL_REQUESTS, Call
 from ._nodes import NoAnswer, Nodes, NotConnected
 from ._own_transport import OwnAsyncTransport
 from ._request import Json, Request
+from ._threads import Threads
 from ._trace import continue_trace
 
 if TYPE_CHECKING:
@@ -22,8 +23,8 @@ T = TypeVar("T")
 
 
 class Tasks:
-    def __init__(self, nodes: Nodes, own: OwnAsyncTransport | None) -> None:
-        self._nodes, self._turns = nodes, Turns()
+    def __init__(self, nodes: Nodes, own: OwnAsyncTransport | None, background: Threads) -> None:
+        self._nodes, self._turns, self.background = nodes, Turns(), background
         self._sessions = None
         if own is None:
             self._sessions = import_sessions()()
@@ -42,7 +43,9 @@ class Tasks:
                 await turns.take()
             try:
                 attempt = call.next_attempt()
-                if (reply := call.record_response(attempt, await self._send(attempt))) is not None:
+                response = await self._send(attempt)
+                self.background.follow_leader(attempt)
+                if (reply := call.record_response(attempt, response)) is not None:
                     return reply
             except NoAnswer as failure:
                 call.record_failure(attempt, failure)

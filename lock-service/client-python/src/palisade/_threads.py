@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
 import weakref
 from collections import deque
 from typing import Protocol
 
-from ._attempt import Attempt, Response, Target
-from ._background import Mailbox
-from ._call import PARALLEL_REQUESTS, Call
-from ._nodes import NoAnswer, Nodes, NotConnected
+from ._attempt import PROBE, Attempt, Response, Target
+from ._background import Mailbox, now, start
+from ._call import ATTEMPT, PARALLEL_REQUESTS, Call
+from ._nodes import NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request
 from ._trace import continue_trace
+
+# How long a fork waits for a node to say whether it leads.
+SEARCH_PATIENCE = 0.1
 
 
 class Http(Protocol):
@@ -40,7 +44,9 @@ class Threads:
             turn = turns and turns.take()
             try:
                 attempt = call.next_attempt()
-                if (reply := call.record_response(attempt, self.send(attempt))) is not None:
+                response = self.send(attempt)
+                self.follow_leader(attempt)
+                if (reply := call.record_response(attempt, response)) is not None:
                     return reply
             except NoAnswer as failure:
                 call.record_failure(attempt, failure)
@@ -63,6 +69,23 @@ class Threads:
                     attempt.node.address = target.address
                     return response
         raise failures[0]
+
+    def follow_leader(self, attempt: Attempt) -> None:
+        """Takes a call's attempt that has got a response. If a follower gave it, this may look for the leader."""
+        self._nodes.record_leader(attempt.node, attempt.leader)
+        for node in self._nodes.plan_search(attempt.node, attempt.leader):
+            start(functools.partial(self._ask_if_leader, node), functools.partial(_is_past, now() + SEARCH_PATIENCE))
+
+    def _ask_if_leader(self, node: Node) -> None:
+        """A failure says nothing about the calls, so it changes nothing."""
+        attempt = Attempt(self._nodes, node, Request(PROBE), {}, ATTEMPT)
+        with contextlib.suppress(NoAnswer):
+            self.send(attempt)
+            self._nodes.record_leader(node, attempt.leader)
+
+
+def _is_past(moment: float) -> bool:
+    return now() > moment
 
 
 class Turn:
