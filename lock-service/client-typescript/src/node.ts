@@ -51,7 +51,7 @@ export interface Request {
   readonly limit: number;
   /** Whether the request waits in a queue of the cluster. */
   readonly isWait?: boolean;
-  /** After a reply that does not answer this question, the connection is closed. */
+  /** After a reply that does not answer this question, the connection is reset. */
   readonly question?: Question;
   readonly signal?: AbortSignal | undefined;
 }

@@ -4,11 +4,12 @@
  */
 
 import http from "node:http";
-import https from "node:https";
+import type https from "node:https";
+import type { Socket } from "node:net";
 import type { Duplex } from "node:stream";
-import tls from "node:tls";
 
 import type { Endpoint } from "./settings.js";
+import { TlsAgent } from "./sockets.js";
 
 /** How many milliseconds a proxy may take to open a tunnel. The request that wanted it has given up by then. */
 const TUNNEL_TIMEOUT = 2000;
@@ -44,7 +45,7 @@ export function parseProxy(text: string): HttpProxy {
 }
 
 /** An agent whose connections to one node go through the proxy, with CONNECT. */
-export class TunnelAgent extends https.Agent {
+export class TunnelAgent extends TlsAgent {
   constructor(
     private readonly proxy: HttpProxy,
     private readonly node: Endpoint,
@@ -61,10 +62,10 @@ export class TunnelAgent extends https.Agent {
       ...{ host, port, method: "CONNECT", path: authority, headers: { ...headers, host: authority } },
       ...{ agent: false, lookup: options.lookup, timeout: TUNNEL_TIMEOUT },
     });
-    request.on("connect", ({ statusCode = 0 }, socket) => {
+    request.on("connect", ({ statusCode = 0 }, socket: Socket) => {
       if (statusCode >= 200 && statusCode < 300) {
         socket.setTimeout(0);
-        done(null, tls.connect({ ...(options as tls.ConnectionOptions), socket }));
+        done(null, this.startTls(socket, options));
       } else {
         socket.destroy();
         fail(new TunnelRefused(statusCode));

@@ -9,6 +9,7 @@ import { createGunzip } from "node:zlib";
 
 import { TunnelAgent, type HttpProxy } from "./proxy.js";
 import type { Endpoint } from "./settings.js";
+import { reset, TlsAgent } from "./sockets.js";
 
 /** Nothing limits the open connections: requests that wait for a lock would use up the limit, and block renewals. */
 const POOL: http.AgentOptions = {
@@ -24,7 +25,7 @@ export interface HttpRequest {
   /** A request with a body is a POST. */
   readonly body: string | undefined;
   /**
-   * Takes the function that aborts the request and the body of its response, and closes the connection. An
+   * Takes the function that aborts the request and the body of its response, and resets the connection. An
    * `AbortSignal` for each request would cost more.
    */
   readonly onAbort: (abort: (reason: Error) => void) => void;
@@ -35,7 +36,7 @@ export interface HttpRequest {
 export interface HttpResponse {
   readonly status: number;
   readonly body: Readable;
-  /** Closes the connection, even if the body has been read. */
+  /** Resets the connection, even if the body has been read. */
   discard(): void;
 }
 
@@ -67,16 +68,26 @@ export class HttpTransport implements Transport {
     // Some proxies, such as tinyproxy, close each connection after one response without saying so. Tunnels stay open.
     else if (!endpoint.isHttps) this.agent = new http.Agent({ ...POOL, keepAlive: !proxy, lookup });
     else if (proxy) this.agent = new TunnelAgent(proxy, endpoint, { ...POOL, ...secure, lookup });
-    else this.agent = new https.Agent({ ...POOL, ...secure, lookup });
+    else this.agent = new TlsAgent({ ...POOL, ...secure, lookup });
   }
 
   send({ path, headers, body, onAbort, onConnected }: HttpRequest): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
-      const options = { ...this.route(path, headers), method: body === undefined ? "GET" : "POST", agent: this.agent };
+      let opening: Socket | undefined;
+      const onOpening = (socket: Socket): void => {
+        opening = socket;
+      };
+      const method = body === undefined ? "GET" : "POST";
+      const options = { ...this.route(path, headers), method, agent: this.agent, onOpening };
       const request = (this.endpoint.isHttps ? https : http).request(options);
       let isCancelled = false;
       onAbort((reason) => {
         isCancelled = reason.name === "AbortError";
+        // A request that has ended counts as destroyed. Its socket may serve another request by now.
+        if (!request.destroyed) {
+          if (request.socket) reset(request.socket);
+          else opening?.destroy(new Error("it was given up"));
+        }
         // With an error as argument, a socket that is on its way back to the pool would emit it to nobody.
         request.destroy();
         // A request that still waits for its agent reports no error yet.
@@ -87,7 +98,7 @@ export class HttpTransport implements Transport {
       });
       request.on("response", (response) => {
         const { socket, statusCode = 0 } = response;
-        resolve({ status: statusCode, body: decompress(response), discard: () => socket.destroy() });
+        resolve({ status: statusCode, body: decompress(response), discard: reset.bind(undefined, socket) });
       });
       request.on("error", (error) => {
         // The other old connections are probably dead too, and each would cost an attempt.

@@ -186,6 +186,45 @@ void test("proxy carries http and https, and its refusals are explained", async 
   await expectError(/refused CONNECT with HTTP 403/, secure, { proxy: `http://user:secret%40@${strict.address}` });
 });
 
+void test("a request that is given up resets its connection, also under TLS and through a proxy", async (t) => {
+  const [ca, secure] = [NODE.certificate, { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) }];
+  const ways: Record<string, [boolean, boolean, ClientOptions]> = {
+    https: [true, false, { ca }],
+    tunnel: [true, true, { ca }],
+    agent: [false, false, { agent: new http.Agent({ keepAlive: true }) }],
+  };
+  for (const [way, [isHttps, hasProxy, options]] of Object.entries(ways)) {
+    for (const first of ["no answer", VIEW.replace('"a"', '"foreign"')]) {
+      let isFirst = true;
+      const answer: http.RequestListener = (_, response) => {
+        if (!isFirst) response.end(VIEW);
+        else if (first !== "no answer") response.end(first);
+        isFirst = false;
+      };
+      const server = isHttps ? https.createServer(secure, answer) : http.createServer(answer);
+      const node = await listen(t, server);
+      // A TLS server does not tell how a connection has ended, so a relay is the client's peer.
+      const target = hasProxy ? (await startProxy(t)).address : node;
+      let wasReset = false;
+      const relay = net.createServer((socket) => {
+        socket.on("error", ({ code }: NodeJS.ErrnoException) => (wasReset ||= code === "ECONNRESET"));
+        pipeline(socket, net.connect(Number(target.split(":")[1]), "127.0.0.1"), socket, () => undefined);
+      });
+      const address = await listen(t, relay);
+      const proxy = hasProxy ? `http://user:secret%40@${address}` : undefined;
+      await readHolders(`${isHttps ? "https" : "http"}://${hasProxy ? node : address}`, { ...options, proxy });
+      await eventually(`the connection is reset: ${way}, ${first}`, () => wasReset);
+    }
+  }
+});
+
+void test("a request that is given up is repeated through an https agent, which cannot reset", async (t) => {
+  let count = 0;
+  const secure = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) };
+  const server = https.createServer(secure, (_, response) => (count += 1) > 1 && response.end(VIEW));
+  await readHolders(`https://${await listen(t, server)}`, { agent: new https.Agent({ ca: secure.cert }) });
+});
+
 void test("certificate is shown to a gateway", async (t) => {
   const url = await startHttps(t, { requestCert: true, ca: readFileSync(CLIENT.certificate) });
   const [ca, both] = [NODE.certificate, path.join(folder, "both.pem")];
