@@ -8,6 +8,7 @@
 import { now, sleep } from "./clock.js";
 import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
+import { LeaderSearch } from "./leader-search.js";
 import { NoAnswer, type Node } from "./node.js";
 import { PROXY_PASSWORD_HINT } from "./proxy.js";
 import { Question, type Expected } from "./question.js";
@@ -79,6 +80,7 @@ export interface CallOptions {
 export class Cluster {
   /** The nodes, in the order in which the client asks them. */
   private nodes: readonly Node[];
+  private readonly leaderSearch: LeaderSearch;
   private runningRequests = 0;
   private readonly waitingForTurn: (() => void)[] = [];
   private retryBudget = MAX_RETRY_BUDGET;
@@ -92,9 +94,15 @@ export class Cluster {
     private readonly credentials: Credentials,
     readonly timeout: number,
   ) {
-    // Clients begin with different nodes, which spreads the load. A client stays with its node until the node fails.
+    // Clients begin with different nodes, which spreads the load. A client stays with its node until the node fails,
+    // or another one says that it leads.
     const first = Math.floor(Math.random() * nodes.length);
     this.nodes = [...nodes.slice(first), ...nodes.slice(0, first)];
+    this.leaderSearch = new LeaderSearch(nodes);
+    for (const node of nodes) {
+      node.onLeading = this.prefer.bind(this, node);
+      node.onFollowing = this.leaderSearch.countAnswerOf.bind(this.leaderSearch, node);
+    }
   }
 
   /**
@@ -252,6 +260,7 @@ export class Cluster {
 
   async close(): Promise<void> {
     await this.waitForReleases();
+    this.leaderSearch.stop();
     for (const node of this.nodes) node.transport.closeIdle();
   }
 
@@ -264,6 +273,10 @@ export class Cluster {
     if (!node) throw new TypeError("all nodes were asked");
     node.beginAttempt();
     return node;
+  }
+
+  private prefer(node: Node): void {
+    if (this.nodes[0] !== node) this.nodes = [node, ...this.nodes.filter((each) => each !== node)];
   }
 
   private recordSuccess(node: Node): void {

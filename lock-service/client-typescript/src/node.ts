@@ -20,6 +20,7 @@ const HEALTH_CHECK_INTERVAL = 1000;
 /** For how long the client prefers other nodes after a node has failed. The time grows with each failure. */
 const MIN_AVOID_TIME = 500;
 const MAX_AVOID_TIME = 5000;
+const HEALTH_CHECK = { path: "/healthz", limit: HEALTH_CHECK_INTERVAL };
 const MAX_ANSWER_LENGTH = 16 * 1024 * 1024;
 
 /** An attempt failed: the node gave no answer, or an answer that is not final. */
@@ -54,6 +55,8 @@ export interface Request {
   /** After a reply that does not answer this question, the connection is reset. */
   readonly question?: Question;
   readonly signal?: AbortSignal | undefined;
+  /** See `HttpRequest.isBackground`. */
+  readonly isBackground?: boolean;
 }
 
 /** Either the text of a stream of events, or the reply that came instead. */
@@ -70,6 +73,10 @@ export class Node {
   avoidUntil = 0;
   /** Why the last request has failed. */
   failure: NoAnswer | undefined;
+  /** Called for each response that says that this node leads. */
+  onLeading: (() => void) | undefined;
+  /** Called for each response that names another leader, except for those of health checks. */
+  onFollowing: (() => void) | undefined;
   private failures = 0;
   private failedAt = -Infinity;
   /** The requests that wait for a lock at this node. */
@@ -106,9 +113,14 @@ export class Node {
     if (this.failures > 0) this.avoidFor(2 * CONNECT_TIMEOUT);
   }
 
+  /** Sends a health check whose only effect is that it may call `onLeading`. */
+  askWhetherLeading(signal: AbortSignal): void {
+    this.request({ ...HEALTH_CHECK, signal, isBackground: true }).catch(() => undefined);
+  }
+
   /** Sends a request and reads the whole answer. */
   async request(request: Request): Promise<{ status: number; reply: Json }> {
-    const attempt = new Attempt(request.signal);
+    const attempt = new Attempt(request.signal, request.isBackground);
     const response = await this.send(request, attempt);
     const reply = await this.readReply(response, attempt);
     if (request.question && !request.question.isAnsweredBy(reply)) {
@@ -128,12 +140,13 @@ export class Node {
   }
 
   /** Sends a request, and returns as soon as the response begins. */
-  private async send({ path, body, headers, limit, isWait }: Request, attempt: Attempt): Promise<HttpResponse> {
+  private async send(request: Request, attempt: Attempt): Promise<HttpResponse> {
+    const { path, body, headers, limit, isWait, isBackground } = request;
     attempt.allow(Math.min(limit, CONNECT_TIMEOUT));
     if (isWait) this.startHealthChecks(attempt);
     try {
       if (attempt.abortReason) throw attempt.abortReason;
-      return await this.transport.send({
+      const response = await this.transport.send({
         path: this.pathPrefix + path,
         headers: {
           ...this.headers,
@@ -143,6 +156,7 @@ export class Node {
           "palisade-timeout-ms": String(Math.max(Math.floor(limit * 0.9), 1)),
         },
         body,
+        isBackground,
         onAbort: (abort) => {
           attempt.abortRequest = abort;
         },
@@ -151,6 +165,9 @@ export class Node {
           attempt.allow(limit);
         },
       });
+      if (response.leader === "self") this.onLeading?.();
+      else if (response.leader !== undefined && path !== HEALTH_CHECK.path) this.onFollowing?.();
+      return response;
     } catch (error) {
       this.endAttempt(attempt);
       throw toNoAnswer(error, attempt.isConnected);
@@ -202,7 +219,7 @@ export class Node {
       this.isCheckingHealth = waits.length > 0;
       if (!this.isCheckingHealth) return;
       inBackground(HEALTH_CHECK_INTERVAL, check);
-      this.request({ path: "/healthz", limit: HEALTH_CHECK_INTERVAL }).catch(() => {
+      this.request(HEALTH_CHECK).catch(() => {
         for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node gives no sign of life"));
       });
     };
@@ -221,7 +238,10 @@ class Attempt {
     this.abort(new DOMException("it was aborted", "AbortError"));
   };
 
-  constructor(private readonly caller: AbortSignal | undefined) {
+  constructor(
+    private readonly caller: AbortSignal | undefined,
+    private readonly isBackground = false,
+  ) {
     caller?.addEventListener("abort", this.cancel);
     if (caller?.aborted) this.cancel();
   }
@@ -238,7 +258,7 @@ class Attempt {
         if (this.timer === timer) this.abort(new Error("it took too long"));
       });
     }, milliseconds);
-    this.timer = timer;
+    this.timer = this.isBackground ? timer.unref() : timer;
   }
 
   abort(reason: Error): void {

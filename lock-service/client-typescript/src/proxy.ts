@@ -9,7 +9,7 @@ import type { Socket } from "node:net";
 import type { Duplex } from "node:stream";
 
 import type { Endpoint } from "./settings.js";
-import { TlsAgent } from "./sockets.js";
+import { TlsAgent, type OpeningOptions } from "./sockets.js";
 
 /** How many milliseconds a proxy may take to open a tunnel. The request that wanted it has given up by then. */
 const TUNNEL_TIMEOUT = 2000;
@@ -54,7 +54,7 @@ export class TunnelAgent extends TlsAgent {
     super(options);
   }
 
-  override createConnection(options: https.RequestOptions, done: (error: Error | null, socket: Duplex) => void): null {
+  override createConnection(options: OpeningOptions, done: (error: Error | null, socket: Duplex) => void): null {
     const fail = done as (error: Error) => void;
     const { host, port, headers } = this.proxy;
     const { authority } = this.node;
@@ -62,6 +62,7 @@ export class TunnelAgent extends TlsAgent {
       ...{ host, port, method: "CONNECT", path: authority, headers: { ...headers, host: authority } },
       ...{ agent: false, lookup: options.lookup, timeout: TUNNEL_TIMEOUT },
     });
+    request.on("socket", (socket) => options.onOpening?.(socket));
     request.on("connect", ({ statusCode = 0 }, socket: Socket) => {
       if (statusCode >= 200 && statusCode < 300) {
         socket.setTimeout(0);

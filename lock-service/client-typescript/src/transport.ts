@@ -31,10 +31,14 @@ export interface HttpRequest {
   readonly onAbort: (abort: (reason: Error) => void) => void;
   /** Called when the request has a connection. Until then, the node has certainly received nothing. */
   readonly onConnected: () => void;
+  /** Whether nobody waits for the answer. The request then does not keep the process alive, and may fail unnoticed. */
+  readonly isBackground?: boolean | undefined;
 }
 
 export interface HttpResponse {
   readonly status: number;
+  /** The header `palisade-leader`: "self" at the leader, and the leader's id at other nodes. */
+  readonly leader?: string | undefined;
   readonly body: Readable;
   /** Resets the connection, even if the body has been read. */
   discard(): void;
@@ -71,11 +75,13 @@ export class HttpTransport implements Transport {
     else this.agent = new TlsAgent({ ...POOL, ...secure, lookup });
   }
 
-  send({ path, headers, body, onAbort, onConnected }: HttpRequest): Promise<HttpResponse> {
+  send({ path, headers, body, onAbort, onConnected, isBackground }: HttpRequest): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
       let opening: Socket | undefined;
       const onOpening = (socket: Socket): void => {
-        opening = socket;
+        if (isBackground) socket.unref();
+        // A slow tunnel stays, because it can serve the next attempt.
+        if (!this.settings.proxy) opening = socket;
       };
       const method = body === undefined ? "GET" : "POST";
       const options = { ...this.route(path, headers), method, agent: this.agent, onOpening };
@@ -94,15 +100,17 @@ export class HttpTransport implements Transport {
         reject(reason);
       });
       request.on("socket", (socket) => {
+        if (isBackground) socket.unref();
         whenConnected(socket, onConnected);
       });
       request.on("response", (response) => {
         const { socket, statusCode = 0 } = response;
-        resolve({ status: statusCode, body: decompress(response), discard: reset.bind(undefined, socket) });
+        const leader = response.headers["palisade-leader"] as string | undefined;
+        resolve({ status: statusCode, leader, body: decompress(response), discard: reset.bind(undefined, socket) });
       });
       request.on("error", (error) => {
         // The other old connections are probably dead too, and each would cost an attempt.
-        if (request.reusedSocket && !isCancelled) this.closeIdle();
+        if (request.reusedSocket && !isCancelled && !isBackground) this.closeIdle();
         reject(error);
       });
       request.end(body);

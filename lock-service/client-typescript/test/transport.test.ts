@@ -1,7 +1,7 @@
 /** Tests HTTP itself: legal responses, proxies, gateways and the program's own agent. */
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
@@ -223,6 +223,32 @@ void test("a request that is given up is repeated through an https agent, which 
   const secure = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) };
   const server = https.createServer(secure, (_, response) => (count += 1) > 1 && response.end(VIEW));
   await readHolders(`https://${await listen(t, server)}`, { agent: new https.Agent({ ca: secure.cert }) });
+});
+
+void test("a look for the leader does not keep the process alive", async (t) => {
+  const secure = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) };
+  for (const scheme of ["http", "https"]) {
+    let checks = 0;
+    const answer: http.RequestListener = ({ url }, response) => {
+      if (url === "/healthz") checks += 1;
+      else response.setHeader("palisade-leader", "1").end(VIEW);
+    };
+    const start = () => listen(t, scheme === "http" ? http.createServer(answer) : https.createServer(secure, answer));
+    const urls = [await start(), await start()].map((address) => `${scheme}://${address}`);
+    // No time limit ends the check here, because the client's timers are far too slow.
+    const program = `
+      import { timers } from ${JSON.stringify(new URL("../src/clock.js", import.meta.url).href)};
+      import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};
+      timers().setTimeout = (work, milliseconds) => setTimeout(work, milliseconds * 1000);
+      const client = new Client(process.argv[1], { ca: process.argv[2] });
+      for (let count = 0; count < 3; count += 1) await client.holders("a");
+      process.stdin.resume();`;
+    const child = spawn(process.execPath, ["--input-type=module", "--eval", program, urls.join(), NODE.certificate]);
+    t.after(() => child.kill());
+    await eventually("the client looks for the leader", () => checks);
+    child.stdin.end();
+    await eventually("the process has ended", () => child.exitCode === 0);
+  }
 });
 
 void test("certificate is shown to a gateway", async (t) => {
