@@ -55,7 +55,7 @@ class OutagesTest {
                 endpoints.addAll(nodes.urls);
                 PalisadeClient client = PalisadeClient.builder(endpoints.toArray(String[]::new))
                         .timeout(Duration.ofMillis(TestCluster.TEST_TIMEOUT)).build();
-                client.cluster.first = 0;
+                client.cluster.leader.preferred = 0;
                 assertEquals(List.of(), List.copyOf(cycle(client, 400)), dead);
             }
         }
@@ -92,7 +92,7 @@ class OutagesTest {
             return granted(request);
         })) {
             PalisadeClient client = nodes.client().build();
-            client.cluster.first = 0;
+            client.cluster.leader.preferred = 0;
             client.lock("a").ttl(ofHours(1)).acquire().close();
             List<Request> waits = nodes.at("/v1/acquire").stream()
                     .filter(request -> Json.number(request.body(), "wait_ms") > 0).toList();

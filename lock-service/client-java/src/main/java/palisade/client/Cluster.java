@@ -9,7 +9,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadFactory;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -42,6 +41,7 @@ final class Cluster {
     final Credentials credentials;
     final HostNames names;
     final Transport transport;
+    final LeaderSearch leader;
     final Semaphore requests = new Semaphore(MAX_PARALLEL_REQUESTS, true);
     /** Whether any node has ever answered. */
     volatile boolean hasAnswered;
@@ -58,8 +58,6 @@ final class Cluster {
     /** How many tasks of {@code releases} are queued or running. */
     private final AtomicInteger releasing = new AtomicInteger();
     private boolean hasShutdownHook;
-    /** The index of the node to ask first. Clients begin with different nodes, which spreads the load. */
-    int first;
     private double retryBudget = MAX_RETRY_BUDGET;
     private long budgetUpdatedAt = now();
     private final AtomicInteger quickRetries = new AtomicInteger();
@@ -71,7 +69,7 @@ final class Cluster {
         timeout = options.timeout;
         credentials = new Credentials(settings.token(), settings.tokenFile());
         transport = new Transport(options, settings, names, background);
-        first = ThreadLocalRandom.current().nextInt(nodes.size());
+        leader = new LeaderSearch(this);
     }
 
     static ThreadFactory daemon(String name) {
@@ -97,6 +95,7 @@ final class Cluster {
     Node chooseNode(Set<Node> asked) {
         Node best = null;
         long bestUntil = Long.MAX_VALUE;
+        int first = leader.preferred;
         for (int number = 0; number < nodes.size(); number++) {
             Node node = nodes.get((first + number) % nodes.size());
             long until = asked.contains(node) ? Long.MAX_VALUE : node.avoidUntil(this);

@@ -80,6 +80,11 @@ final class EventStream implements AutoCloseable {
         return line.toString(StandardCharsets.UTF_8);
     }
 
+    /** What the node has said about the leader, or null. */
+    String leader() {
+        return headers == null ? null : Exchange.leaderOf(headers);
+    }
+
     /** Closes the connection, and ends the wait of another thread in {@link #readLine}. */
     @Override
     public void close() {

@@ -36,8 +36,11 @@ final class Exchange {
     /** Up to this size, a body of unknown length is parsed after each piece. */
     private static final int MAX_EARLY_CHECK_BYTES = 256 * 1024;
 
-    /** {@code isExpected} is false if the body does not belong to the request. */
-    record Reply(int status, Map<String, Object> body, boolean isExpected) {
+    /**
+     * @param isExpected false if the body does not belong to the request
+     * @param leader what the node says about the leader, or null
+     */
+    record Reply(int status, Map<String, Object> body, boolean isExpected, String leader) {
         boolean isFromNode() {
             return body.containsKey("code") || body.containsKey("position") || body.containsKey("granted");
         }
@@ -101,7 +104,7 @@ final class Exchange {
             try {
                 int status = client.send(request, handler).statusCode();
                 // The subscriber has completed the reply, unless this is a proxy's demand for a password.
-                reply.complete(new Reply(status, Map.of(), false));
+                reply.complete(new Reply(status, Map.of(), false, null));
             } catch (IOException | InterruptedException | RuntimeException error) {
                 reply.completeExceptionally(error);
             }
@@ -122,6 +125,10 @@ final class Exchange {
         Map<String, Object> body = Json.readObject(text);
         boolean isComplete = body.get("outcome") instanceof String && body.get("retryable") instanceof Boolean;
         return body.containsKey("code") && !isComplete ? Map.of() : body;
+    }
+
+    static String leaderOf(HttpHeaders headers) {
+        return headers.firstValue(LeaderSearch.HEADER).orElse(null);
     }
 
     /** Unpacks the body if a proxy has compressed it. */
@@ -212,7 +219,7 @@ final class Exchange {
                     throw new IOException("the answer is too long");
                 }
                 Map<String, Object> body = readBody(new String(text, StandardCharsets.UTF_8));
-                return new Reply(head.statusCode(), body, content.belongs().test(body));
+                return new Reply(head.statusCode(), body, content.belongs().test(body), leaderOf(head.headers()));
             }
         }
     }

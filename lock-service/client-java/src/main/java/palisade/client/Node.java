@@ -8,7 +8,6 @@ import java.net.URISyntaxException;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Locale;
-import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -112,8 +111,9 @@ final class Node {
     private void checkHealth(Cluster cluster) {
         boolean isAlive = true;
         try {
-            var check = new Transport.Request("/healthz", Map.of(), null, false, body -> true);
-            if (cluster.transport.send(this, check, HEALTH_CHECK_INTERVAL).status() == 200) {
+            Exchange.Reply reply = cluster.transport.send(this, Transport.HEALTH_CHECK, HEALTH_CHECK_INTERVAL);
+            cluster.leader.noteCheck(this, reply.leader());
+            if (reply.status() == 200) {
                 cluster.aliveAt = now();
             }
         } catch (IOException | InterruptedException error) {

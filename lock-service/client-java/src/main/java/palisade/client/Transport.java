@@ -25,6 +25,7 @@ final class Transport {
     record Request(String path, Map<String, String> headers, String body, boolean isWait,
             Predicate<Map<String, Object>> belongs) {}
 
+    static final Request HEALTH_CHECK = new Request("/healthz", Map.of(), null, false, body -> true);
     /** In milliseconds. */
     private static final long PROXY_CHECK_TIMEOUT = 4_000;
 
@@ -89,8 +90,25 @@ final class Transport {
         }
     }
 
+    /** Returns what the node's health check says about the leader, or null. A failure drops no other connections. */
+    String askForLeader(Node node, long limit) throws IOException, InterruptedException {
+        long until = now() + limit;
+        for (Route route : routes.to(node, limit)) {
+            HttpClient client = client(route);
+            try {
+                HttpRequest.Builder check = prepare(route, HEALTH_CHECK.path(), Map.of());
+                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads).send(client, check, until - now());
+                recordAnswer(route, client);
+                return reply.leader();
+            } catch (Exchange.NotConnected error) {
+                // The node may listen at its next address.
+            }
+        }
+        return null;
+    }
+
     private boolean passesHealthCheck(Route route) throws InterruptedException {
-        Exchange exchange = new Exchange(new Request("/healthz", Map.of(), null, false, body -> true), threads);
+        Exchange exchange = new Exchange(HEALTH_CHECK, threads);
         HttpClient client = client(route);
         try {
             return exchange.send(client, prepare(route, "/healthz", Map.of()), PROXY_CHECK_TIMEOUT).status() == 200;
