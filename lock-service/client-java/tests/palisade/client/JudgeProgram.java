@@ -130,7 +130,7 @@ final class JudgeProgram {
                     options.timeout(Duration.ofMillis(Json.number(request, "request_timeout_ms")));
                 }
                 client = new BuggyClient(options);
-                return Map.of();
+                return Map.of("cannot_reset", true); // The JDK's HTTP client has no way to set SO_LINGER.
             }
             case "lock" -> {
                 return lock(request);
