@@ -5,20 +5,25 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import functools
 import gzip
 import json
 import logging
 import os
+import queue
 import socket
 import socketserver
 import ssl
+import struct
 import subprocess
 import sys
 import tempfile
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from subprocess import PIPE
 from unittest import mock
 
 import httpx
@@ -31,6 +36,8 @@ from test_retries import GRANT, LEASE, Nodes, complete
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
 LONG = {"ttl_ms": 600_000, "renew_after_ms": 200_000}
 OK = b"HTTP/1.1 200 OK\r\n"
+PROGRAMS = Path(__file__).with_name("programs")
+RESET_AT_CLOSE = [(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))]
 
 
 def response(body, head=OK):
@@ -78,8 +85,50 @@ def tunnel(head, _, connection):
     return b""
 
 
+class WatchedNode:
+    """Gives the test the connection of each request. It is also its own proxy."""
+
+    def __init__(self, test, is_https):
+        self._test, self._requests = test, queue.Queue()
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._tls.load_cert_chain(folder / "node.crt", folder / "node.key")
+        listener = socketserver.ThreadingTCPServer(("127.0.0.1", 0), lambda accepted, *_: self._read(accepted))
+        listener.daemon_threads, listener.shutdown_request = True, lambda _: None
+        threading.Thread(target=listener.serve_forever, args=(0.05,), daemon=True).start()
+        test.addCleanup(listener.server_close)
+        test.addCleanup(listener.shutdown)
+        self.port = listener.server_address[1]
+        self.url = f"https://localhost:{self.port}" if is_https else f"http://127.0.0.1:{self.port}"
+
+    def _read(self, connection):
+        with contextlib.suppress(OSError):
+            if connection.recv(1, socket.MSG_PEEK) == b"C":
+                connection.recv(65536)
+                connection.sendall(OK + b"\r\n")
+            if self.url.startswith("https"):
+                connection = self._tls.wrap_socket(connection, server_side=True)
+            self._test.addCleanup(connection.close)
+            if connection.recv(65536):
+                self._requests.put(connection)
+
+    def receive(self, seconds=PATIENCE):
+        try:
+            return self._requests.get(timeout=seconds)
+        except queue.Empty:
+            raise TimeoutError from None
+
+
+def is_reset(connection):
+    """After an ordinary close, this side of the connection would stay open."""
+    try:
+        connection.getpeername()
+    except OSError:
+        return True
+    return False
+
+
 def run_program(name, *arguments):
-    command = [sys.executable, "-W", "ignore", Path(__file__).with_name("programs") / name, *arguments]
+    command = [sys.executable, "-W", "ignore", PROGRAMS / name, *arguments]
     return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=3 * PATIENCE)
 
 
@@ -168,15 +217,6 @@ class Both:
         self.holders(server.url)
         self.assertGreater(len(server.heads), 1)
 
-    def test_foreign_response_discards_its_connection(self):
-        def answer(_head, _body, connection):
-            used.append(connection)
-            return response(VIEW.replace(b'"a"', b'"b"') if len(used) == 1 else VIEW)
-
-        used = []
-        self.holders(RawServer(self, answer).url)
-        self.assertNotIn(used[0], used[1:])
-
     def test_search_for_the_leader_delays_no_close_and_leaves_no_connection(self):
         def answer_late(*_):
             is_closed.wait(PATIENCE)
@@ -194,25 +234,55 @@ class Both:
         is_closed.set()
         eventually("its connection is closed", lambda: other.closed)
 
-    def test_ended_wait_closes_its_connection(self):
-        def answer(head, body, connection):
-            if body.get("wait_ms"):
-                stop.set()
-                ends.append(connection.recv(1))
-                return b""
-            if body.get("wait_ms") == 0:
-                return response(b'{"code": "lock_held", "detail": "taken"}')
-            return response(json.dumps(complete(head.split()[1], body, LONG)).encode())
+    def test_abandoned_request_is_reset_before_the_next_attempt(self):
+        foreign = response(VIEW.replace(b'"a"', b'"b"'))
+        own = {"transport": self.resetting_transport()}
+        for is_https, first, options in (
+            (True, b"", {}),
+            (True, foreign, {}),
+            (False, foreign, {}),
+            (True, b"", {"proxy": True}),
+            (False, b"", {"proxy": True}),
+            (False, b"", own),
+        ):
+            with self.subTest(is_https=is_https, first=first, options=options):
+                node = WatchedNode(self, is_https)
+                if "proxy" in options:
+                    options = {"proxy": f"http://127.0.0.1:{node.port}"}
+                if is_https:
+                    options = {**options, "ca": folder / "node.crt"}
+                with ThreadPoolExecutor() as pool:
+                    call = pool.submit(self.holders, node.url, **options)
+                    abandoned = node.receive()
+                    abandoned.sendall(first)
+                    repeat = node.receive()
+                    was_reset = is_reset(abandoned)
+                    while not call.done():  # On a busy machine, further attempts time out.
+                        with contextlib.suppress(OSError):
+                            repeat.sendall(response(VIEW))
+                        with contextlib.suppress(OSError):
+                            repeat = node.receive(0.1)
+                self.assertEqual(call.result(), [])
+                # The program's own transport closes its connection in another thread or task.
+                self.assertTrue(was_reset or options is own)
+                eventually("it is reset", functools.partial(is_reset, abandoned))
 
-        stop, ends = threading.Event(), []
-        client = self.client(RawServer(self, answer).url)
-
-        def wait_for_the_end():
-            return asyncio.to_thread(eventually, "it is closed", lambda: ends == [b""])
-
-        with mock.patch("palisade._acquisition.LONGEST_POLL", 600):
-            lock = client.lock("a", ttl=600, stop=stop)
-            self.call(lambda: self.expect(palisade.Stopped, lock.acquire), wait_for_the_end)
+    def test_forked_child_neither_keeps_nor_disturbs_a_connection_of_its_parent(self):
+        for is_https, moment in ((False, "waiting"), (True, "waiting"), (False, "connecting")):
+            node = WatchedNode(self, is_https)
+            arguments = [self.client_type.__name__, node.url, folder / "node.crt", moment]
+            command = [sys.executable, "-W", "ignore", PROGRAMS / "fork_with_requests.py", *arguments]
+            with self.subTest(arguments), subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0) as parent:
+                try:
+                    connection = node.receive()
+                    if moment == "waiting":
+                        parent.stdin.write(b"\n")
+                    self.assertEqual(parent.stdout.readline(), b"forked\n")
+                    connection.sendall(response(VIEW))
+                    self.assertEqual(parent.stdout.readline(), b"[]\n")
+                finally:
+                    parent.kill()
+                eventually("it is reset", functools.partial(is_reset, connection))
 
     async def expect(self, error, call):
         with self.assertRaises(error):
@@ -360,6 +430,9 @@ class Both:
 class Threads(Both, unittest.TestCase):
     client_type = palisade.Client
 
+    def resetting_transport(self):
+        return httpx.HTTPTransport(socket_options=RESET_AT_CLOSE)
+
     def recording_transport(self, sent):
         class Recording(httpx.HTTPTransport):
             def handle_request(self, request):
@@ -411,6 +484,9 @@ class Threads(Both, unittest.TestCase):
 
 class Tasks(Both, unittest.TestCase):
     client_type = palisade.AsyncClient
+
+    def resetting_transport(self):
+        return httpx.AsyncHTTPTransport(socket_options=RESET_AT_CLOSE)
 
     def recording_transport(self, sent):
         class Recording(httpx.AsyncHTTPTransport):

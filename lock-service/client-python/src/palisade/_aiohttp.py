@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import atexit
 import base64
+import contextlib
 import functools
 import os
 from collections.abc import AsyncGenerator
-from typing import Callable
+from contextvars import ContextVar
+from typing import Any, Callable
 
 import aiohttp
 import yarl
@@ -31,11 +33,14 @@ from ._attempt import (
 )
 from ._nodes import NoAnswer, Node
 from ._route import LONGEST_IDLE
+from ._sockets import count_forks, reset_at_close
 
 ERRORS = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, asyncio.TimeoutError)
 
 # The sessions that are not closed yet. aiohttp would log an error if the garbage collector found one.
 _open: dict[aiohttp.ClientSession, asyncio.AbstractEventLoop] = {}
+# Collects the connections of the current request, which aiohttp shows only once a response has begun.
+_used: ContextVar[list[asyncio.Transport]] = ContextVar("palisade_connections")
 
 
 class _Pool:
@@ -97,6 +102,38 @@ class Sessions:
 async def _send(
     session: aiohttp.ClientSession, attempt: Attempt, target: Target, timeout: aiohttp.ClientTimeout
 ) -> Response:
+    used: list[asyncio.Transport] = []
+    _used.set(used)
+    try:
+        response = await _exchange(session, attempt, target, timeout)
+    except (Exception, asyncio.CancelledError):
+        # A connection that aiohttp has not closed has had its response, and may already serve another request.
+        await _reset([each for each in used if each.is_closing()])
+        raise
+    else:
+        if not response.is_own:
+            await _reset(used)
+        return response
+    finally:
+        used.clear()
+
+
+async def _reset(connections: list[asyncio.Transport]) -> None:
+    for connection in connections:
+        _abort(connection)
+    await asyncio.sleep(0)  # The loop closes the sockets in its next step.
+
+
+def _abort(connection: asyncio.Transport) -> None:
+    """An ordinary close would first wait for unsent data, and under TLS for the node's goodbye."""
+    # Some Pythons raise these if the connection or its loop has already ended.
+    with contextlib.suppress(AttributeError, RuntimeError):
+        connection.abort()
+
+
+async def _exchange(
+    session: aiohttp.ClientSession, attempt: Attempt, target: Target, timeout: aiohttp.ClientTimeout
+) -> Response:
     proxy, is_tunnel, login = attempt.route.proxy, attempt.scheme == "https", {}
     if proxy and proxy.auth:
         login = {"proxy-authorization": f"Basic {base64.b64encode(':'.join(proxy.auth).encode()).decode()}"}
@@ -136,6 +173,7 @@ async def _read_body(response: aiohttp.ClientResponse) -> bytearray:
 
 
 async def _read_events(attempt: Attempt, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+    transport = response.connection and response.connection.transport
     try:
         while piece := await response.content.readany():
             yield piece
@@ -143,6 +181,8 @@ async def _read_events(attempt: Attempt, response: aiohttp.ClientResponse) -> As
         raise _failure_of(attempt, error) from None
     finally:
         response.close()
+        if transport:
+            _abort(transport)
 
 
 @functools.lru_cache(maxsize=256)
@@ -170,6 +210,21 @@ def _failure_of(attempt: Attempt, error: Exception) -> NoAnswer:
 
 
 class _Connector(aiohttp.TCPConnector):
+    async def connect(self, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
+        forks, connection = count_forks(), await self._take_connection(*arguments, **options)
+        if count_forks() != forks:  # Only once, so that a program that forks all the time still connects.
+            connection.close()
+            connection = await self._take_connection(*arguments, **options)
+        return connection
+
+    async def _take_connection(self, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
+        connection = await super().connect(*arguments, **options)
+        if (transport := connection.transport) is not None:
+            _used.get().append(transport)
+            if connected := transport.get_extra_info("socket"):
+                reset_at_close(connected)
+        return connection
+
     def __del__(self, *_: object) -> None:
         """Closes nothing. A forked child shares its parent's selector, and would remove the connections from it."""
 

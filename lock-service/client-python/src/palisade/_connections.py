@@ -29,6 +29,7 @@ from ._httpx import build_request, failure_of
 from ._names import HostNames
 from ._nodes import Address, Node
 from ._route import LONGEST_IDLE
+from ._sockets import count_forks, reset_at_close
 
 # For how long after its time limit a request still reads what has already arrived. If other threads compute, this
 # thread waits for the interpreter at each step, which is not the node's fault.
@@ -140,7 +141,13 @@ class _Backend(httpcore.SyncBackend):
         self.check: Callable[[], object] = _do_nothing
 
     def connect_tcp(self, *arguments: Any, **options: Any) -> httpcore.NetworkStream:
-        return _Stream(super().connect_tcp(*arguments, **options), self)
+        forks, stream = count_forks(), super().connect_tcp(*arguments, **options)
+        reset_at_close(stream.get_extra_info("socket"))
+        if count_forks() != forks:  # Only once, so that a program that forks all the time still connects.
+            stream.close()
+            stream = super().connect_tcp(*arguments, **options)
+            reset_at_close(stream.get_extra_info("socket"))
+        return _Stream(stream, self)
 
 
 class _ProxyBackend(_Backend):

@@ -78,6 +78,10 @@ class Tasks:
         sending = start_task(self._send_once(attempt, target))
         try:
             return await wait_for_task(sending, target.connect + attempt.limit, attempt.check)
+        except (Exception, asyncio.CancelledError):
+            if sending.cancel():  # Its connection must end before the next request begins.
+                await asyncio.wait({sending}, timeout=CHECK_INTERVAL)
+            raise
         finally:
             sending.cancel()
 
