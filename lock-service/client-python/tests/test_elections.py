@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 import threading
 import time
 import unittest
@@ -273,7 +272,7 @@ class AsyncWork(unittest.IsolatedAsyncioTestCase):
                 await lock.run(work(False))
 
         decorated = client.with_lock(self.id())(work)
-        calls = [run_work, lambda: decorated(False)] + [lambda: decorated(True)] * (sys.version_info >= (3, 11))
+        calls = [run_work, lambda: decorated(False), lambda: decorated(True)]
         for call in calls:
             with anyio.CancelScope() as scope:
                 await call()

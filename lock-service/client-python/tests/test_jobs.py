@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import pickle
 import threading
+import time
 import unittest
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import date, datetime
 from typing import Any, Callable
+
+import anyio
 
 import palisade
 import test_testing
@@ -111,6 +115,86 @@ class Agreement:
             self.assertRaises(error, self.once, work, max_attempts=9, **options)
             eventually("the lock is free", lambda: not self.cluster.is_held(self.name))
             self.assertEqual(self.state(), "unfinished")
+
+    def test_work_that_has_not_ended_is_no_success(self) -> None:
+        async def later() -> Any:
+            yield
+
+        async def once_in_task(make: Callable[[], object]) -> None:
+            async def work(_: object) -> object:
+                return make()
+
+            await self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work, max_attempts=99)
+
+        def submit() -> Future[None]:
+            future = self.pool.submit(lambda: time.sleep(0.3) or was_held.append(self.cluster.is_held(self.name)))
+            eventually("it runs", lambda: future.running() or future.done())
+            return future if not future.done() else Future()
+
+        coroutine, timer, was_held = asyncio.sleep(0), threading.Timer(10 * PATIENCE, print), []
+        self.addCleanup(coroutine.close)
+        self.addCleanup(timer.cancel)
+        timer.start()
+        for make in (
+            lambda: coroutine,
+            later,
+            Future,
+            lambda: [Future()],
+            lambda: map(print, "a"),
+            lambda: timer,
+            submit,
+        ):
+            with self.subTest(make):
+                self.assertRaises(TypeError, self.once, lambda _, make=make: make(), max_attempts=99)
+                self.assertRaises(TypeError, asyncio.run, once_in_task(make))
+        self.assertRaises(TypeError, asyncio.run, once_in_task(lambda: asyncio.ensure_future(asyncio.sleep(PATIENCE))))
+        eventually("the attempt is unfinished", lambda: self.state() == "unfinished")
+        self.assertEqual(was_held, [True, True])
+
+    def test_future_that_has_ended_gives_the_result(self) -> None:
+        good, bad = self.pool.submit(int), self.pool.submit(fail, None)
+        wait([good, bad])
+        self.assertRaises(KeyError, self.once, lambda _: bad)
+        self.assertEqual(self.state(), "failed")
+        self.assertTrue(self.once(lambda _: good, retry_failed=True))
+
+    def test_cancel_scope_leaves_the_lock_to_a_thread_and_its_work_counts(self) -> None:
+        async def main() -> None:
+            client, loop = self.cluster.async_client(timeout=PATIENCE), asyncio.get_running_loop()
+
+            def block() -> None:
+                loop.call_soon_threadsafe(scope.cancel)
+                time.sleep(0.3)
+                was_held.append(self.cluster.is_held(self.name))
+
+            async def work(_: object = None) -> None:
+                await anyio.to_thread.run_sync(block)
+
+            for call in (
+                client.with_lock(self.name)(work),
+                functools.partial(client.lead, self.name, work),
+                functools.partial(client.record, self.name, work),
+                functools.partial(client.once, self.name, "v7", work),
+            ):
+                with anyio.CancelScope() as scope:
+                    await call()
+            await client.close()
+
+        was_held: list[bool] = []
+        asyncio.run(main())
+        self.assertEqual(was_held, [True] * 4)
+        eventually("the run has succeeded", lambda: self.state() == "succeeded")
+
+    def test_cancellation_after_the_end_of_the_work_loses_no_result(self) -> None:
+        async def main() -> None:
+            async def work(_: object) -> None:
+                task.cancel()
+
+            task = asyncio.ensure_future(self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work))
+            await task
+
+        self.assertRaises(asyncio.CancelledError, asyncio.run, main())
+        eventually("the run has succeeded", lambda: self.state() == "succeeded")
 
     def test_record_runs_each_time(self) -> None:
         self.assertEqual(self.client.history(self.name)["holds"], [])
@@ -219,6 +303,19 @@ class WithoutJobs(unittest.TestCase):
             with self.subTest(arguments), self.assertRaisesRegex((TypeError, ValueError), message):
                 self.client.once(**{"name": "a", "run": "v7", "work": fail, **arguments})
         self.assertEqual(self.nodes.requests, [])
+
+    def test_functions_that_would_run_after_the_release_are_refused(self) -> None:
+        async def generator(_: object) -> Any:
+            yield
+
+        self.assertRaises(TypeError, self.client.with_lock("a"), generator)
+        for work in (generator, asyncio.sleep, lambda _: (yield)):
+            self.assertRaises(TypeError, self.client.lead, "a", work)
+        self.assertRaises(TypeError, asyncio.run, palisade.AsyncClient(self.nodes.urls).once("a", "v7", generator))
+        client, coroutine = FakeCluster().client(timeout=PATIENCE), asyncio.sleep(0)
+        self.addCleanup(coroutine.close)
+        self.assertRaises(TypeError, client.lead, "a", lambda _: coroutine)
+        self.assertRaises(TypeError, client.with_lock("a")(lambda: coroutine))
 
 
 if __name__ == "__main__":

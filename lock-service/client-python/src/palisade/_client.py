@@ -34,6 +34,7 @@ from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_p
 from ._settings import Credentials, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
+from ._work import check_is_blocking, refuse_coroutine
 
 T = TypeVar("T")
 L = TypeVar("L", bound=BaseLock)
@@ -231,6 +232,8 @@ class BaseClient(Generic[L]):
             raise TypeError(f"work must be a function that takes the lock, not {work!r}")
         if inspect.iscoroutinefunction(work) and isinstance(self, Client):
             raise TypeError("work is a coroutine function: use `AsyncClient`")
+        if inspect.isasyncgenfunction(work):
+            raise TypeError("work is an asynchronous generator, which nobody would run")
         lock = self.lock(name, **options)
         lock._lease.options.job = job | _due_field(next_due)
         return lock
@@ -259,15 +262,14 @@ class Client(BaseClient[Lock]):
         options = _decorator_options(name, skip, options)
 
         def decorate(function: Callable[..., T]) -> Callable[..., T]:
-            if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-                raise TypeError(f"{function.__name__} goes on after it has returned: use `with client.lock(...)` in it")
+            check_is_blocking(function, "use `with client.lock(...)` in it")
 
             @functools.wraps(function)
             def call(*arguments: Any, **named: Any) -> T:
                 lock = self.lock(name(*arguments, **named) if callable(name) else name, **options)
                 try:
                     with lock:
-                        return function(*arguments, **named, **({"lock": lock} if takes_lock else {}))
+                        return refuse_coroutine(function(*arguments, **named, **({"lock": lock} if takes_lock else {})))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
                         return cast(T, None)
@@ -332,6 +334,7 @@ class Client(BaseClient[Lock]):
         stop: an event, such as `threading.Event`. When any thread sets it, this method stops waiting and returns None.
             `work` must check the event too.
         """
+        check_is_blocking(work, "use a plain function, or `AsyncClient`")
         tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
         follower = Follower(self._cluster, name, tell)
@@ -343,7 +346,7 @@ class Client(BaseClient[Lock]):
                 leadership._lease.on_secret = follower.add_own_lease
                 try:
                     with leadership:
-                        return work(leadership)
+                        return refuse_coroutine(work(leadership))
                 except LockLost:
                     if not leadership._lease.is_lost:
                         raise  # `work` has lost another lock, not the leadership.

@@ -163,6 +163,8 @@ class Lease:
         # Until this time, the caller tries to end the lease, and the keeper does not interfere.
         self._caller_ends_until = 0.0
         self._unwanted_since = math.inf
+        # The result of a job, while the caller sends it. If the caller is interrupted, the lease's end sends it.
+        self._result: Json | None = None
 
     def check(self) -> float:
         """See `BaseLock.check`."""
@@ -418,13 +420,17 @@ class Lease:
             # The text of an error may contain secrets, and everybody can read a history.
             message = type(error).__name__.encode()[:MAX_MESSAGE_BYTES].decode(errors="ignore")
             body |= {"result": "failed", "message": message}
-        until = now() + max(self.options.ttl, SHORTEST_FINISH)
+        self._result, until = body, now() + max(self.options.ttl, SHORTEST_FINISH)
         # In this order, so that the keeper neither ends the lease nor reports a loss.
         self._caller_ends_until, self.is_wanted, self._loss = until + LONGEST_OVERTIME, False, RELEASED
         return Request("/v1/finish", body, until=until, traceparent=self.options.traceparent)
 
+    def record_finish(self) -> None:
+        self._result = None
+
     def record_failed_finish(self, error: Refused | Unavailable, request: Request) -> LockLost | Unavailable:
         """Returns the error for the caller. It is never `Refused`, which would say that the work has not run."""
+        self._result = None
         maybe_applied = error.maybe_applied or (request.failure is not None and request.failure.maybe_applied)
         code = error.code if isinstance(error, Refused) else None
         # After a lost answer, later holds may have pushed a recorded result out of the history.
@@ -449,7 +455,7 @@ class Lease:
         until = now() + min(LONGEST_RELEASE, self._call_timeout)
         self._caller_ends_until = until + LONGEST_OVERTIME
         try:
-            yield _end_requests(self.secret, self.undecided, until, self.options.traceparent)
+            yield self._end_requests(self.secret, until, self.options.traceparent)
             self.forget_secret()
         except Unavailable:
             pass  # The background continues.
@@ -468,22 +474,21 @@ class Lease:
     def _end_later(self) -> None:
         """Tries for one TTL, because the lease expires after that anyway."""
         if (secret := self.secret) is not None:
-            self._keeper.end_later(secret, _end_requests(secret, self.undecided, now() + self.options.ttl, None))
+            self._keeper.end_later(secret, self._end_requests(secret, now() + self.options.ttl, None))
             self.forget_secret()
+
+    def _end_requests(self, secret: str, until: float, traceparent: str | None) -> list[Request]:
+        steps: list[tuple[str, Json]] = []
+        if (undecided := self.undecided) is not None:
+            # That request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
+            steps.append(("/v1/cancel", {"lease": secret, "request_id": undecided}))
+        if (result := self._result) is not None:
+            steps.append(("/v1/finish", result))
+        steps.append(("/v1/leases/revoke", {"lease": secret}))
+        return [Request(path, body, until=until, traceparent=traceparent) for path, body in steps]
 
     def _stop_renewals(self) -> None:
         self._keeper.remove(self.secret or "")
-
-
-def _end_requests(secret: str, undecided: str | None, until: float, traceparent: str | None) -> list[Request]:
-    """`undecided` is the id of an acquire request whose outcome is unknown.
-
-    That request may have been granted. So it is cancelled first, which frees the lock even before its minimum hold is
-    over.
-    """
-    cancel = [] if undecided is None else [("/v1/cancel", {"lease": secret, "request_id": undecided})]
-    steps = [*cancel, ("/v1/leases/revoke", {"lease": secret})]
-    return [Request(path, body, until=until, traceparent=traceparent) for path, body in steps]
 
 
 def _tokens(holds: list[Json]) -> dict[str, int]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import inspect
 import sys
 import threading
 import time
@@ -24,6 +23,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
+from ._work import Work, cancel_and_wait, find_failure, find_unfinished, stop_futures, stop_futures_and_tasks
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -212,12 +212,16 @@ class Lock(BaseLock):
         with self:
             try:
                 result = work(self)
+                unfinished = find_unfinished(result, is_blocking=True)
+                if not unfinished and (failure := find_failure(result)) is not None:
+                    raise failure
             except Exception as error:
                 with self._warn_if_unreported():
                     self._finish(error)
                 raise
-            if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
-                raise TypeError(f"the work has returned {result!r} instead of running, so no result is recorded")
+            if unfinished:
+                stop_futures(unfinished)
+                raise _not_done(unfinished)
             self._finish(None)
             return result
 
@@ -226,6 +230,7 @@ class Lock(BaseLock):
         request = self._lease.begin_finish(error)
         try:
             self._cluster.threads().call(request)
+            self._lease.record_finish()
         except (Refused, Unavailable) as failure:
             raise self._lease.record_failed_finish(failure, request) from None
         finally:
@@ -313,7 +318,7 @@ class AsyncLock(BaseLock):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            await _cancel_and_wait(self._lease.work)
+            await cancel_and_wait(self._lease.work)
         finally:
             try:
                 await self.release()
@@ -323,20 +328,21 @@ class AsyncLock(BaseLock):
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
-        task = asyncio.ensure_future(work)
-        self._lease.work.add(task)
+        return await self._run(Work(work))
+
+    async def _run(self, work: Work[T]) -> T:
+        self._lease.work.add(work.task)
         if not self.held:
-            task.cancel()
+            work.task.cancel()
         try:
-            await asyncio.wait({task})
+            await work.wait()
         finally:
-            await _cancel_and_wait({task})
-            self._lease.work.discard(task)
+            self._lease.work.discard(work.task)
         self.check()
-        return task.result()
+        return work.task.result()
 
     async def _run_in_this_task(self, work: Coroutine[Any, Any, T]) -> T:
-        """Like `run`, but the work stays within the caller's cancel scopes of anyio, whose shields then protect it."""
+        """Like `run`, but a decorated function stays in its caller's task, with its context variables."""
         task = asyncio.current_task()
         # Older Pythons cannot tell the cancellation after a loss from that of somebody else.
         if sys.version_info < (3, 11) or task is None or not self.held:
@@ -358,23 +364,41 @@ class AsyncLock(BaseLock):
         return result
 
     async def _do_job(self, work: Callable[[AsyncLock], Coroutine[Any, Any, T]]) -> T:
-        """Like `Lock._do_job`. The work has its own task, so it cannot hide that the caller was cancelled."""
+        """Like `Lock._do_job`. Work that is complete counts, even if the caller was cancelled meanwhile."""
         async with self:
             try:
-                result = await self.run(work(self))
+                running = Work(work(self))
+                result = await self._run(running)
             except Exception as error:
                 with self._warn_if_unreported():
                     await self._finish(error)
                 raise
-            await self._finish(None)
+            except asyncio.CancelledError:
+                if running.is_complete:
+                    with contextlib.suppress(Exception):  # The caller must get its cancellation.
+                        await self._finish_with(running.task.result())
+                raise
+            await self._finish_with(result)
             return result
 
+    async def _finish_with(self, result: object) -> None:
+        if unfinished := find_unfinished(result, is_blocking=False):
+            await stop_futures_and_tasks(unfinished)
+            raise _not_done(unfinished)
+        if (failure := find_failure(result)) is not None:
+            if isinstance(failure, Exception):
+                with self._warn_if_unreported():
+                    await self._finish(failure)
+            raise failure
+        await self._finish(None)
+
     async def _finish(self, error: Exception | None) -> None:
-        await _cancel_and_wait(self._lease.work)
+        await cancel_and_wait(self._lease.work)
         self.check()
         request = self._lease.begin_finish(error)
         try:
             await self._cluster.tasks().call(request)
+            self._lease.record_finish()
         except (Refused, Unavailable) as failure:
             raise self._lease.record_failed_finish(failure, request) from None
         finally:
@@ -404,24 +428,8 @@ class AsyncLock(BaseLock):
                 await self._cluster.tasks().call(request)
 
 
-async def _cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
-    """Cancels the tasks and waits until they have ended.
-
-    It waits even if the caller is cancelled again, because the caller releases the lock afterwards.
-    """
-    cancelled = None
-    while running := {task for task in work if not task.done() and task is not asyncio.current_task()}:
-        for task in running:
-            task.cancel()
-        try:
-            # A cancel scope of anyio would cancel the caller, and so the work's clean-up, again and again.
-            anyio = sys.modules.get("anyio")
-            with anyio.CancelScope(shield=True) if anyio else contextlib.nullcontext():
-                await asyncio.wait(running)
-        except asyncio.CancelledError as error:
-            cancelled = error
-    if cancelled is not None:
-        raise cancelled
+def _not_done(unfinished: list[object]) -> TypeError:
+    return TypeError(f"the work has returned {unfinished[0]!r} instead of waiting for it, so no result is recorded")
 
 
 def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
