@@ -52,6 +52,15 @@ class RenewalsTest {
     }
 
     @Test
+    void full_requests_that_are_due_together_get_longer_attempts() {
+        var entry = new Renewal.Entry(null, 15_000, now() + HOUR, null, 100);
+        Map.of(2_047, 1_000L, 3_072, 3_000L, 10_000, 5_000L).forEach((leases, timeout) ->
+                assertEquals(timeout, Renewal.of(null, Collections.nCopies(leases, entry)).get(0).attemptTimeout()));
+        var urgent = new Renewal.Entry(null, 15_000, now() + 4_000, null, 100);
+        assertTrue(Renewal.of(null, Collections.nCopies(10_000, urgent)).get(0).attemptTimeout() <= 2_000);
+    }
+
+    @Test
     void a_node_accepts_the_renewals_of_leases_that_hold_more_than_a_mebibyte_of_names() throws Exception {
         try (var node = TestNode.start()) {
             PalisadeClient client = node.client(options -> options.timeout(ofMillis(TEST_TIMEOUT)));

@@ -131,11 +131,11 @@ class Call {
     }
 
     /**
-     * Marks this call as a renewal, with attempts of at most {@code longestAttempt} in the first round. Renewals keep
-     * locks held. So they need no retry budget, and do not wait for other requests.
+     * Marks this call as a renewal, whose attempts get this time in the first round. Renewals keep locks held. So they
+     * need no retry budget, and do not wait for other requests.
      */
-    Call renewal(long longestAttempt) {
-        firstAttempt = Math.min(ATTEMPT_TIMEOUT, longestAttempt);
+    Call renewal(long attemptTimeout) {
+        firstAttempt = attemptTimeout;
         isRenewal = true;
         return this;
     }
@@ -176,7 +176,8 @@ class Call {
         for (int rounds = 0; ; ) {
             // One address may hide a frozen node and working ones. So there, every second attempt stays short.
             boolean staysShort = cluster.nodes.size() == 1 && rounds % 2 == 1;
-            attempt = staysShort ? firstAttempt : Math.min(firstAttempt << Math.min(rounds, 16), MAX_ATTEMPT_TIMEOUT);
+            long longest = staysShort ? firstAttempt : Math.max(firstAttempt, MAX_ATTEMPT_TIMEOUT);
+            attempt = Math.min(firstAttempt << Math.min(rounds, 16), longest);
             Set<Node> asked = new HashSet<>();
             long round = now();
             long pause = 0;

@@ -33,8 +33,15 @@ final class Renewal {
     private final Cluster cluster;
     private final List<Entry> entries;
     private final long until;
+    /** How many leases are renewed at the same time, by this request and others. */
+    private final int dueTogether;
 
     Renewal(Cluster cluster, List<Entry> entries) {
+        this(cluster, entries, entries.size());
+    }
+
+    private Renewal(Cluster cluster, List<Entry> entries, int dueTogether) {
+        this.dueTogether = dueTogether;
         this.cluster = cluster;
         this.entries = entries;
         this.until = entries.stream().mapToLong(Entry::until).min().orElseThrow();
@@ -60,15 +67,25 @@ final class Renewal {
             batch.add(entry);
             bytes += entry.bytes;
         }
-        return batches.stream().map(some -> new Renewal(cluster, some)).toList();
+        return batches.stream().map(some -> new Renewal(cluster, some, entries.size())).toList();
+    }
+
+    /**
+     * Full requests that run together share the CPU, so each takes longer. A client that gave up on them would only
+     * repeat its work. But half of the time stays for another node.
+     */
+    long attemptTimeout() {
+        long shortestTtl = entries.stream().mapToLong(Entry::ttl).min().orElseThrow();
+        long alone = Math.min(Call.ATTEMPT_TIMEOUT, shortestTtl / 6);
+        long longest = Math.min(shortestTtl / 3, (until - now()) / 2);
+        return Math.max(alone, Math.min(alone * (dueTogether / MAX_LEASES), longest));
     }
 
     /** Sends the request, with retries, and tells each lease its result. */
     void send() throws InterruptedException {
         List<String> secrets = entries.stream().map(entry -> entry.lease.secret).toList();
-        long shortestTtl = entries.stream().mapToLong(Entry::ttl).min().orElseThrow();
         Map<String, Object> body = secrets.size() == 1 ? Map.of("lease", secrets.get(0)) : Map.of("leases", secrets);
-        Call call = new Call(cluster, "/v1/renew", body).renewal(shortestTtl / 6).until(until).expecting(this::isAnsweredBy);
+        Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).expecting(this::isAnsweredBy);
         try {
             Map<String, Object> answer = call.answer();
             List<Map<String, Object>> results = resultsOf(answer);
