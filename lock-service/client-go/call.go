@@ -135,7 +135,7 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		}
 		// A single address may be a load balancer. Then a second short attempt is likely to reach another node.
 		if round > 0 || len(c.nodes) > 1 {
-			a.attempt = minTime(2*a.attempt, longestAttempt)
+			a.attempt = maxTime(a.attempt, minTime(2*a.attempt, longestAttempt))
 		}
 	}
 }

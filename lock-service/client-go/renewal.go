@@ -17,12 +17,15 @@ type renewal struct {
 	cancel  context.CancelFunc
 	request request
 	leases  []*lease
+	// How many leases are renewed at the same time, by this request and others.
+	dueTogether int
 	// How many leases still want the answer. Until send, it is one more, so that the request is not cancelled early.
 	users atomic.Int32
 }
 
-func newRenewal(ctx context.Context, c *Client) *renewal {
-	r := &renewal{client: c, request: request{path: "/v1/renew", until: forever, attempt: attemptTime, isRenewal: true}}
+func newRenewal(ctx context.Context, c *Client, dueTogether int) *renewal {
+	r := &renewal{client: c, dueTogether: dueTogether}
+	r.request = request{path: "/v1/renew", until: forever, isRenewal: true}
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	r.users.Store(1)
 	return r
@@ -35,7 +38,14 @@ func (r *renewal) add(l *lease) {
 	r.leases = append(r.leases, l)
 	r.request.about.renewed = append(r.request.about.renewed, renewedLease{id: l.id, after: l.position})
 	r.request.until = minTime(r.request.until, l.renewalTimeLimit())
-	r.request.attempt = minTime(r.request.attempt, l.order.ttl/6)
+}
+
+// renewalAttempt returns how long one node may take in the first round. Full requests that run together share the CPU,
+// so each takes longer. A client that gave up on them would only repeat its work. But half of the time stays for
+// another node.
+func renewalAttempt(dueTogether int, ttl, timeLeft time.Duration) time.Duration {
+	alone := minTime(attemptTime, ttl/6)
+	return maxTime(alone, minTime(alone*time.Duration(dueTogether/maxBatchLeases), minTime(ttl/3, timeLeft/2)))
 }
 
 // leave cancels the request if nobody wants its answer any more.
@@ -71,10 +81,11 @@ func (r *renewal) send() {
 
 // call returns a result for each lease, or an error that says nothing about any of them.
 func (r *renewal) call() ([]leaseResult, error) {
-	secrets := make([]string, len(r.leases))
+	secrets, shortestTTL := make([]string, len(r.leases)), forever
 	for i, l := range r.leases {
-		secrets[i] = l.secret
+		secrets[i], shortestTTL = l.secret, minTime(shortestTTL, l.order.ttl)
 	}
+	r.request.attempt = renewalAttempt(r.dueTogether, shortestTTL, r.request.until-now())
 	r.request.body = map[string][]string{"leases": secrets}
 	if len(secrets) == 1 {
 		r.request.body, r.request.about.lease = map[string]string{"lease": secrets[0]}, secrets[0]

@@ -84,7 +84,7 @@ func (r *renewer) handleTimer() {
 	}
 	if isAnyDue {
 		for _, batch := range splitIntoBatches(ready) {
-			r.startRenewal(batch)
+			r.startRenewal(batch, len(ready))
 		}
 	}
 	for _, l := range leases {
@@ -112,8 +112,8 @@ func (r *renewer) beginLook() []*lease {
 	return leases
 }
 
-func (r *renewer) startRenewal(batch []readyLease) {
-	renewal := newRenewal(context.Background(), r.client)
+func (r *renewer) startRenewal(batch []readyLease, dueTogether int) {
+	renewal := newRenewal(context.Background(), r.client, dueTogether)
 	for _, l := range batch {
 		l.mutex.Lock()
 		if l.mayRenew() {
