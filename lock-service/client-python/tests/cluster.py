@@ -96,7 +96,7 @@ class Cluster:
     can be pulled. The test process must then be in its own network and mount namespace.
 
     The election timeout is so long that a busy machine causes no election. `real_time` keeps the default instead, for
-    campaigns that measure what users see.
+    campaigns that measure what users see. `link` gets a node's peer address, and returns that of a relay before it.
     """
 
     def __init__(
@@ -108,6 +108,7 @@ class Cluster:
         hosts: Sequence[str] = (),
         apart: bool = False,
         real_time: bool = False,
+        link: Callable[[str], str] | None = None,
     ) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="palisade-python-"))
         ports = free_ports(3) * nodes if hosts else free_ports(3 * nodes)
@@ -115,12 +116,13 @@ class Cluster:
         self.redis_ports = ports[2::3]
         http, peers, redis = ([f"{host}:{port}" for host, port in zip(self.hosts, ports[n::3])] for n in range(3))
         self.urls = [f"{'https' if '--http-cert' in options else 'http'}://{address}" for address in http]
-        start = ["--alone"] if nodes == 1 else ["--initial-peers", ",".join(peers)]
+        advertised = [link(peer) for peer in peers] if link else peers
+        start = ["--alone"] if nodes == 1 else ["--initial-peers", ",".join(advertised)]
         timing = [] if real_time else ["--election-timeout-ms", "2000"]
         self._commands = [
             [*program, "serve", "--stop-with-stdin", "--name", f"n{node}", "--data-dir", self.folder / f"n{node}"]
             + ["--listen-http", http[node], "--listen-peer", peers[node], "--listen-redis", redis[node]]
-            + [*start, *timing, *options]
+            + [*start, *timing, *options, *(["--advertise-peer", advertised[node]] if link else [])]
             for node in range(nodes)
         ]
         if apart:

@@ -146,6 +146,13 @@ class Work(unittest.TestCase):
         self.assertEqual(customer, "a")
         self.assertGreater(token, 0)
 
+    def test_with_lock_fills_a_parameter_before_the_others(self) -> None:
+        @self.client.with_lock(self.name)
+        def bill(lock: palisade.Lock, customer: str) -> tuple[bool, str]:
+            return lock.held, customer
+
+        self.assertEqual([bill("a"), bill(customer="b")], [(True, "a"), (True, "b")])
+
     def test_with_lock_skips_work_that_somebody_else_does(self) -> None:
         @self.client.with_lock(self.name, skip=True)
         def work() -> str:

@@ -13,7 +13,20 @@ import socket
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Callable,
+    Generic,
+    Literal,
+    NoReturn,
+    Optional,
+    TypedDict,
+    TypeVar,
+    Union,
+    cast,
+    overload,
+)
 from urllib.parse import urlencode
 
 import httpx
@@ -24,7 +37,7 @@ from ._election import Follower, view_request
 from ._errors import LockHeld, LockLost, Refused, Stopped
 from ._history import History, history_request
 from ._keeper import LONGEST_END, is_finishing, wait_until_finished
-from ._lease import Lease, Options
+from ._lease import Lease, Options, Stop
 from ._lock import AsyncLock, BaseLock, Lock, Lost
 from ._login import find_cluster
 from ._nodes import Nodes
@@ -35,6 +48,11 @@ from ._settings import Credentials, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
 from ._work import check_is_blocking, refuse_coroutine
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from ._types import AsyncDecorator, Decorator, JobOptions, LockOptions
 
 T = TypeVar("T")
 L = TypeVar("L", bound=BaseLock)
@@ -57,12 +75,7 @@ class Holder(TypedDict, total=False):
 
 
 OnLeader = Callable[[Optional[Holder]], object]
-
-
-class Stop(Protocol):
-    """`threading.Event`, or any other object whose `is_set` says that the program should stop."""
-
-    def is_set(self) -> bool: ...
+LockName = Union[str, Callable[..., str], None]
 
 
 class BaseClient(Generic[L]):
@@ -221,7 +234,7 @@ class BaseClient(Generic[L]):
         lease = Lease(options, self._cluster.local.keeper, self._cluster.nodes.timeout)
         return self._lock_type(self._cluster, lease, lost)
 
-    def _job_lock(self, name: str, work: object, job: Json, next_due: datetime | None, options: dict[str, Any]) -> L:
+    def _job_lock(self, name: str, work: object, job: Json, next_due: datetime | None, options: Mapping[str, Any]) -> L:
         """Creates a lock object whose hold is recorded. `job` has the fields of the request that name its run."""
         if not isinstance(name, str):
             raise TypeError(f"a job needs the name of one lock, not {name!r}")
@@ -246,9 +259,15 @@ class Client(BaseClient[Lock]):
     _lock_type = Lock
     _transport_type = httpx.BaseTransport
 
+    @overload
     def with_lock(
-        self, name: str | Callable[..., str] | None = None, *, skip: bool = False, **options: Any
-    ) -> Callable[[Callable[..., T]], Callable[..., T]]:
+        self, name: LockName = None, *, skip: Literal[False] = False, **options: Unpack[LockOptions]
+    ) -> Decorator[NoReturn]: ...
+
+    @overload
+    def with_lock(self, name: LockName = None, *, skip: bool, **options: Unpack[LockOptions]) -> Decorator[None]: ...
+
+    def with_lock(self, name: LockName = None, *, skip: bool = False, **options: Unpack[LockOptions]) -> Any:
         """A decorator for functions that only one process may run at a time, such as Celery tasks.
 
         name: the name of the lock, or a function that computes the name from the arguments of the decorated function:
@@ -257,25 +276,25 @@ class Client(BaseClient[Lock]):
         options: the same options as for `lock`.
 
         If the decorated function has a parameter `lock`, it receives the lock object. Callers do not pass this
-        parameter.
+        parameter. Type checkers know the other parameters only if `lock` is the first, or follows `self`.
         """
-        options = _decorator_options(name, skip, options)
+        lock_options = _decorator_options(name, skip, options)
 
         def decorate(function: Callable[..., T]) -> Callable[..., T]:
             check_is_blocking(function, "use `with client.lock(...)` in it")
 
             @functools.wraps(function)
             def call(*arguments: Any, **named: Any) -> T:
-                lock = self.lock(name(*arguments, **named) if callable(name) else name, **options)
+                lock = self.lock(name(*arguments, **named) if callable(name) else name, **lock_options)
                 try:
                     with lock:
-                        return refuse_coroutine(function(*arguments, **named, **({"lock": lock} if takes_lock else {})))
+                        return refuse_coroutine(call_with(lock, arguments, named))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
                         return cast(T, None)
                     raise
 
-            takes_lock = _hide_lock_parameter(function, call)
+            call_with = _hide_lock_parameter(function, call)
             return call
 
         return decorate
@@ -366,7 +385,7 @@ class Client(BaseClient[Lock]):
         max_attempts: int = 3,
         retry_failed: bool = False,
         next_due: datetime | None = None,
-        **options: Any,
+        **options: Unpack[JobOptions],
     ) -> bool:
         """Calls `work` with the lock, unless this run has succeeded. Returns whether it has called `work`.
 
@@ -389,7 +408,9 @@ class Client(BaseClient[Lock]):
             lock._do_job(work)
         return bool(lock._lease.tokens)
 
-    def record(self, name: str, work: Callable[[Lock], T], *, next_due: datetime | None = None, **options: Any) -> T:
+    def record(
+        self, name: str, work: Callable[[Lock], T], *, next_due: datetime | None = None, **options: Unpack[JobOptions]
+    ) -> T:
         """Like `once` without a run: always calls `work`, records how it has ended, and returns its result."""
         return self._job_lock(name, work, {}, next_due, options)._do_job(work)
 
@@ -435,11 +456,19 @@ class AsyncClient(BaseClient[AsyncLock]):
     _lock_type = AsyncLock
     _transport_type = httpx.AsyncBaseTransport
 
+    @overload
     def with_lock(
-        self, name: str | Callable[..., str] | None = None, *, skip: bool = False, **options: Any
-    ) -> Callable[[Callable[..., Coroutine[Any, Any, T]]], Callable[..., Coroutine[Any, Any, T]]]:
+        self, name: LockName = None, *, skip: Literal[False] = False, **options: Unpack[LockOptions]
+    ) -> AsyncDecorator[NoReturn]: ...
+
+    @overload
+    def with_lock(
+        self, name: LockName = None, *, skip: bool, **options: Unpack[LockOptions]
+    ) -> AsyncDecorator[None]: ...
+
+    def with_lock(self, name: LockName = None, *, skip: bool = False, **options: Unpack[LockOptions]) -> Any:
         """Like `Client.with_lock`, for coroutine functions. Cancels the work when the lock is lost."""
-        options = _decorator_options(name, skip, options)
+        lock_options = _decorator_options(name, skip, options)
 
         def decorate(function: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., Coroutine[Any, Any, T]]:
             if not inspect.iscoroutinefunction(function):
@@ -447,17 +476,16 @@ class AsyncClient(BaseClient[AsyncLock]):
 
             @functools.wraps(function)
             async def call(*arguments: Any, **named: Any) -> T:
-                lock = self.lock(name(*arguments, **named) if callable(name) else name, **options)
+                lock = self.lock(name(*arguments, **named) if callable(name) else name, **lock_options)
                 try:
                     async with lock:
-                        work = function(*arguments, **named, **({"lock": lock} if takes_lock else {}))
-                        return await lock._run_in_this_task(work)
+                        return await lock._run_in_this_task(call_with(lock, arguments, named))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
                         return cast(T, None)
                     raise
 
-            takes_lock = _hide_lock_parameter(function, call)
+            call_with = _hide_lock_parameter(function, call)
             return call
 
         return decorate
@@ -504,7 +532,7 @@ class AsyncClient(BaseClient[AsyncLock]):
         max_attempts: int = 3,
         retry_failed: bool = False,
         next_due: datetime | None = None,
-        **options: Any,
+        **options: Unpack[JobOptions],
     ) -> bool:
         """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
         lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
@@ -518,7 +546,7 @@ class AsyncClient(BaseClient[AsyncLock]):
         work: Callable[[AsyncLock], Coroutine[Any, Any, T]],
         *,
         next_due: datetime | None = None,
-        **options: Any,
+        **options: Unpack[JobOptions],
     ) -> T:
         """Like `Client.record`. Cancels the work when the lock is lost."""
         return await self._job_lock(name, work, {}, next_due, options)._do_job(work)
@@ -582,7 +610,7 @@ def _unless_done(lock: BaseLock) -> Iterator[None]:
             raise
 
 
-def _decorator_options(name: object, skip: bool, options: dict[str, Any]) -> dict[str, Any]:
+def _decorator_options(name: object, skip: bool, options: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns the options of `lock` for each call of a decorated function."""
     if name is None:
         # An iterator would be empty at the second call.
@@ -625,12 +653,22 @@ def _check_seconds(**times: object) -> None:
             raise TypeError(f"{name} must be a number of seconds, not {seconds!r}")
 
 
-def _hide_lock_parameter(function: Callable[..., object], call: Callable[..., object]) -> bool:
+def _hide_lock_parameter(
+    function: Callable[..., T], call: Callable[..., object]
+) -> Callable[[BaseLock, tuple[Any, ...], Json], T]:
     """Removes the parameter `lock` from the signature of the wrapper `call`, because Celery checks arguments.
 
-    Returns whether `function` has this parameter.
+    Returns what calls `function` with the arguments of `call`, and with the lock if it has this parameter.
     """
     signature = inspect.signature(function)
     seen = [parameter for parameter in signature.parameters.values() if parameter.name != "lock"]
     call.__signature__ = signature.replace(parameters=seen)  # type: ignore[attr-defined]
-    return len(seen) < len(signature.parameters)
+    positional = [each.name for each in signature.parameters.values() if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    place = positional.index("lock") if "lock" in positional else None
+
+    def call_with(lock: BaseLock, arguments: tuple[Any, ...], named: Json) -> T:
+        if place is not None and len(arguments) > place:
+            return function(*arguments[:place], lock, *arguments[place:], **named)
+        return function(*arguments, **named, **({"lock": lock} if "lock" in signature.parameters else {}))
+
+    return call_with

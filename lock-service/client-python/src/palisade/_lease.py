@@ -30,6 +30,12 @@ HOLD_BYTES = 64
 RELEASED = "it has been released"
 
 
+class Stop(Protocol):
+    """`threading.Event`, or any other object whose `is_set` says that the program should stop."""
+
+    def is_set(self) -> bool: ...
+
+
 @dataclass
 class Options:
     """The options of a lock, which `BaseClient.lock` explains. Times are in seconds."""
@@ -45,7 +51,7 @@ class Options:
     through_outages: bool
     maximum_hold: float
     traceparent: str | None
-    stop: Any
+    stop: Stop | None
     observer: Observer | None
     job: Json | None = None  # if the hold is recorded: the fields of the request that are about its run
 

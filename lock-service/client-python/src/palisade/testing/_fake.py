@@ -8,7 +8,7 @@ import math
 import threading
 import time
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING
 
 import httpx
 
@@ -17,6 +17,11 @@ from .._client import AsyncClient, Client
 from .._cluster import Cluster
 from .._request import Json, lease_id
 from ._fake_jobs import FakeJobs
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from .._types import FakeOptions
 
 ENDPOINT = "http://fake-cluster"
 # How long a request waits before the fake answers that it is still waiting.
@@ -64,13 +69,13 @@ class FakeCluster:
         self._newest_token = 0
         self._position = 0
 
-    def client(self, **options: Any) -> Client:
+    def client(self, **options: Unpack[FakeOptions]) -> Client:
         """Returns a real client of this cluster, with the options of `Client`."""
         client = Client(ENDPOINT, transport=_Transport(self), **options)
         self._clients.append(client._cluster)
         return client
 
-    def async_client(self, **options: Any) -> AsyncClient:
+    def async_client(self, **options: Unpack[FakeOptions]) -> AsyncClient:
         """Like `client`, for asyncio."""
         client = AsyncClient(ENDPOINT, transport=_Transport(self), **options)
         self._clients.append(client._cluster)

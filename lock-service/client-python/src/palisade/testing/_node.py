@@ -8,10 +8,15 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from .._background import now
 from .._client import AsyncClient, Client
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from .._types import ClientOptions
 
 LONGEST_START = 60.0
 LONGEST_STOP = 10.0
@@ -47,11 +52,11 @@ class TestNode:
             self.close()
             raise
 
-    def client(self, **options: Any) -> Client:
+    def client(self, **options: Unpack[ClientOptions]) -> Client:
         """Returns a new client of this node, with the options of `Client`."""
         return Client(self.endpoint, **options)
 
-    def async_client(self, **options: Any) -> AsyncClient:
+    def async_client(self, **options: Unpack[ClientOptions]) -> AsyncClient:
         """Like `client`, for asyncio."""
         return AsyncClient(self.endpoint, **options)
 
