@@ -51,7 +51,13 @@ final class Json {
 
     /** The objects in an array. */
     static List<Map<String, Object>> objects(Object value) {
-        return value instanceof List<?> list ? list.stream().map(Json::object).toList() : List.of();
+        List<Map<String, Object>> objects = new ArrayList<>();
+        if (value instanceof List<?> list) {
+            for (Object item : list) {
+                objects.add(object(item));
+            }
+        }
+        return objects;
     }
 
     static String text(Map<String, Object> object, String name) {
@@ -158,17 +164,20 @@ final class Json {
     }
 
     private String readString() {
-        StringBuilder out = new StringBuilder();
-        for (at++; at < text.length(); at++) {
+        StringBuilder escaped = null; // Most texts have no escape, and need no copy.
+        for (int begin = ++at; at < text.length(); at++) {
             char character = text.charAt(at);
             if (character == '"') {
-                at++;
-                return out.toString();
+                String rest = text.substring(begin, at++);
+                return escaped == null ? rest : escaped.append(rest).toString();
             }
             if (character < ' ') {
                 break;
             }
-            out.append(character == '\\' ? readEscape() : character);
+            if (character == '\\') {
+                escaped = (escaped == null ? new StringBuilder() : escaped).append(text, begin, at).append(readEscape());
+                begin = at + 1;
+            }
         }
         throw syntaxError("the text does not end");
     }
@@ -206,7 +215,7 @@ final class Json {
             }
             default -> {
                 try {
-                    boolean isWhole = word.chars().noneMatch(character -> ".eE".indexOf(character) >= 0);
+                    boolean isWhole = word.indexOf('.') < 0 && word.indexOf('e') < 0 && word.indexOf('E') < 0;
                     return isWhole ? (Object) Long.parseLong(word) : (Object) new BigDecimal(word).doubleValue();
                 } catch (NumberFormatException error) {
                     at = begin;
@@ -225,7 +234,7 @@ final class Json {
 
     /** Skips spaces, and returns the next character without consuming it. Returns NUL at the end of the text. */
     private char peek() {
-        while (at < text.length() && " \t\r\n".indexOf(text.charAt(at)) >= 0) {
+        while (at < text.length() && text.charAt(at) <= ' ' && " \t\r\n".indexOf(text.charAt(at)) >= 0) {
             at++;
         }
         return at < text.length() ? text.charAt(at) : '\0';

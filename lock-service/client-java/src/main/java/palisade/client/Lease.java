@@ -192,7 +192,10 @@ class Lease {
      * lock is not held.
      */
     synchronized long check() {
-        long now = now();
+        return check(now());
+    }
+
+    private long check(long now) {
         if (now >= deadline) {
             // The loss is final, even if a renewal succeeds later.
             markLost("no node confirmed a renewal in time" + failure);
@@ -226,25 +229,25 @@ class Lease {
     synchronized void lose(String reason) {
         if (isHeld && !isReleased) {
             markLost(reason);
-            checkDeadlines();
+            checkDeadlines(now());
         }
     }
 
     /** Reports a loss, and ends a hold that has lasted too long. Does not block. Returns when to call it again. */
-    synchronized long checkDeadlines() {
+    synchronized long checkDeadlines(long now) {
         if (!isHeld || isReleased) {
             return FOREVER;
         }
         if (!isReported) {
             try {
-                check();
+                check(now);
                 warnIfForgotten();
                 return Math.min(deadline, holdUntil);
             } catch (LockLostException error) {
                 reportLoss(error);
             }
         }
-        if (now() >= freeAt) {
+        if (now >= freeAt) {
             freeAt = FOREVER;
             cluster.releaseLater(this::free);
         }
@@ -294,17 +297,18 @@ class Lease {
     // Renewing.
 
     /** When the next renewal is due. */
-    synchronized long renewAt() {
-        return isRenewable() ? renewAt : FOREVER;
+    synchronized long renewAt(long now) {
+        return isRenewable(now) ? renewAt : FOREVER;
     }
 
-    private boolean isRenewable() {
-        return renewal == null && !isReleased && loss == null && (!isHeld || now() < deadline - 2 * RENEWAL_MARGIN);
+    private boolean isRenewable(long now) {
+        return renewal == null && !isReleased && loss == null && (!isHeld || now < deadline - 2 * RENEWAL_MARGIN);
     }
 
     /** Begins a renewal if the lease is at least half-way to its next one. Otherwise returns null. */
     synchronized Renewal.Entry joinRenewal() {
-        return isRenewable() && now() >= joinAt ? beginRenewal() : null;
+        long now = now();
+        return isRenewable(now) && now >= joinAt ? beginRenewal() : null;
     }
 
     synchronized Renewal.Entry beginRenewal() {

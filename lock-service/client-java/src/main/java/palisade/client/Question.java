@@ -97,6 +97,11 @@ final class Question {
     }
 
     private static long[] numbers(String position) {
-        return Arrays.stream(position.split("\\.")).mapToLong(Long::parseLong).toArray();
+        String[] parts = position.split("\\.");
+        long[] numbers = new long[parts.length];
+        for (int at = 0; at < parts.length; at++) {
+            numbers[at] = Long.parseLong(parts[at]);
+        }
+        return numbers;
     }
 }

@@ -71,9 +71,10 @@ final class RenewalLoop {
     private long lookAfterLeases() {
         long nextDeadline = Long.MAX_VALUE;
         long nextRenewal = Long.MAX_VALUE;
+        long now = now(); // Reading the clock for each lease would be most of the work.
         for (Lease lease : leases) {
-            nextDeadline = Math.min(nextDeadline, lease.checkDeadlines());
-            nextRenewal = Math.min(nextRenewal, lease.renewAt());
+            nextDeadline = Math.min(nextDeadline, lease.checkDeadlines(now));
+            nextRenewal = Math.min(nextRenewal, lease.renewAt(now));
         }
         if (now() >= nextRenewal && !cluster.isClosed) {
             List<Renewal.Entry> entries = leases.stream().map(Lease::joinRenewal).filter(Objects::nonNull).toList();
@@ -103,7 +104,7 @@ final class RenewalLoop {
         for (Lease lease : leases) {
             if (lease.secret.equals(secret) && !cluster.isClosed) {
                 new Renewal(cluster, List.of(lease.beginRenewal())).send();
-                lease.checkDeadlines();
+                lease.checkDeadlines(now());
             }
         }
     }
