@@ -111,6 +111,18 @@ public final class HeldLock implements AutoCloseable {
         }
     }
 
+    interface Work<T, E extends Exception> {
+        T run() throws E, InterruptedException;
+    }
+
+    /** Runs the work in this thread, and then releases the lock. Throws if the lock was lost. */
+    <T, E extends Exception> T runAndClose(Work<T, E> work) throws E, InterruptedException {
+        lease.isBoundToThread = true;
+        try (this) {
+            return work.run();
+        }
+    }
+
     /**
      * Releases the lock. A second call does nothing.
      *

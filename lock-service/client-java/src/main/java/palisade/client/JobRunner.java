@@ -17,8 +17,7 @@ final class JobRunner {
 
     /** Returns only if the cluster has recorded a success. Always closes the lock. */
     static <E extends Exception> void run(HeldLock lock, Job<E> job) throws E, InterruptedException {
-        lock.lease.isBoundToThread = true;
-        try (lock) {
+        lock.<Void, E>runAndClose(() -> {
             try {
                 job.run(lock);
             } catch (Throwable error) {
@@ -31,7 +30,8 @@ final class JobRunner {
                 throw new InterruptedException("the job was interrupted, so its result is not recorded");
             }
             lock.lease.finish(Map.of("result", "succeeded"));
-        }
+            return null;
+        });
     }
 
     private static boolean wasInterrupted(Throwable error) {

@@ -468,10 +468,7 @@ public final class LockRequest {
      * @throws Exception any exception of {@code work} or of {@link #acquire}
      */
     public <T> T call(Callable<T> work) throws Exception {
-        try (HeldLock lock = acquire()) {
-            lock.lease.isBoundToThread = true;
-            return work.call();
-        }
+        return acquire().runAndClose(() -> work.call());
     }
 
     /**
@@ -545,9 +542,8 @@ public final class LockRequest {
             }
             while (true) {
                 HeldLock leadership = acquire(ownLeaseIds);
-                leadership.lease.isBoundToThread = true;
-                try (leadership) {
-                    return leader.lead(leadership);
+                try {
+                    return leadership.<T, E>runAndClose(() -> leader.lead(leadership));
                 } catch (LockLostException error) {
                     if (!leadership.lease.wasLost()) {
                         throw error; // The error is about another lock, not about the leadership.
