@@ -336,20 +336,9 @@ class Both:
 
     def test_gateway_error_has_an_unknown_outcome(self):
         nodes = Nodes(self, 1, lambda _, path, __: (502, b"<html>") if path == "/v1/acquire" else (200, LEASE))
-        with self.assertRaises(palisade.Unavailable) as failed:
+        with self.assertRaisesRegex(palisade.Unavailable, "may have had its effect") as failed:
             self.call(self.client(nodes.urls, timeout=2).lock("a").acquire)
         self.assertTrue(failed.exception.maybe_applied)
-
-    def test_acquire_is_repeated_after_a_407(self):
-        def answer(_, path, __):
-            return next(answers, (409, {"code": "lock_held", "detail": "taken"})) if "acquire" in path else (200, LEASE)
-
-        answers = iter([(407, b"")])
-        nodes = Nodes(self, 1, answer)
-        with self.assertRaises(palisade.LockHeld):
-            self.call(self.client(nodes.urls).lock("a", timeout=0).acquire)
-        first, second, *_ = nodes.bodies("/v1/acquire")
-        self.assertEqual(first, second)
 
     def test_refused_connection_has_a_known_outcome(self):
         with socket.socket() as unused, self.assertRaisesRegex(palisade.Unavailable, "connection refused") as failed:

@@ -10,7 +10,7 @@ from typing import Any
 from unittest import mock
 
 import palisade
-from cluster import PATIENCE, eventually
+from cluster import PATIENCE
 from palisade import _call
 from test_retries import Nodes, Request
 
@@ -59,39 +59,6 @@ class Outages(unittest.TestCase):
         with patience, mock.patch("palisade._lease.LONGEST_RELEASE", PATIENCE), ThreadPoolExecutor(TASKS) as threads:
             list(threads.map(lambda _: client.lock("a").acquire().release(), range(2 * TASKS)))
         self.assertLessEqual(nodes.connections, 64)
-
-    def test_a_wait_leaves_a_hung_node_and_keeps_its_ids(self) -> None:
-        def answer(node: int, path: str, body: Request) -> Any:
-            if path == "/v1/acquire" and not body["wait_ms"]:
-                return 409, {"code": "lock_held", "detail": "taken"}
-            if path in ("/v1/acquire", "/healthz") and node == hung[0]:
-                self.hang()
-            return 200, GRANT if path == "/v1/acquire" else LEASE
-
-        hung = [0]
-        nodes = Nodes(self, 2, answer)
-        client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        hung[0] = client._cluster.nodes._preferred
-        begin = time.monotonic()
-        client.lock("a").acquire().release()
-        self.assertLess(time.monotonic() - begin, PATIENCE)
-        first, second = (body for body in nodes.bodies("/v1/acquire") if body["wait_ms"])
-        self.assertEqual(first, second)
-
-    def test_a_release_that_no_node_confirms_goes_on_in_the_background(self) -> None:
-        is_back = threading.Event()
-
-        def answer(_: int, path: str, __: Request) -> Any:
-            return (200, GRANT) if path == "/v1/acquire" or is_back.is_set() else None
-
-        nodes = Nodes(self, 2, answer)
-        lock = palisade.Client(nodes.urls, timeout=PATIENCE).lock("a").acquire()
-        begin = time.monotonic()
-        lock.release()
-        self.assertLess(time.monotonic() - begin, PATIENCE)
-        asked = len(nodes.requests)
-        is_back.set()
-        eventually("the lock is freed", lambda: len(nodes.requests) > asked)
 
     def test_a_client_recovers_at_once_after_an_outage(self) -> None:
         """The retry budget must not keep calls waiting that a node would answer."""

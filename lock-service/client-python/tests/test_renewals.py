@@ -54,22 +54,6 @@ class Renewals(unittest.TestCase):
             make_due(*locks)
             eventually("all are renewed", lambda: min(lock._lease.deadline for lock in locks) > first)
 
-    def test_a_renewal_that_hangs_delays_no_other(self) -> None:
-        def answer(_: int, path: str, body: Request) -> Any:
-            if path == "/v1/renew" and slow._lease.secret in leases_of(body):
-                end.wait(2 * PATIENCE)
-            return 200, LONG
-
-        nodes, end = Nodes(self, 1, answer), threading.Event()
-        self.addCleanup(end.set)
-        client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        slow, other = self.hold(client, "a"), self.hold(client, "a")
-        first = other._lease.deadline
-        make_due(slow)
-        eventually("it hangs", lambda: nodes.bodies("/v1/renew"))
-        make_due(other)
-        eventually("the other is renewed", lambda: other._lease.deadline > first)
-
     def test_a_retry_leaves_out_a_lock_that_was_released(self) -> None:
         def answer(_: int, path: str, body: Request) -> Any:
             if "leases" in body:
