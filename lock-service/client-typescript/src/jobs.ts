@@ -59,7 +59,9 @@ export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
   if (Array.isArray(value)) {
     // In a race, a promise that has settled wins against a later entry.
     const pending = Symbol();
-    const results = await Promise.all(value.filter(types.isPromise).map((each) => Promise.race([each, pending])));
+    const results = await Promise.all(
+      value.filter(types.isPromise).map((each) => Promise.race([each, Promise.resolve(pending)])),
+    );
     if (results.includes(pending)) throw misuse("a list of promises");
   }
   return value;

@@ -166,7 +166,7 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
     await assert.rejects(client.record("early", work), error);
   }
   assert.equal((await client.history("early")).last_success, undefined);
-  await client.record("early", () => [Promise.resolve(), "done"]);
+  assert.equal((await client.record("early", () => [Promise.resolve(), "done"]))[1], "done");
 });
 
 onBoth("work that may be incomplete reports no result", async (cluster, client) => {
