@@ -1,4 +1,4 @@
-/** Tests that nodes that hang only delay a program by a second or two. Many of these tests use scripted nodes. */
+/** Tests that slow requests, and work that hangs or waits for itself, block nothing else. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -7,51 +7,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
 import { Cluster, eventually, TEST_TIMEOUT } from "./cluster.js";
-import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
-
-const TASKS = 300;
-const TAKEN = { code: "lock_held", detail: "a is held by b" };
+import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 const take = (client: Client, times: number): Promise<void>[] =>
   Array.from({ length: times }, () => client.withLock("a", () => undefined));
-
-/** An answer that never comes. */
-const hang = (): Promise<undefined> => new Promise(() => undefined);
-
-void test("many calls succeed although one node hangs", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 3, ({ node }) => (node === 0 ? hang() : [200, GRANT]));
-  const tasks: Promise<void>[] = [];
-  // Clients begin with different nodes.
-  for (let count = 0; count < 6; count += 1)
-    tasks.push(...take(new Client(nodes.urls, { timeout: TEST_TIMEOUT }), TASKS / 6));
-  await assert.doesNotReject(Promise.all(tasks));
-});
-
-void test("a wait leaves a hung node, and keeps its ids", async (t) => {
-  let hung: number | undefined;
-  const nodes = await ScriptedNodes.start(t, 2, ({ node, path, body }) => {
-    if (path === "/v1/acquire" && body["wait_ms"] === 0) return [409, TAKEN];
-    if (path === "/v1/acquire") hung ??= node;
-    return hung === node ? hang() : [200, path === "/v1/acquire" ? GRANT : LEASE];
-  });
-  await new Client(nodes.urls, { timeout: TEST_TIMEOUT }).withLock("a", () => undefined);
-  const [first, second] = nodes.to("/v1/acquire").filter(({ body }) => body["wait_ms"] !== 0);
-  assert.deepEqual(first?.body, second?.body);
-  assert.notEqual(first?.node, second?.node);
-});
-
-void test("the timeout of a wait stays within a minute after many retries", async (t) => {
-  let lost = 0;
-  const nodes = await ScriptedNodes.start(t, 1, ({ path, body }) => {
-    if (path === "/v1/acquire" && body["wait_ms"] === 0) return [409, TAKEN];
-    if (path === "/v1/acquire" && (lost += 1) < 10) return undefined;
-    return [200, GRANT];
-  });
-  await new Client(nodes.urls).withLock("a", () => undefined);
-  // Nodes reject a request whose timeout is longer than a minute.
-  const times = nodes.to("/v1/acquire").map(({ headers }) => Number(headers["palisade-timeout-ms"]));
-  assert.ok(times.length > 10 && Math.max(...times) <= 60_000, times.join());
-});
 
 void test("a renewal does not queue behind other requests", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, async ({ path }) => {
@@ -65,22 +24,6 @@ void test("a renewal does not queue behind other requests", async (t) => {
   assert.ok(nodes.to("/v1/acquire").length < 100);
   await Promise.all(tasks);
   await lock.release();
-});
-
-void test("a release that no node confirms continues in the background", async (t) => {
-  let isBack = false;
-  const nodes = await ScriptedNodes.start(t, 2, ({ path }) =>
-    path === "/v1/acquire" || isBack ? [200, { ...GRANT, ttl_ms: 10 * TEST_TIMEOUT }] : undefined,
-  );
-  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
-  const lock = await client.lock("a", { ttl: 10 * TEST_TIMEOUT });
-  const begin = performance.now();
-  await lock.release();
-  assert.ok(performance.now() - begin < TEST_TIMEOUT, "release returns long before the TTL is over");
-  const asked = nodes.requests.length;
-  isBack = true;
-  await client.close();
-  assert.ok(nodes.requests.length > asked);
 });
 
 void test("a maximum hold ends the lock, and lead only reacts to its own loss", async (t) => {

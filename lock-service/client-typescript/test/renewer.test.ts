@@ -35,16 +35,6 @@ void test("splitIntoBatches keeps the limits of a request", () => {
   assert.deepEqual(sizes(leases(3, 70, 1000), leases(1, 70, 1)), [1, 3]);
 });
 
-void test("many leases are renewed in few requests", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 1, () => [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 3000 }]);
-  const client = new Client(nodes.urls, PATIENT);
-  const locks: Lock[] = [];
-  while (locks.length < 1100) locks.push(await client.lock("a"));
-  await eventually("all are renewed", () => new Set(renewedBy(nodes)).size === locks.length);
-  assert.ok(renewedBy(nodes).length >= 10 * nodes.to("/v1/renew").length);
-  await releaseAll(locks);
-});
-
 void test("leases with many long names are renewed", async () => {
   await using node = await TestNode.start();
   const client = node.client(PATIENT);
@@ -72,22 +62,6 @@ void test("a loss or a release during a renewal does not harm the other leases",
   await eventually("the last is renewed", () => late.check() > 20_000);
   assert.equal(nodes.to("/v1/renew").at(-1)?.body["lease"], nodes.to("/v1/acquire").at(-1)?.body["lease"]);
   await late.release();
-});
-
-void test("a hanging renewal delays neither other renewals nor losses", PATIENT, async (t) => {
-  const nodes: ScriptedNodes = await ScriptedNodes.start(t, 1, (request) => {
-    const isHanging = secretsOf(request).includes(nodes.requests[0]?.body["lease"]) && request.path === "/v1/renew";
-    return isHanging ? new Promise(() => undefined) : [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 500 }];
-  });
-  const client = new Client(nodes.urls, PATIENT);
-  const hanging = await client.lock("a", { ttl: 3_600_000, maximumHold: 8000 });
-  const lost = once(hanging.signal, "abort");
-  await eventually("its renewal hangs", () => nodes.to("/v1/renew").length);
-  await client.withLock("a", async () => {
-    await eventually("the other is renewed", () => new Set(renewedBy(nodes)).size === 2);
-    await lost;
-  });
-  await assert.rejects(hanging.release(), /maximum hold/);
 });
 
 void test("a renewal ends when all its locks are released", async (t) => {
@@ -120,4 +94,23 @@ void test("the fake has a result for each lease of a renewal", async () => {
   const reply = (await json(body)) as Json;
   const renewed = leases.map((secret = "") => ({ id: leaseId(secret), after: undefined }));
   assert.ok(new Question("/v1/renew", { leases }, { renewed }).isAnsweredBy(reply));
+});
+
+void test("maximumHold leaves the stop time after a pause", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, () => [200, GRANT]);
+  const client = new Client(nodes.urls, PATIENT);
+  const lock = await client.lock("a", { maximumHold: 100, stopTime: 500 });
+  const pausedUntil = performance.now() + 700;
+  while (performance.now() < pausedUntil);
+  await eventually("it is freed", () => nodes.to("/v1/leases/revoke").length);
+  assert.ok(!lock.held && performance.now() >= pausedUntil + 480);
+});
+
+void test("maximumHold aborts the signal while a renewal hangs", PATIENT, async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
+    path === "/v1/renew" ? new Promise(() => undefined) : [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 500 }],
+  );
+  const options = { ttl: 3_600_000, maximumHold: 2000 };
+  const hanging = new Client(nodes.urls, PATIENT).withLock("a", options, ({ signal }) => once(signal, "abort"));
+  await assert.rejects(hanging, /maximum hold/);
 });

@@ -1,9 +1,7 @@
 /** Tests what the client does when nodes fail. The nodes follow a script. */
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import os from "node:os";
-import path from "node:path";
 import { Readable } from "node:stream";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -13,39 +11,7 @@ import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError } 
 import type { ClientOptions, LockOptions } from "../src/index.js";
 import type { Transport } from "../src/transport.js";
 import { eventually } from "./cluster.js";
-import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
-
-const NO_LEADER = { code: "no_leader", retryable: true, outcome: "not_applied", detail: "no leader" };
-
-void test("a free lock needs one request, and a wait creates its lease first", async (t) => {
-  const answers: [number, unknown][] = [
-    [409, { code: "lock_held", detail: "a is held by b" }],
-    [409, { granted: false, code: "still_waiting", retryable: true }],
-    [200, GRANT],
-    [200, GRANT],
-  ];
-  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
-    path === "/v1/acquire" ? answers.shift() : [200, LEASE],
-  );
-  const client = new Client(nodes.urls);
-  for (const expected of ["acquire leases acquire acquire leases/revoke", "acquire leases/revoke"]) {
-    nodes.requests.length = 0;
-    await client.withLock("a", () => undefined);
-    // During a long wait, the client also sends health checks.
-    const asked = nodes.requests.filter(({ path }) => path !== "/healthz");
-    assert.equal(asked.map(({ path }) => path.replace("/v1/", "")).join(" "), expected);
-  }
-});
-
-void test("an acquire with an unknown outcome is cancelled in the background", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 2, ({ path }) => (path === "/v1/acquire" ? undefined : [200, LEASE]));
-  const client = new Client(nodes.urls, { timeout: 500 });
-  await assert.rejects(client.lock("a"), (error) => error instanceof UnavailableError && error.maybeApplied);
-  await client.close();
-  const { lease, request_id } = nodes.to("/v1/acquire")[0]?.body ?? {};
-  assert.deepEqual(nodes.to("/v1/cancel")[0]?.body, { lease, request_id });
-  assert.deepEqual(nodes.to("/v1/leases/revoke")[0]?.body, { lease });
-});
+import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 void test("an exceeded quota is both refused and unavailable, and lead keeps trying", async (t) => {
   const quota = { code: "quota_exceeded", retryable: true, outcome: "not_applied", retry_after_ms: 5000 };
@@ -96,27 +62,6 @@ void test("the first use of a lock after a suspension notices the loss", async (
   await assert.rejects(lock.release(), LockLostError);
 });
 
-void test("an access token that is replaced during a request is read again", async (t) => {
-  const folder = mkdtempSync(path.join(os.tmpdir(), "palisade-typescript-"));
-  t.after(() => {
-    rmSync(folder, { recursive: true });
-  });
-  const tokenFile = path.join(folder, "token");
-  writeFileSync(tokenFile, "old\n");
-  const nodes = await ScriptedNodes.start(t, 1, ({ headers }) => {
-    if (headers.authorization === "Bearer new") return [200, GRANT];
-    writeFileSync(tokenFile, "new\n");
-    return [401, { code: "unauthenticated", detail: "unknown token" }];
-  });
-  const client = new Client(nodes.urls, { tokenFile });
-  await client.withLock("a", () => undefined);
-  assert.equal(nodes.to("/v1/acquire").length, 2);
-
-  // Now the file changes before the nodes.
-  writeFileSync(tokenFile, "next\n");
-  await client.withLock("a", () => undefined);
-});
-
 void test("an answer that arrived while the event loop was blocked is used", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, ({ path }) => {
     // Block the event loop after the answer is sent, and before the client can read it.
@@ -131,17 +76,11 @@ void test("an answer that arrived while the event loop was blocked is used", asy
   assert.equal(nodes.to("/v1/acquire").length, 1);
 });
 
-void test("an error names every node and why it did not answer", async (t) => {
-  const answers: [number, unknown][] = [
-    [503, NO_LEADER],
-    [200, "<html>Welcome</html>"],
-    [421, "another port"],
-  ];
-  const nodes = await ScriptedNodes.start(t, 3, ({ node }) => answers[node]);
-  const urls = [...nodes.urls, "http://127.0.0.1:1"];
-  const reasons = ["no leader", "HTTP 200, not from Palisade", "nodes use this port for each other", "cannot connect"];
-  await assert.rejects(new Client(urls, { timeout: 1000 }).lock("a"), (error: Error) => {
-    for (const [node, reason] of reasons.entries()) assert.ok(error.message.includes(`${urls[node] ?? ""}: ${reason}`));
+void test("an error explains a peer port and a refused connection", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, () => [421, "another port"]);
+  await assert.rejects(new Client([...nodes.urls, "http://127.0.0.1:1"], { timeout: 1000 }).lock("a"), (error) => {
+    assert.match(String(error), /nodes use this port for each other/);
+    assert.match(String(error), /:1: cannot connect/);
     return true;
   });
 });

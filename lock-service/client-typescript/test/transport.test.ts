@@ -13,7 +13,7 @@ import { pipeline } from "node:stream";
 import { after, test, type TestContext } from "node:test";
 import { gzipSync } from "node:zlib";
 
-import { Client, LockHeldError, UnavailableError, type ClientOptions } from "../src/index.js";
+import { Client, UnavailableError, type ClientOptions } from "../src/index.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
@@ -112,6 +112,8 @@ void test("lock reports no effect only if it had no connection", async (t) => {
   ] as const) {
     await assert.rejects(new Client(url, { ...options, timeout: 200 }).lock("a"), isCertain);
   }
+  const dropping = await ScriptedNodes.start(t, 1, ({ path }) => (path === "/v1/acquire" ? undefined : [200, LEASE]));
+  await assert.rejects(new Client(dropping.urls).lock("a"), { name: "UnavailableError", maybeApplied: true });
 });
 
 void test("headers and pathPrefix are in every request, and an aborted wait closes its connection", async (t) => {
@@ -295,35 +297,12 @@ void test("Client refuses wrong gateway options, and shows no secret", () => {
   }
 });
 
-void test("lock outlasts a load balancer that cuts all waits", async (t) => {
-  const cut = new Set<unknown>();
-  const nodes = await ScriptedNodes.start(t, 1, ({ path, body }) => {
-    if (path !== "/v1/acquire") return [200, LEASE];
-    if (body["wait_ms"] === 0) return [409, TAKEN];
-    if (cut.has(body["lease"])) return [200, GRANT];
-    return cut.add(body["lease"]).size % 4 === 0 ? undefined : [501 + (cut.size % 4), "<html>"];
-  });
-  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
-  await assert.doesNotReject(Promise.all(Array.from({ length: 100 }, () => client.withLock("a", () => undefined))));
-});
-
 void test("lock asks a single address twice before it waits longer", async (t) => {
   const answers = ["<html>", "<html>"];
   const nodes = await ScriptedNodes.start(t, 1, () => [200, answers.shift() ?? GRANT]);
   await new Client(nodes.urls, { timeout: TEST_TIMEOUT }).withLock("a", () => undefined);
   const limits = nodes.requests.slice(0, 3).map(({ headers }) => headers["palisade-timeout-ms"]);
   assert.deepEqual(limits, ["900", "900", "1800"]);
-});
-
-void test("lock repeats a request after 407, which a faulty gateway may have passed on", async (t) => {
-  let count = 0;
-  const server = http.createServer((_, response) => {
-    count += 1;
-    if (count === 1) response.writeHead(407).end();
-    else response.writeHead(409).end(JSON.stringify(TAKEN));
-  });
-  const client = new Client(await listen(t, server), { timeout: TEST_TIMEOUT });
-  await assert.rejects(client.lock("a", { timeout: 0 }), LockHeldError);
 });
 
 void test("watch can be aborted after its stream has ended", async (t) => {

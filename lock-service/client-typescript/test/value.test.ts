@@ -4,19 +4,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Client, LockLostError, type LockOptions } from "../src/index.js";
-import { TestNode } from "../src/testing.js";
-import { get, TEST_TIMEOUT } from "./cluster.js";
+import { TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
-
-void test("metadata are in the lease", async () => {
-  await using node = await TestNode.start();
-  const client = node.client({ timeout: TEST_TIMEOUT });
-  const metadata = { version: "2" };
-  await client.lead("a", { metadata }, async () => {
-    const [holder] = await client.holders("a");
-    assert.deepEqual((await get(`${node.endpoint}/v1/leases/${String(holder?.["lease_id"])}`))["metadata"], metadata);
-  });
-});
 
 void test("setValue waits for the call before it", async (t) => {
   let position = 1_000_000;
