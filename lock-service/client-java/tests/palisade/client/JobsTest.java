@@ -11,9 +11,14 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.FutureTask;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import palisade.client.Observation.Kind;
 import palisade.client.ScriptedNodes.Answer;
+import palisade.client.testing.FakeCluster;
 
 /** Tests the requests of jobs. {@link TestingTest} tests the rules for runs, with the fake and a real node. */
 class JobsTest {
@@ -59,6 +64,24 @@ class JobsTest {
             }));
             assertInstanceOf(UnavailableException.class, error.getSuppressed()[0]);
             eventually("the lock is released", () -> !nodes.at("/v1/leases/revoke").isEmpty());
+        }
+    }
+
+    @Test
+    void work_that_returns_an_unfinished_future_is_logged() throws Exception {
+        Logger logger = Logger.getLogger("palisade.client");
+        List<String> warned = new CopyOnWriteArrayList<>();
+        logger.setFilter(warning -> !(warning.getMessage().contains("unfinished Future")
+                && warned.add(warning.getMessage().split(":")[0])));
+        try (var fake = new FakeCluster()) {
+            PalisadeClient client = fake.client();
+            client.lock("done").call(() -> CompletableFuture.completedStage(1));
+            client.lock("stage").call(() -> new CompletableFuture<>().minimalCompletionStage());
+            client.lock("task").lead(lock -> new FutureTask<>(() -> 1));
+            eventually("both are logged", () -> warned.size() >= 2);
+            assertEquals(List.of("stage", "task"), warned);
+        } finally {
+            logger.setFilter(null);
         }
     }
 

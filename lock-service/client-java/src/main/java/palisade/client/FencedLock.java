@@ -72,7 +72,10 @@ public final class FencedLock implements Lock {
         return uninterruptibly(() -> tryLock(0, TimeUnit.NANOSECONDS));
     }
 
-    /** Returns false only if the cluster has answered that the lock did not become free in time. */
+    /**
+     * Returns false only if the cluster has answered that the lock did not become free in time. In an outage, the
+     * method can take longer than {@code time}, by the client's timeout.
+     */
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
         try {

@@ -3,6 +3,8 @@ package palisade.client;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Future;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
@@ -119,7 +121,21 @@ public final class HeldLock implements AutoCloseable {
     <T, E extends Exception> T runAndClose(Work<T, E> work) throws E, InterruptedException {
         lease.isBoundToThread = true;
         try (this) {
-            return work.run();
+            T result = work.run();
+            // No exception, because the program may need the lock only to start the work.
+            if (isUnfinished(result)) {
+                lease.warn("the work has returned an unfinished Future, which goes on without the lock; wait for it in the work");
+            }
+            return result;
+        }
+    }
+
+    private static boolean isUnfinished(Object result) {
+        try {
+            return result instanceof CompletionStage<?> stage ? !stage.toCompletableFuture().isDone()
+                    : result instanceof Future<?> future && !future.isDone();
+        } catch (UnsupportedOperationException cannotTell) {
+            return false;
         }
     }
 

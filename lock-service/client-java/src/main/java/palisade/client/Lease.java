@@ -257,8 +257,12 @@ class Lease {
     private void warnIfForgotten() {
         if (heldLock != null && heldLock.refersTo(null)) {
             heldLock = null;
-            cluster.warn(names() + ": the lock was forgotten, and stays held until the process ends; close it when the work is done");
+            warn("the lock was forgotten, and stays held until the process ends; close it when the work is done");
         }
+    }
+
+    void warn(String message) {
+        cluster.warn(names() + ": " + message);
     }
 
     private void reportLoss(LockLostException error) {
