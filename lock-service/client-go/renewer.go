@@ -71,12 +71,13 @@ func (r *renewer) handleTimer() {
 	leases := r.beginLook()
 	var ready []readyLease
 	isAnyDue := false
+	t := now() // Only once, because it is a system call.
 	for _, l := range leases {
 		l.mutex.Lock()
-		if l.wasGranted() {
+		if l.wasGranted() && t >= minTime(l.deadline, l.holdUntil) {
 			_ = l.checkLocked() // It reports the loss.
 		}
-		if t := now(); l.mayRenew() && t >= l.mayRenewAt {
+		if l.mayRenew() && t >= l.mayRenewAt {
 			ready = append(ready, readyLease{l, l.renewalTimeLimit() - t, bits.Len64(uint64(l.order.ttl.Milliseconds()))})
 			isAnyDue = isAnyDue || t >= l.renewAt
 		}
