@@ -359,7 +359,10 @@ func (u *user) beginLock() (context.Context, error) {
 func lockArguments(r request) (name string, options []palisade.Option) {
 	ttl := time.Duration(r.TTLMS) * time.Millisecond
 	// The default StopTime of 1 s is too long for a TTL of 2 s.
-	options = []palisade.Option{palisade.TTL(ttl), palisade.StopTime(ttl / 8), palisade.Metadata(r.Metadata)}
+	options = []palisade.Option{palisade.TTL(ttl), palisade.Metadata(r.Metadata)}
+	if ttl/8 < time.Second {
+		options = append(options, palisade.StopTime(ttl/8))
+	}
 	if r.TimeoutMS != nil {
 		options = append(options, palisade.Wait(time.Duration(*r.TimeoutMS)*time.Millisecond))
 	}
