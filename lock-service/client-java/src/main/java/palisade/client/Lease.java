@@ -381,7 +381,7 @@ class Lease {
             return; // Too late: the program may have seen the loss already.
         }
         deadline = sent + confirmedTtl * 99 / 100 - 250 - stopTime;
-        renewAt = sent + Math.min(renewAfter, confirmedTtl / 3);
+        renewAt = sent + Math.max(Math.min(renewAfter, confirmedTtl / 3), confirmedTtl / 20);
         joinAt = sent + (renewAt - sent) / 2;
         failure = "";
     }
