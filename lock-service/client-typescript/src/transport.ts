@@ -89,6 +89,8 @@ export class HttpTransport implements Transport {
       let isCancelled = false;
       onAbort((reason) => {
         isCancelled = reason.name === "AbortError";
+        // First, because a request reports a reset under TLS at once, and nothing while it waits for its agent.
+        reject(reason);
         // A request that has ended counts as destroyed. Its socket may serve another request by now.
         if (!request.destroyed) {
           if (request.socket) reset(request.socket);
@@ -96,8 +98,6 @@ export class HttpTransport implements Transport {
         }
         // With an error as argument, a socket that is on its way back to the pool would emit it to nobody.
         request.destroy();
-        // A request that still waits for its agent reports no error yet.
-        reject(reason);
       });
       request.on("socket", (socket) => {
         if (isBackground) socket.unref();

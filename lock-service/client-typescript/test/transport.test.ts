@@ -220,6 +220,14 @@ void test("a request that is given up resets its connection, also under TLS and 
   }
 });
 
+void test("a timeout under TLS is reported as a timeout, not as the reset that follows", async (t) => {
+  const silent = https.createServer({ cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) });
+  const client = new Client(`https://${await listen(t, silent)}`, { ca: NODE.certificate, timeout: 1000 });
+  const read = (): Promise<string> => client.holders("a").then(() => "", String);
+  const error = await eventually("it has had a connection", async () => /no answer .*/.exec(await read()));
+  assert.match(error[0], /it took too long/);
+});
+
 void test("a request that is given up is repeated through an https agent, which cannot reset", async (t) => {
   let count = 0;
   const secure = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) };
