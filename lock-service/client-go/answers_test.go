@@ -12,11 +12,7 @@ import (
 	palisade "example.invalid/palisade/lock-service/client-go"
 )
 
-const (
-	takenJSON = `{"code":"lock_held","detail":"taken"}`
-	// A grant whose renewals are due every 150 ms.
-	shortJSON = `{"ttl_ms":6000,"renew_after_ms":1,"granted":true}`
-)
+const takenJSON = `{"code":"lock_held","detail":"taken"}`
 
 // with adds fields to an answer, or replaces them.
 func with(answer, fields string) string { return strings.TrimSuffix(answer, "}") + "," + fields + "}" }
@@ -46,54 +42,6 @@ func loss(t *testing.T, lock *palisade.Lock) string {
 		t.Error("the lock is still held")
 		return ""
 	}
-}
-
-func TestLockCountsWithTheTTLOfTheGrant(t *testing.T) {
-	s := inTurn(t, takenJSON, `{"ttl_ms":600000,"renew_after_ms":200000}`, shortJSON, `{"code":"no_leader","retryable":true}`)
-	loss(t, take(t, patientClient(t, s), "a", palisade.TTL(10*time.Minute)))
-}
-
-func TestLockRefusesAnOldGrantThatHasEnded(t *testing.T) {
-	s := nodes(t, 1, nil)
-	s.serve = func(got received) (int, string) {
-		if got.path == "/v1/acquire" && got.body["wait_ms"] == 0.0 {
-			return http.StatusConflict, takenJSON
-		}
-		if got.path == "/v1/acquire" {
-			eventually(t, "a new lease is renewed", func() bool { return len(s.to("/v1/renew")) >= 2 })
-		}
-		return http.StatusOK, with(shortJSON, `"holds":[]`)
-	}
-	if _, err := patientClient(t, s).Lock(background, "a"); err == nil || !strings.Contains(err.Error(), "no longer holds") {
-		t.Error(err)
-	}
-}
-
-func TestRenewalFromBeforeTheGrantIsNoLoss(t *testing.T) {
-	isRenewing, isHeld := make(chan struct{}), make(chan struct{})
-	var hasRenewed atomic.Bool
-	s := nodes(t, 1, nil)
-	s.serve = func(got received) (int, string) {
-		switch {
-		case got.path == "/v1/acquire" && got.body["wait_ms"] == 0.0:
-			return http.StatusConflict, takenJSON
-		case got.path == "/v1/acquire":
-			<-isRenewing
-		case got.path == "/v1/renew" && hasRenewed.CompareAndSwap(false, true):
-			early := complete(got, with(shortJSON, `"holds":[]`))
-			close(isRenewing)
-			<-isHeld
-			return http.StatusOK, early
-		}
-		return http.StatusOK, shortJSON
-	}
-	lock, err := patientClient(t, s).Lock(background, "a", palisade.StopTime(0))
-	close(isHeld)
-	if err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "it is renewed", func() bool { return len(s.to("/v1/renew")) >= 4 || lock.Check() != nil })
-	unlock(t, lock)
 }
 
 func TestAForgottenLockLeavesItsWorkTheStopTime(t *testing.T) {

@@ -18,9 +18,6 @@ func Eventually(t testing.TB, promise string, isTrue func() bool) {
 	}
 }
 
-// BeginWith makes the client ask this node first, instead of a random one.
-func (c *Client) BeginWith(node int) { c.leader.preferred.Store(c.nodes[node]) }
-
 // HasRenewerWork reports whether the renewer has a lease, or its timer is set.
 func (c *Client) HasRenewerWork() bool {
 	c.renewer.mutex.Lock()

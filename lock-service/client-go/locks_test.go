@@ -99,6 +99,9 @@ func TestSharedLocksPermitsAndSeveralAtOnce(t *testing.T) {
 	if _, err := c.TryLock(background, a, palisade.Permits(1, 3)); !errors.Is(err, palisade.ErrHeld) {
 		t.Error(err)
 	}
+	if holders, err := c.Holders(background, a); err != nil || holders[0].Mode != "permits" {
+		t.Error(holders, err)
+	}
 	unlock(t, two, one)
 	if _, err := c.TryLock(background, a, palisade.Permits(0, 3)); !errors.Is(err, palisade.ErrRefused) {
 		t.Error(err)

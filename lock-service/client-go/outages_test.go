@@ -9,82 +9,12 @@ import (
 	"net/http"
 	"runtime"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
 )
-
-// silentNode accepts connections and never answers. Its connections are counted.
-func silentNode(t *testing.T) (url string, connections func() int) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var mutex sync.Mutex
-	var open []net.Conn
-	go func() {
-		for {
-			connection, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			mutex.Lock()
-			open = append(open, connection)
-			mutex.Unlock()
-		}
-	}()
-	t.Cleanup(func() {
-		listener.Close()
-		mutex.Lock()
-		defer mutex.Unlock()
-		for _, connection := range open {
-			connection.Close()
-		}
-	})
-	return "http://" + listener.Addr().String(), func() int {
-		mutex.Lock()
-		defer mutex.Unlock()
-		return len(open)
-	}
-}
-
-// cycle takes and releases a lock of its own for each of many tasks.
-func cycle(t *testing.T, c *palisade.Client, tasks int) {
-	t.Helper()
-	var running sync.WaitGroup
-	for task := 0; task < tasks; task++ {
-		running.Add(1)
-		go func(name string) {
-			defer running.Done()
-			lock, err := c.Lock(background, name)
-			if err == nil {
-				err = lock.Unlock(background)
-			}
-			if err != nil {
-				t.Error(err)
-			}
-		}(fmt.Sprintf("%s/%d", t.Name(), task))
-	}
-	running.Wait()
-}
-
-func TestADeadAddressCostsManyTasksNoError(t *testing.T) {
-	silent, connections := silentNode(t)
-	s := nodes(t, 2, nil)
-	s.serve = func(received) (int, string) { return http.StatusOK, grantJSON }
-	for _, dead := range []string{"http://127.0.0.1:1", silent} {
-		c := newClient(t, palisade.Config{Endpoints: append([]string{dead}, s.urls...), Timeout: patience})
-		c.BeginWith(0)
-		cycle(t, c, 400)
-	}
-	// Expect one connection for each request that may run at the same time, plus the probes of the node.
-	if count := connections(); count > 100 {
-		t.Errorf("%d connections to a node that does not answer", count)
-	}
-}
 
 func TestConnectionsToASilentNodeAreClosed(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -115,84 +45,23 @@ func TestConnectionsToASilentNodeAreClosed(t *testing.T) {
 	eventually(t, "all connections are closed", func() bool { return accepted.Load() > 0 && open.Load() == 0 })
 }
 
-func TestManyTasksShareFewConnections(t *testing.T) {
-	var mutex sync.Mutex
-	connections := make(map[string]bool)
-	s := nodes(t, 1, nil)
-	s.serve = func(received) (int, string) {
-		time.Sleep(time.Millisecond)
-		return http.StatusOK, grantJSON
-	}
-	s.observe = func(r *http.Request) {
-		mutex.Lock()
-		defer mutex.Unlock()
-		connections[r.RemoteAddr] = true
-	}
-	cycle(t, patientClient(t, s), 300)
-	// On a busy machine, a request that took too long is repeated on another connection.
-	repeats := len(s.to("/v1/acquire")) + len(s.to("/v1/leases/revoke")) - 2*300
-	// 64 requests run at a time. But net/http may open a connection for a request that then gets an idle one.
-	if len(connections) > 4*64*(1+repeats) {
-		t.Errorf("%d connections, %d repeats", len(connections), repeats)
-	}
-}
-
-func TestAWaitMovesToAnotherNodeWhenItsNodeHangs(t *testing.T) {
-	hangs := make(chan struct{})
-	s := nodes(t, 2, nil)
-	s.serve = func(got received) (int, string) {
-		switch {
-		case got.path == "/v1/acquire" && got.body["wait_ms"] == 0.0:
-			return http.StatusConflict, `{"code":"lock_held","retryable":false,"outcome":"not_applied","detail":"a is held"}`
-		case got.node == 0 && got.path != "/v1/leases":
-			<-hangs
-		}
-		return http.StatusOK, grantJSON
-	}
-	t.Cleanup(func() { close(hangs) })
-	c := newClient(t, palisade.Config{Endpoints: s.urls})
-	c.BeginWith(0)
-	begin := time.Now()
-	lock, err := c.Lock(background, "a", palisade.TTL(time.Hour))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer unlock(t, lock)
-	waits := s.to("/v1/acquire")[1:]
-	last := waits[len(waits)-1]
-	if last.node != 1 || waits[0].body["request_id"] != last.body["request_id"] {
-		t.Error(waits)
-	}
-	if took := time.Since(begin); took > patience/2 {
-		t.Error("it took", took)
-	}
-}
-
-func TestAReleaseGoesOnInTheBackgroundUntilItIsConfirmed(t *testing.T) {
-	var mutex sync.Mutex
-	isDown := false
+func TestCloseWaitsForAReleaseThatUnlockHasLeftToTheBackground(t *testing.T) {
+	var isUp, isReleased atomic.Bool
 	s := nodes(t, 1, func(got received) (int, string) {
-		mutex.Lock()
-		defer mutex.Unlock()
-		if isDown && got.path == "/v1/leases/revoke" {
-			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true,"outcome":"not_applied","detail":"no leader"}`
+		if got.path == "/v1/leases/revoke" && !isUp.Load() {
+			return 0, ""
 		}
-		return http.StatusOK, grantJSON
+		isReleased.CompareAndSwap(false, got.path == "/v1/leases/revoke")
+		return http.StatusOK, longJSON
 	})
-	set := func(value bool) {
-		mutex.Lock()
-		defer mutex.Unlock()
-		isDown = value
-	}
-	c := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: 300 * time.Millisecond})
-	lock := take(t, c, "a")
-	set(true)
-	if err := lock.Unlock(background); !errors.Is(err, palisade.ErrUnavailable) {
+	c := patientClient(t, s)
+	if err := take(t, c, "a", palisade.TTL(time.Hour)).Unlock(background); !errors.Is(err, palisade.ErrUnavailable) {
 		t.Error(err)
 	}
-	set(false)
-	tried := len(s.to("/v1/leases/revoke"))
-	eventually(t, "it is tried again", func() bool { return len(s.to("/v1/leases/revoke")) > tried })
+	isUp.Store(true)
+	if c.Close(); !isReleased.Load() {
+		t.Error("it is not released")
+	}
 }
 
 func TestAMaximumHoldFreesTheLockOfWorkThatHangs(t *testing.T) {

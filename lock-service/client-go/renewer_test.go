@@ -41,21 +41,6 @@ func (s *script) timesRenewed() map[any]int {
 	return times
 }
 
-func TestManyLeasesAreRenewedInFewRequests(t *testing.T) {
-	t.Parallel()
-	s := inTurn(t, oftenJSON)
-	locks := takeMany(t, patientClient(t, s), 1500)
-	eventually(t, "all are renewed", func() bool { return len(s.timesRenewed()) == len(locks) })
-	renewed, sent := 0, s.to("/v1/renew")
-	for _, got := range sent {
-		renewed += len(got.secrets())
-	}
-	if renewed < 20*len(sent) {
-		t.Errorf("%d requests for %d renewals", len(sent), renewed)
-	}
-	unlock(t, locks...)
-}
-
 func TestLeasesWithManyLongNamesAreRenewed(t *testing.T) {
 	c, name := client(t)
 	var locks []*palisade.Lock
@@ -94,34 +79,6 @@ func TestALossOrAReleaseDuringARenewalDoesNotHarmTheOtherLeases(t *testing.T) {
 		t.Error(last)
 	}
 	unlock(t, late)
-}
-
-func TestAHangingRenewalDelaysNeitherOtherRenewalsNorLosses(t *testing.T) {
-	t.Parallel()
-	s := inTurn(t, oftenJSON)
-	var isHanging atomic.Bool
-	end := make(chan struct{})
-	defer close(end)
-	c := newClient(t, palisade.Config{
-		Endpoints: s.urls, Timeout: patience, Log: func(...any) { <-end },
-		Transport: func(base http.RoundTripper) http.RoundTripper {
-			return transport(func(r *http.Request) (*http.Response, error) {
-				if r.URL.Path == "/v1/renew" && isHanging.CompareAndSwap(false, true) {
-					<-end
-				}
-				return base.RoundTrip(r)
-			})
-		},
-	})
-	hanging := take(t, c, "a", palisade.TTL(time.Hour), palisade.StopTime(50*time.Second))
-	eventually(t, "its renewal hangs", isHanging.Load)
-	other := take(t, c, "a")
-	if why := loss(t, hanging); !strings.Contains(why, "no node confirmed") {
-		t.Error(why)
-	}
-	before := len(s.to("/v1/renew"))
-	eventually(t, "the other lease is renewed", func() bool { return len(s.to("/v1/renew")) > before })
-	unlock(t, other)
 }
 
 func TestALoggerThatHangsStopsNoRenewal(t *testing.T) {

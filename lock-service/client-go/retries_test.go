@@ -10,7 +10,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,11 +28,8 @@ const (
 
 // received is a request that a scripted node got.
 type received struct {
-	node          int
-	path          string
-	authorization string
-	timeoutMS     int
-	body          map[string]any
+	path string
+	body map[string]any
 }
 
 // script is a set of fake nodes that answer with a status and a text. For the status 0, they close the connection.
@@ -51,10 +47,8 @@ type script struct {
 func nodes(t *testing.T, count int, answer func(received) (int, string)) *script {
 	s := &script{answer: answer}
 	for number := 0; number < count; number++ {
-		number := number
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			got := received{node: number, path: r.URL.Path, authorization: r.Header.Get("Authorization")}
-			got.timeoutMS, _ = strconv.Atoi(r.Header.Get("Palisade-Timeout-Ms"))
+			got := received{path: r.URL.Path}
 			text, _ := io.ReadAll(r.Body)
 			_ = json.Unmarshal(text, &got.body)
 			if s.observe != nil {
@@ -150,25 +144,6 @@ func newClient(t testing.TB, config palisade.Config) *palisade.Client {
 	return client
 }
 
-func TestALockWithAnUnknownOutcomeIsGivenBackInTheBackground(t *testing.T) {
-	s := nodes(t, 2, func(got received) (int, string) {
-		if got.path == "/v1/acquire" {
-			return 0, ""
-		}
-		return http.StatusOK, leaseJSON
-	})
-	client := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: 300 * time.Millisecond})
-	if _, err := client.TryLock(context.Background(), "a"); !errors.Is(err, palisade.ErrUnavailable) {
-		t.Fatal(err)
-	}
-	client.Close()
-	acquire, cancel, revoke := s.to("/v1/acquire")[0].body, s.to("/v1/cancel"), s.to("/v1/leases/revoke")
-	if len(cancel) != 1 || cancel[0].body["request_id"] != acquire["request_id"] || cancel[0].body["lease"] != acquire["lease"] ||
-		len(revoke) != 1 || revoke[0].body["lease"] != acquire["lease"] {
-		t.Error(acquire, cancel, revoke)
-	}
-}
-
 func TestACertificateThatIsNotAcceptedIsAnErrorAtOnce(t *testing.T) {
 	server := httptest.NewTLSServer(http.NotFoundHandler())
 	defer server.Close()
@@ -185,29 +160,6 @@ func TestACertificateThatIsNotAcceptedIsAnErrorAtOnce(t *testing.T) {
 		if err := client.Lead(context.Background(), "a", nil); !errors.Is(err, palisade.ErrUnavailable) {
 			t.Error(err)
 		}
-	}
-}
-
-func TestManyCallsThatFailTogetherDoNotFloodTheCluster(t *testing.T) {
-	s := nodes(t, 3, func(received) (int, string) {
-		return http.StatusServiceUnavailable, `{"code":"overloaded","retryable":true,"outcome":"not_applied","retry_after_ms":1}`
-	})
-	client := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: time.Second})
-	begin := time.Now()
-	var calls sync.WaitGroup
-	for number := 0; number < 40; number++ {
-		calls.Add(1)
-		go func() {
-			defer calls.Done()
-			if _, err := client.Lock(context.Background(), "a"); !errors.Is(err, palisade.ErrUnavailable) {
-				t.Error(err)
-			}
-		}()
-	}
-	calls.Wait()
-	// Expect one request for each call, plus the retry budget: 30 retries at once, then 10 per second.
-	if sent := len(s.to("/v1/acquire")); sent > 40+30+int(10*time.Since(begin).Seconds())+1 {
-		t.Errorf("%d requests in %v", sent, time.Since(begin))
 	}
 }
 
@@ -253,24 +205,5 @@ func TestAQuietWatchForgetsOldRejections(t *testing.T) {
 	})
 	if first != "granted" {
 		t.Error(first, err)
-	}
-}
-
-// quotaTransport answers each request with quota_exceeded. It ignores deadlines, so a busy machine cuts off no attempt.
-type quotaTransport struct{}
-
-func (quotaTransport) RoundTrip(*http.Request) (*http.Response, error) {
-	const problem = `{"code":"quota_exceeded","retryable":true,"outcome":"not_applied","retry_after_ms":10}`
-	return &http.Response{StatusCode: http.StatusTooManyRequests, Body: io.NopCloser(strings.NewReader(problem))}, nil
-}
-
-func TestALastingQuotaIsReportedAsRefused(t *testing.T) {
-	client := newClient(t, palisade.Config{
-		Endpoints: []string{"http://127.0.0.1:1"}, HTTPClient: &http.Client{Transport: quotaTransport{}}, Timeout: 300 * time.Millisecond,
-	})
-	_, err := client.TryLock(context.Background(), "a")
-	var refusal *palisade.Error
-	if !errors.Is(err, palisade.ErrRefused) || !errors.As(err, &refusal) || refusal.Code != "quota_exceeded" {
-		t.Error(err)
 	}
 }

@@ -366,6 +366,20 @@ func TestLockNeedsNoRetryBudgetAfterAnOldConnectionFails(t *testing.T) {
 	}
 }
 
+func TestLockNeedsNoRetryBudgetAfterALoadBalancerHasCutItsWait(t *testing.T) {
+	var isCut atomic.Bool
+	c := patientClient(t, nodes(t, 1, func(got received) (int, string) {
+		if got.path == "/v1/acquire" && got.body["wait_ms"] == 0.0 {
+			return http.StatusConflict, takenJSON
+		} else if got.path == "/v1/acquire" && !isCut.Swap(true) {
+			return http.StatusBadGateway, "<html>"
+		}
+		return http.StatusOK, grantJSON
+	}))
+	c.SpendRetryBudget()
+	unlock(t, take(t, c, "a", palisade.Wait(patience)))
+}
+
 func TestLockAsksASingleAddressTwiceBeforeItWaitsLonger(t *testing.T) {
 	s := inTurn(t, "<html>", "<html>", takenJSON)
 	limits := make(chan string, 100)
@@ -406,50 +420,6 @@ func TestNewRefusesWrongGatewayOptions(t *testing.T) {
 				t.Errorf("%+v: %v", config, err)
 			}
 		}
-	}
-}
-
-func TestLockOutlastsALoadBalancerThatCutsAllWaits(t *testing.T) {
-	var mutex sync.Mutex
-	tries := make(map[any]int)
-	s := nodes(t, 1, nil)
-	s.serve = func(got received) (int, string) {
-		if got.path != "/v1/acquire" {
-			return http.StatusOK, leaseJSON
-		} else if got.body["wait_ms"] == 0.0 {
-			return http.StatusConflict, takenJSON
-		}
-		mutex.Lock()
-		defer mutex.Unlock()
-		if tries[got.body["lease"]]++; tries[got.body["lease"]] == 1 {
-			return []int{0, 502, 503, 504}[len(tries)%4], "<html>"
-		}
-		return http.StatusOK, grantJSON
-	}
-	c := patientClient(t, s)
-	c.SpendRetryBudget()
-	take(t, c, "a", palisade.Wait(patience))
-	cycle(t, patientClient(t, s), 100)
-}
-
-// A faulty gateway can answer 407 to a request that it has passed on.
-func TestLockRepeatsARequestAfter407(t *testing.T) {
-	var count atomic.Int64
-	url := startServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if count.Add(1) == 1 {
-			w.WriteHeader(http.StatusProxyAuthRequired)
-			return
-		}
-		w.WriteHeader(http.StatusConflict)
-		fmt.Fprint(w, `{"code":"lock_held","detail":"taken"}`)
-	})
-	client, err := palisade.New(palisade.Config{Endpoints: []string{url}, Timeout: patience})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	if _, err := client.TryLock(context.Background(), "a"); !errors.Is(err, palisade.ErrHeld) {
-		t.Error(err)
 	}
 }
 

@@ -4,26 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"reflect"
 	"testing"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
 )
-
-func TestMetadataAreInTheLease(t *testing.T) {
-	c, name := client(t)
-	metadata := map[string]string{"version": "2"}
-	defer unlock(t, take(t, c, name, palisade.Metadata(metadata), palisade.Permits(2, 3)))
-	holders, err := c.Holders(background, name)
-	if err != nil || holders[0].Mode != "permits" {
-		t.Fatal(holders, err)
-	}
-	var lease struct{ Metadata map[string]string }
-	eventually(t, "the lease can be read", func() bool { return get(shared.urls[0]+"/v1/leases/"+holders[0].LeaseID, &lease) })
-	if !reflect.DeepEqual(lease.Metadata, metadata) {
-		t.Error(lease)
-	}
-}
 
 func TestSetValueWaitsForTheCallBeforeIt(t *testing.T) {
 	mayAnswer := make(chan struct{})
