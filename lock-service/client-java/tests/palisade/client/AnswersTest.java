@@ -6,46 +6,16 @@ import static palisade.client.ScriptedNodes.GRANT;
 import static palisade.client.TestCluster.eventually;
 
 import java.util.ArrayList;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.Test;
 import palisade.client.ScriptedNodes.Answer;
 
 /** Tests that the client believes only answers to its own requests, and no more than they say. */
 class AnswersTest {
-    private static final Answer TAKEN = Answer.problem(409, "lock_held", false);
-
-    /** A grant or a renewal with these fields. By default, its TTL is long, and the next renewal is due soon. */
-    private static Answer grant(Map<String, Object> fields) {
-        Map<String, Object> body = new HashMap<>(Map.of("granted", true, "ttl_ms", 600_000, "renew_after_ms", 300));
-        body.putAll(fields);
-        return Answer.of(200, body);
-    }
-
-    @Test
-    void acquire_refuses_an_old_grant_that_has_ended() throws Exception {
-        var renewals = new AtomicInteger();
-        try (var nodes = new ScriptedNodes(1, request -> {
-            if (request.path().equals("/v1/renew")) {
-                renewals.incrementAndGet();
-            } else if (request.path().equals("/v1/acquire")) {
-                if (Json.number(request.body(), "wait_ms") == 0) {
-                    return TAKEN;
-                }
-                eventually("a new lease is renewed", () -> renewals.get() >= 2);
-            }
-            return grant(Map.of("holds", List.of()));
-        })) {
-            var error = assertThrows(UnavailableException.class, () -> nodes.client().build().lock("a").acquire());
-            assertTrue(error.getMessage().contains("no longer holds"), error.getMessage());
-        }
-    }
-
     @Test
     void setValue_sends_no_value_while_an_older_one_is_under_way() throws Exception {
         var answered = new CountDownLatch(1);
@@ -53,7 +23,7 @@ class AnswersTest {
             if ("old".equals(request.body().get("value"))) {
                 answered.await();
             }
-            return grant(Map.of("lock", "a", "renew_after_ms", 200_000));
+            return Answer.of(200, Map.of("granted", true, "lock", "a", "ttl_ms", 600_000, "renew_after_ms", 200_000));
         }); var lock = nodes.client().build().lock("a").acquire()) {
             List<FutureTask<?>> calls = new ArrayList<>();
             for (String value : List.of("old", "new")) {

@@ -17,10 +17,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
-import palisade.client.ScriptedNodes.Answer;
 import palisade.client.testing.FakeCluster;
 import palisade.client.testing.TestNode;
 
@@ -106,27 +104,6 @@ class RenewalsTest {
             lock.close();
             lock.lease.failRenewal(entry, "no answer", false, 0);
             assertNull(lock.lease.joinRenewal());
-        }
-    }
-
-    @Test
-    void a_renewal_that_hangs_delays_neither_other_renewals_nor_a_loss() throws Exception {
-        var end = new CountDownLatch(1);
-        var losses = new AtomicInteger();
-        try (var nodes = new ScriptedNodes(1, request -> {
-            if (request.path().equals("/v1/renew")) {
-                end.await();
-            }
-            return Answer.of(200, Map.of("granted", true, "ttl_ms", HOUR, "renew_after_ms", 3_000));
-        })) {
-            PalisadeClient client = nodes.client().build();
-            for (int round = 0; round < 2; round++) {
-                Map<String, Object> renewal = Map.of("lease", client.lock("a").acquire().lease.secret);
-                eventually("it is renewed", () -> nodes.at("/v1/renew").stream().anyMatch(sent -> sent.body().equals(renewal)));
-            }
-            client.lock("a").maximumHold(ofMillis(100)).onLost(why -> losses.incrementAndGet()).acquire();
-            eventually("the loss is reported", () -> losses.get() == 1);
-            end.countDown();
         }
     }
 

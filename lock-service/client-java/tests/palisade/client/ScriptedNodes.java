@@ -25,9 +25,7 @@ final class ScriptedNodes implements AutoCloseable {
     static final Map<String, Object> GRANT = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000, "granted", true);
     private static final AtomicLong POSITIONS = new AtomicLong();
 
-    /** {@code port} is the client's port, which identifies the connection. */
-    record Request(int node, String path, Map<String, Object> body, String authorization, String traceparent, int port,
-            String timeoutMs) {}
+    record Request(int node, String path, Map<String, Object> body, String traceparent) {}
 
     /** The node waits {@code delay} milliseconds before each byte of the body. */
     record Answer(int status, String body, long delay) {
@@ -66,8 +64,7 @@ final class ScriptedNodes implements AutoCloseable {
         try (exchange) {
             String body = new String(exchange.getRequestBody().readAllBytes(), StandardCharsets.UTF_8);
             Request request = new Request(node, exchange.getRequestURI().getPath(), Json.readObject(body),
-                    exchange.getRequestHeaders().getFirst("authorization"), exchange.getRequestHeaders().getFirst("traceparent"),
-                    exchange.getRemoteAddress().getPort(), exchange.getRequestHeaders().getFirst("palisade-timeout-ms"));
+                    exchange.getRequestHeaders().getFirst("traceparent"));
             requests.add(request);
             Answer answer = script.answer(request);
             if (answer == null) {
