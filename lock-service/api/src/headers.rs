@@ -2,6 +2,11 @@
 
 /// Response header: the position (`index.ordinal`) of the response.
 pub const POSITION_HEADER: &str = "palisade-position";
+/// Response header: [`LEADER_IS_SELF`] at the leader, and the leader's id at other nodes. Absent if the node knows no
+/// leader.
+pub const LEADER_HEADER: &str = "palisade-leader";
+/// The value of [`LEADER_HEADER`] at the leader.
+pub const LEADER_IS_SELF: &str = "self";
 /// Request header: the node answers a read only after it has applied this position. With this header, clients can read
 /// their own writes on any node.
 pub const MIN_POSITION_HEADER: &str = "palisade-min-position";

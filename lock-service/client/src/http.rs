@@ -18,7 +18,10 @@ use hyper::header::{
 use hyper::{Request, Response, StatusCode};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use lock_api::{ErrorCode, JSON_CONTENT_TYPE, TIMEOUT_HEADER, TRACE_PARENT_HEADER, path};
+use lock_api::{
+    ErrorCode, JSON_CONTENT_TYPE, LEADER_HEADER, LEADER_IS_SELF, TIMEOUT_HEADER,
+    TRACE_PARENT_HEADER, path,
+};
 use parking_lot::{Mutex, RwLock};
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use tower::ServiceExt;
@@ -41,6 +44,8 @@ pub(crate) struct Http {
     connector: Connector,
     /// Each endpoint has its own pool of connections, which can be dropped alone.
     pools: Mutex<HashMap<Endpoint, Pool>>,
+    /// For [`Exchange::is_leader`].
+    leads: Mutex<HashMap<Endpoint, Option<bool>>>,
     authorization: RwLock<Option<HeaderValue>>,
     token_file: Option<PathBuf>,
     /// Whether the user named the CAs to trust.
@@ -72,6 +77,7 @@ impl Http {
         }
         Ok(Self {
             pools: Mutex::default(),
+            leads: Mutex::default(),
             connector,
             authorization: RwLock::new(authorization),
             token_file,
@@ -161,7 +167,12 @@ impl Http {
                     reason: "HTTP 407: the proxy needs a valid user and password".to_owned(),
                 })
             }
-            Ok(response) => Ok(response),
+            Ok(response) => {
+                let leader = response.headers().get(LEADER_HEADER);
+                let leads = leader.map(|leader| leader == LEADER_IS_SELF);
+                self.leads.lock().insert(endpoint.clone(), leads);
+                Ok(response)
+            }
             // Only if the connection failed is it certain that nothing was sent.
             Err(error) if error.is_connect() => Err(not_sent(self.describe_connect_error(&error))),
             Err(error) => Err(NoReply {
@@ -244,6 +255,10 @@ impl Exchange for Http {
             let is_complete = body.collect().await.is_ok();
             is_complete && (check == Check::Lives || head.status == StatusCode::OK)
         })
+    }
+
+    fn is_leader(&self, endpoint: &Endpoint) -> Option<bool> {
+        *self.leads.lock().get(endpoint)?
     }
 
     fn discard_connections(&self) {

@@ -1,5 +1,5 @@
-//! Remembers which nodes of the cluster work. All calls of a client share this state, so only a few calls try a node
-//! that has failed. This module reads no clock and sends nothing.
+//! Remembers which nodes of the cluster work, and which leads. All calls of a client share this state, so only a few
+//! calls try a node that has failed. This module reads no clock and sends nothing.
 
 use std::time::Duration;
 
@@ -8,6 +8,10 @@ use crate::BootTime;
 /// The pause between a node's failure and its first health check. The pause doubles up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// After so many replies of followers, the client looks for the leader. So a program that takes one lock and ends opens
+/// no more connections.
+const REPLIES_BEFORE_SEARCH: u32 = 3;
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Nodes {
@@ -15,8 +19,11 @@ pub(crate) struct Nodes {
     pub(crate) served_at: BootTime,
     /// How long the nodes usually take for a request that does not wait in a queue.
     pub(crate) usual_time: Duration,
-    /// The number of the node that calls prefer.
-    first: usize,
+    /// The number of the node that calls prefer: the last that has said that it leads.
+    pub(crate) first: usize,
+    /// The replies of followers since the last search for the leader.
+    follower_replies: u32,
+    next_search_at: BootTime,
     /// The failure of each node, or `None` if the node works.
     failures: Vec<Option<Failure>>,
 }
@@ -35,6 +42,8 @@ impl Nodes {
             served_at: now,
             usual_time: Duration::ZERO,
             first,
+            follower_replies: 0,
+            next_search_at: now,
             failures: vec![None; count],
         }
     }
@@ -46,6 +55,16 @@ impl Nodes {
         let left = order.filter(|node| !asked.contains(node));
         // `min_by_key` returns the first node that works. If no node works, it returns the first node that is left.
         left.min_by_key(|node| self.failures[*node].is_some())
+    }
+
+    /// Records that a follower has answered a call. Returns whether the caller must look for the leader now.
+    pub(crate) fn record_follower(&mut self, now: BootTime) -> bool {
+        self.follower_replies = self.follower_replies.saturating_add(1);
+        let is_due = self.follower_replies >= REPLIES_BEFORE_SEARCH && now >= self.next_search_at;
+        if is_due {
+            (self.follower_replies, self.next_search_at) = (0, now + SEARCH_PAUSE);
+        }
+        is_due
     }
 
     /// Records that the node works. Returns whether it had failed before.

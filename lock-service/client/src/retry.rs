@@ -339,6 +339,7 @@ impl<'a> Call<'a> {
                 let failure = match reply {
                     Ok(reply) => {
                         self.contacted = true;
+                        self.transport.follow_leader(endpoint);
                         self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
                         match self.judge_reply(&reply, accepted, local) {
                             Verdict::Answered => {

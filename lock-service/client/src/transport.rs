@@ -144,6 +144,12 @@ pub trait Exchange: Send + Sync + 'static {
     /// connections. By default, does nothing.
     fn discard_connections_to(&self, _endpoint: &Endpoint) {}
 
+    /// Whether the last response of this endpoint, also to a check, came from the leader. `None` if it did not say, which
+    /// is the default.
+    fn is_leader(&self, _endpoint: &Endpoint) -> Option<bool> {
+        None
+    }
+
     /// Sends the request and returns once the answer's headers have arrived. The caller sets the timeout.
     fn send<'a>(
         &'a self,
@@ -225,7 +231,7 @@ impl Transport {
         if endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
-        // Clients start with different nodes, which spreads the load.
+        // Until they know the leader, clients use different nodes.
         let first = rand::random_range(0..endpoints.len());
         Ok(Self {
             exchange,
@@ -278,6 +284,33 @@ impl Transport {
             });
         }
         nodes.choose(asked)
+    }
+
+    /// Call this after a reply of `endpoint`. Prefers the endpoint if it leads. Otherwise it may ask the other endpoints
+    /// in the background, so that calls move only to a leader that this client can reach.
+    pub(crate) fn follow_leader(self: &Arc<Self>, endpoint: usize) {
+        let Some(false) = self.prefer_if_leader(endpoint) else {
+            return;
+        };
+        if !self.nodes.lock().record_follower(self.clock.now()) {
+            return;
+        }
+        for other in (0..self.endpoints.len()).filter(|other| *other != endpoint) {
+            let transport = Arc::clone(self);
+            tokio::spawn(async move {
+                if transport.passes_check(other, Check::Lives).await {
+                    transport.prefer_if_leader(other);
+                }
+            });
+        }
+    }
+
+    fn prefer_if_leader(&self, endpoint: usize) -> Option<bool> {
+        let is_leader = self.exchange.is_leader(&self.endpoints[endpoint])?;
+        if is_leader {
+            self.nodes.lock().first = endpoint;
+        }
+        Some(is_leader)
     }
 
     /// Records that the endpoint served a request. For `time`, see [`Nodes::record_answer`].

@@ -85,6 +85,10 @@ impl MembershipCoordinator {
         self.dialer.timing.get()
     }
 
+    pub fn leader(&self) -> Option<NodeId> {
+        self.liveness.leader(&self.router.metrics.borrow_watched())
+    }
+
     /// Whether this node leads with a quorum, or hears its leader.
     pub fn has_leader(&self) -> bool {
         self.liveness

@@ -393,6 +393,11 @@ impl RaftNode {
         self.raft.is_leader()
     }
 
+    /// The leader, as far as this node knows. Unlike [`status`](Self::status), it is cheap enough for each request.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.coordinator.leader()
+    }
+
     /// Whether this node leads with a quorum, or has heard from the leader within the last second, or longer on slow
     /// machines. A node that
     /// [cannot serve](crate::Health::can_serve) has no use of its leader, and returns `false`.

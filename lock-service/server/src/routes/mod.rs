@@ -35,6 +35,7 @@ use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::HeaderValue;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use lock_api::*;
@@ -293,23 +294,36 @@ pub fn router(app: App, sampling: Option<Sampling>) -> Router {
         .fallback(not_found)
         .layer(cross_origin::allow_member_pages(app.clone()))
         .merge(locking)
-        .layer(from_fn_with_state(sampling, observe_request))
+        .layer(from_fn_with_state((app.clone(), sampling), observe_request))
         .with_state(app)
 }
 
-/// Records the metrics of a request. Also traces the request if [`request_span`] selects it.
+/// Records the metrics of a request, and names the leader in its response. Also traces the request if [`request_span`]
+/// selects it.
 async fn observe_request(
-    State(sampling): State<Option<Sampling>>,
+    State((app, sampling)): State<(App, Option<Sampling>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let began = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let span = sampling.map_or_else(Span::none, |sampling| request_span(&request, sampling));
-    let response = next.run(request).instrument(span.clone()).await;
+    let mut response = next.run(request).instrument(span.clone()).await;
+    if let Some(leader) = leader_header(&app) {
+        response.headers_mut().insert(LEADER_HEADER, leader);
+    }
     record_response(&span, &response);
     measure_response(route.as_ref(), began.elapsed(), &response);
     response
+}
+
+/// It has no address, because only a client knows by which address it reaches a node.
+fn leader_header(app: &App) -> Option<HeaderValue> {
+    let node = app.service.get()?.node();
+    match node.leader()? {
+        leader if leader == node.id() => Some(HeaderValue::from_static(LEADER_IS_SELF)),
+        leader => leader.to_string().try_into().ok(),
+    }
 }
 
 fn document() -> utoipa::openapi::OpenApi {

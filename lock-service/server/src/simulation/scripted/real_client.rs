@@ -1,13 +1,15 @@
 //! The Rust client on the simulated network and clock, for scripts about its retries and renewals.
 
+use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use lock_api::path;
+use lock_api::{LEADER_HEADER, LEADER_IS_SELF, path};
 use lock_client::{
     BootTime, Check, Clock, Endpoint, Exchange, NoReply, Timer, WireReply, WireRequest,
 };
+use parking_lot::Mutex;
 
 use super::{Cluster, Value, now, sleep};
 use crate::simulation::http::{HttpClient, Response};
@@ -20,7 +22,10 @@ impl Cluster {
         let endpoints = self.running().into_iter().map(endpoint);
         let builder = lock_client::Client::builder().endpoints(endpoints);
         builder
-            .exchange(Network(http))
+            .exchange(Network {
+                http,
+                leads: Mutex::default(),
+            })
             .clock(VirtualTime)
             .build()
             .unwrap()
@@ -31,7 +36,10 @@ fn endpoint(node: usize) -> String {
     format!("http://node:710{node}")
 }
 
-struct Network(HttpClient);
+struct Network {
+    http: HttpClient,
+    leads: Mutex<HashMap<Endpoint, Option<bool>>>,
+}
 
 impl Network {
     async fn ask(
@@ -41,12 +49,16 @@ impl Network {
         body: Value,
         limit: Option<Duration>,
     ) -> Option<Response> {
-        let mut http = self.0.clone();
+        let mut http = self.http.clone();
         http.node = (0..10)
             .find(|node| endpoint(*node) == to.to_string())
             .unwrap();
         http.time_limit = limit;
-        http.send(path, &body).await
+        let response = http.send(path, &body).await?;
+        let leader = response.headers.get(LEADER_HEADER);
+        let leads = leader.map(|leader| leader == LEADER_IS_SELF);
+        self.leads.lock().insert(to.clone(), leads);
+        Some(response)
     }
 }
 
@@ -61,6 +73,10 @@ impl Exchange for Network {
             let response = self.ask(endpoint, path, Value::Null, None).await;
             response.is_some_and(|response| response.status == 200)
         })
+    }
+
+    fn is_leader(&self, endpoint: &Endpoint) -> Option<bool> {
+        *self.leads.lock().get(endpoint)?
     }
 
     fn send<'a>(
