@@ -6,7 +6,7 @@
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::{LeaseId, LockName, Position, Principal, Timestamp, Token};
+use crate::{LeaseId, LockName, Position, Principal, Timestamp, Token, Value};
 
 /// For how long after its node has read the state a command can run, in milliseconds of the cluster clock. This is a
 /// rule of model version 9, so it must not change.
@@ -39,6 +39,8 @@ pub(crate) enum Subject {
     Quota,
     AccessToken(Principal),
     History(LockName),
+    /// The grant of a key with this value. A Redis client that repeats its acquire sends the same value.
+    Grant(LockName, Value),
 }
 
 #[derive(Debug, Clone, Default)]

@@ -52,4 +52,6 @@ rules! {
     V9 has_pools;
     /// One command can delete many histories.
     V10 forgets_many_histories;
+    /// Only a grant with the same value outdates the grant of a free key, and not each change of the key.
+    V10 compares_values_of_grants;
 }

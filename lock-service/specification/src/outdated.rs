@@ -40,6 +40,17 @@ fn things_of(command: &Command) -> Vec<Thing> {
 }
 
 impl Specification {
+    fn thing_of_key(&self, key: &ComparedLock) -> Thing {
+        match key.change.clone() {
+            Some(LockChange::Grant { value, .. })
+                if key.holder.is_none() && self.model_version >= 10 =>
+            {
+                Thing::Grant(key.lock.clone(), value)
+            }
+            _ => Thing::Key(key.lock.clone()),
+        }
+    }
+
     pub(crate) fn check_is_current(&self, command: &Command, since: Moment) -> Result<(), Refusal> {
         ensure(
             self.clock <= after(since.clock, LIFETIME_MS),
@@ -47,7 +58,7 @@ impl Specification {
         )?;
         let mut things = things_of(command);
         if let Command::CompareAndChange { locks, .. } = command {
-            things.extend(locks.iter().map(|it| Thing::Key(it.lock.clone())));
+            things.extend(locks.iter().map(|it| self.thing_of_key(it)));
         }
         for thing in things {
             let changed_at = self.changed_at.get(&thing);
@@ -80,7 +91,9 @@ impl Specification {
         }
         if let Command::CompareAndChange { locks, .. } = command {
             let changed = locks.iter().filter(|it| it.change.is_some());
-            things.extend(changed.map(|it| Thing::Key(it.lock.clone())));
+            things.extend(
+                changed.flat_map(|it| [Thing::Key(it.lock.clone()), self.thing_of_key(it)]),
+            );
         }
         things.into_iter().for_each(|thing| self.note_change(thing));
     }

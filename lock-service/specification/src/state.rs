@@ -146,6 +146,7 @@ pub struct Tombstone {
 pub(crate) enum Thing {
     AccessToken(Principal),
     Delay(LockName),
+    Grant(LockName, Value),
     History(LockName),
     Key(LockName),
     Quota,

@@ -3,7 +3,9 @@
 use super::Transition;
 use crate::recent_changes::Subject;
 use crate::state::{Hold, LockTable};
-use crate::{Command, LeaseId, Mode, Moment, Refusal, Response, Token};
+use crate::{
+    Command, ComparedLock, LeaseId, LockChange, Mode, Moment, Refusal, Response, Rules, Token,
+};
 
 impl LockTable {
     /// The moment of this state, for [`Command::IfUnchanged`]. `None` if the model version does not have that command.
@@ -26,12 +28,23 @@ impl LockTable {
     }
 }
 
+/// The grant of a free key replaces nothing. But it must not follow its own repeat, which may have been released since.
+fn grant_of_free_key(compared: &ComparedLock, rules: Rules) -> Option<Subject> {
+    match (&compared.holder, &compared.change) {
+        (None, Some(LockChange::Grant { value, .. })) if rules.compares_values_of_grants() => {
+            Some(Subject::Grant(compared.lock.clone(), value.clone()))
+        }
+        _ => None,
+    }
+}
+
 /// What a command would replace.
-fn subjects(command: &Command) -> Vec<Subject> {
+fn subjects(command: &Command, rules: Rules) -> Vec<Subject> {
     match command {
         Command::CompareAndChange { locks, .. } => {
-            let names = locks.iter().map(|compared| compared.lock.clone());
-            names.map(Subject::Key).collect()
+            let subject =
+                |it| grant_of_free_key(it, rules).unwrap_or_else(|| Subject::Key(it.lock.clone()));
+            locks.iter().map(subject).collect()
         }
         Command::Update { lease, token, .. } => vec![Subject::Value(*lease, *token)],
         Command::EndDelay { lock } => vec![Subject::Delay(lock.clone())],
@@ -69,7 +82,7 @@ impl Transition<'_> {
         let has_changed = |subject: &Subject| table.recent_changes.has_changed(subject, since);
         if since.is_too_old(table.clock)
             || names_later_hold
-            || subjects(command).iter().any(has_changed)
+            || subjects(command, table.rules()).iter().any(has_changed)
         {
             return Err(Refusal::Outdated);
         }
@@ -78,17 +91,21 @@ impl Transition<'_> {
 
     /// Records what a command has changed. A change that was already in effect counts too: it is the newest wish.
     pub(super) fn record_changes(&mut self, command: &Command, response: &Response) {
+        let rules = self.table.rules();
         match (command, response) {
             (Command::CompareAndChange { locks, .. }, _) => {
                 for changed in locks.iter().filter(|it| it.change.is_some()) {
                     self.record_change(Subject::Key(changed.lock.clone()));
+                    if let Some(grant) = grant_of_free_key(changed, rules) {
+                        self.record_change(grant);
+                    }
                 }
                 return;
             }
             (_, Response::Updated { lock }) => self.record_change(Subject::Key(lock.clone())),
             _ => {}
         }
-        for subject in subjects(command) {
+        for subject in subjects(command, rules) {
             self.record_change(subject);
         }
     }
