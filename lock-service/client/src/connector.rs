@@ -13,6 +13,7 @@ use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tower::timeout::Timeout;
 use tower::util::BoxCloneSyncService;
@@ -61,6 +62,7 @@ async fn connect(
         }
         Some(proxy) => (tcp.oneshot(proxy.address).await?, true),
     };
+    SockRef::from(stream.inner()).set_linger(Some(Duration::ZERO))?;
     Ok(Socket {
         stream,
         is_forwarded,
@@ -68,6 +70,9 @@ async fn connect(
 }
 
 /// A TCP connection that tells hyper whether a proxy forwards its requests. hyper then sends whole URLs.
+///
+/// It ends with a reset. After an ordinary close, the kernel would still send a request again whose packet was lost, and
+/// the node would run it although the caller has gone on.
 pub(crate) struct Socket {
     stream: TokioIo<TcpStream>,
     is_forwarded: bool,
@@ -102,7 +107,8 @@ impl Write for Socket {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    /// hyper drops the socket next, which resets it.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }

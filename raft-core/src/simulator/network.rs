@@ -1,5 +1,6 @@
 //! A network that behaves like TCP. The bytes of a connection arrive in order, or the connection is reset. A disturbed
-//! link only delays them, and each connection continues at a moment of its own, as after TCP's retransmissions.
+//! link only delays them, and each connection continues at a moment of its own, as after TCP's retransmissions. The
+//! end of a connection then arrives a round trip after its data.
 //!
 //! The network also plays the kernels: it accepts connections for a paused process, and delivers what a process has
 //! written before it ended. Buffers have no limit, and there are no keepalive probes.
@@ -64,6 +65,9 @@ struct Pipe {
     has_end_arrived: bool,
     is_reset: bool,
     is_writer_dropped: bool,
+    resets_on_drop: bool,
+    /// A reset has discarded data that would have been sent again.
+    has_lost_data: bool,
     reader: Option<Waker>,
 }
 
@@ -79,6 +83,8 @@ impl Pipe {
             has_end_arrived: false,
             is_reset: false,
             is_writer_dropped: false,
+            resets_on_drop: false,
+            has_lost_data: false,
             reader: None,
         }
     }
@@ -156,6 +162,17 @@ impl State {
     fn new_id(&mut self) -> u64 {
         self.next_id += 2;
         self.next_id
+    }
+
+    fn discard_lost_data(&mut self, id: PipeId) {
+        let pipe = self.pipes.get_mut(&id).unwrap();
+        let is_lost =
+            self.links.is_blocked(pipe.link, id.is_multiple_of(2), 0) || now() < pipe.continues_at;
+        if pipe.resets_on_drop && is_lost {
+            let before = pipe.in_flight.len();
+            pipe.in_flight.retain(|(_, data)| data.is_none());
+            pipe.has_lost_data = pipe.in_flight.len() < before;
+        }
     }
 
     fn send(&mut self, id: PipeId, data: Option<Vec<u8>>) -> io::Result<()> {
@@ -293,6 +310,9 @@ impl Drop for DisturbedLink {
         for pipe in state.pipes.values_mut() {
             if pipe.link == link && !pipe.in_flight.is_empty() {
                 pipe.continues_at = now() + random::millis_of_any_scale(1..500);
+                if let Some((arrival, None)) = pipe.in_flight.back_mut() {
+                    *arrival = (pipe.continues_at + 2 * pipe.latency_of_end).max(*arrival);
+                }
             }
         }
     }
@@ -353,6 +373,13 @@ impl SocketState {
         self.has_open_pipe(self.writes)
     }
 
+    /// Whether the last write of this end will never arrive, because of [`Socket::reset_on_drop`].
+    pub fn has_lost_data(&self) -> bool {
+        let state = self.network.0.lock();
+        let pipe = state.pipes.get(&self.writes);
+        pipe.is_some_and(|pipe| pipe.has_lost_data)
+    }
+
     fn has_open_pipe(&self, id: PipeId) -> bool {
         let state = self.network.0.lock();
         let pipe = state.pipes.get(&id);
@@ -363,6 +390,12 @@ impl SocketState {
 impl Socket {
     pub fn state(&self) -> SocketState {
         self.0.clone()
+    }
+
+    /// Like `SO_LINGER` 0: what a link holds back when this socket is dropped is not sent again.
+    pub fn reset_on_drop(&self) {
+        let mut state = self.0.network.0.lock();
+        state.pipes.get_mut(&self.0.writes).unwrap().resets_on_drop = true;
     }
 }
 
@@ -418,6 +451,7 @@ impl AsyncWrite for Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         let (mut state, id) = (self.0.network.0.lock(), self.0.writes);
+        state.discard_lost_data(id);
         // This fails only if the other end knows of the end anyway.
         let _ = state.send(id, None);
         if state.pipes[&(id ^ 1)].is_writer_dropped {

@@ -26,11 +26,15 @@ pub const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node takes a client that has closed its connection this soon for one that still reads.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
 
-/// Waits until the nodes can know that a client has closed these connections. Before that, nothing is promised about the
-/// order of their requests and the next one, unless these have ids.
-pub async fn until_closed(connections: Vec<SocketState>) {
-    let looks_open = |it: &SocketState| it.is_open_at_peer() || it.age() < HALF_CLOSE_TIME;
-    while connections.iter().any(looks_open) {
+/// Whether a node can still take the unanswered request of this connection for that of a client that is there. This is
+/// the case that the guarantee about late copies leaves out.
+pub fn may_run_late(connection: &SocketState) -> bool {
+    let looks_open = connection.is_open_at_peer() || connection.age() < HALF_CLOSE_TIME;
+    looks_open && !connection.has_lost_data()
+}
+
+pub async fn until_none_may_run_late(connections: &[SocketState]) {
+    while connections.iter().any(may_run_late) {
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -120,7 +124,7 @@ impl HttpClient {
     }
 
     /// Sends one request: a GET if `body` is null, otherwise a POST. Returns `None` if the connection fails. Dropping
-    /// the future closes the connection.
+    /// the future resets the connection.
     pub async fn send(&self, path: &str, body: &Value) -> Option<Response> {
         self.send_on(&mut None, path, body).await
     }
@@ -166,14 +170,15 @@ impl HttpClient {
         }
     }
 
-    /// Like [`Self::send_until_answered`], but no copy of the request can take effect after the answer.
+    /// Like [`Self::send_until_answered`], but no copy of the request can take effect after the answer. After packet
+    /// loss, it goes on at once, and relies on the reset.
     pub async fn send_in_order(&mut self, path: &str, body: &Value) -> Response {
         loop {
             let mut unanswered = None;
             if let Some(response) = self.try_node(&mut unanswered, path, body).await {
                 return response;
             }
-            until_closed(Vec::from_iter(unanswered)).await;
+            until_none_may_run_late(unanswered.as_slice()).await;
         }
     }
 
@@ -245,6 +250,7 @@ impl HttpClient {
         let socket = network
             .connect(Host::Clients, Host::Node(self.node), HTTP_PORT)
             .await?;
+        socket.reset_on_drop();
         let state = socket.state();
         let (connection, driver) = handshake(TokioIo::new(socket)).await?;
         tokio::spawn(driver);

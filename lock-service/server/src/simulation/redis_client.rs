@@ -1,8 +1,9 @@
 //! A client of the Redis port. It extends and releases with scripts that compare the value. After a timeout, it closes
 //! its connection and goes on at the next node.
 //!
-//! The client keeps its value from hold to hold, so a late command of an earlier hold would match. It acquires only when
-//! the nodes can know that its old connections are closed, because `docs/reference/redis.md` promises nothing before.
+//! The client keeps its value from hold to hold, so a late command of an earlier hold would match. Like most Redis
+//! clients, it does not reset connections. So while an old command can still run, it takes a new value, as
+//! `docs/reference/redis.md` advises. Without a TTL it waits instead, because nobody would release the old value.
 
 use std::io;
 use std::sync::Arc;
@@ -14,8 +15,7 @@ use raft_core::simulator::random::{self, chance};
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
-use super::http::ANSWER_TIMEOUT;
-use super::http::until_closed;
+use super::http::{ANSWER_TIMEOUT, may_run_late, until_none_may_run_late};
 use super::judge::{Hold, Mode};
 use super::redis::{OBTAIN, RELEASE, RedisConnection};
 use super::world::{NODES, RareState, World};
@@ -74,8 +74,13 @@ impl RedisClient {
             if chance(0.1) {
                 self.choose_next_node();
             }
-            is_exposed |= !self.unanswered.is_empty();
-            until_closed(std::mem::take(&mut self.unanswered)).await;
+            let unanswered = std::mem::take(&mut self.unanswered);
+            if self.way != Way::ObtainForEver && unanswered.iter().any(may_run_late) {
+                self.value = random::hex();
+            } else {
+                is_exposed |= !unanswered.is_empty();
+                until_none_may_run_late(&unanswered).await;
+            }
             let sent = now();
             if !self.acquire().await {
                 continue;

@@ -231,6 +231,12 @@ impl Cluster {
         self.disturb(&links_to_peers(node), disturbance)
     }
 
+    /// Loses the packets that clients send to a node, until the result is dropped.
+    #[must_use]
+    pub fn lose_requests_to(&self, node: usize) -> Vec<DisturbedLink> {
+        self.disturb(&[(Host::Clients, Host::Node(node))], Disturbance::HoldsBack)
+    }
+
     /// Disturbs what the two peers of a node send to it, until the result is dropped.
     #[must_use]
     pub fn disturb_to(&self, node: usize, disturbance: Disturbance) -> Vec<DisturbedLink> {

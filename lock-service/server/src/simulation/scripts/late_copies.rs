@@ -161,6 +161,31 @@ fn late_redis_acquire_takes_no_lock_that_its_client_has_released() {
 }
 
 #[test]
+fn redis_client_at_a_lagging_node_gets_a_busy_key() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let [lagging, _] = others(leader);
+        let (mut near, mut far) = (cluster.redis(leader).await, cluster.redis(lagging).await);
+        let _lag = cluster.disturb_to(lagging, Disturbance::Delays(millis(160)));
+        let take_turn = async |connection: &mut RedisConnection, value| {
+            let reply = connection.call(&["SET", "busy", value, "NX"]).await;
+            let is_granted = reply.unwrap() == "+OK";
+            if is_granted {
+                assert_eq!(connection.call(&["DEL", "busy"]).await.unwrap(), ":1");
+            }
+            sleep(millis(60)).await;
+            usize::from(is_granted)
+        };
+        let mut grants = 0;
+        tokio::select! {
+            _ = async { loop { take_turn(&mut near, "near").await; } } => {}
+            () = async { for _ in 0..20 { grants += take_turn(&mut far, "far").await; } } => {}
+        }
+        assert!(grants >= 4, "{grants} of 20");
+    });
+}
+
+#[test]
 fn redis_script_at_a_lagging_node_reads_the_newest_value() {
     const TAKE_AND_READ: &str =
         "redis.call('set', KEYS[1], 'me', 'nx') return redis.call('get', KEYS[2])";
@@ -281,6 +306,43 @@ fn late_update_replaces_no_newer_value() {
             "{delay:?}"
         );
         client.release(&held).await;
+    });
+}
+
+#[test]
+fn update_whose_packet_was_lost_stays_dead_after_a_reset() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let (client, cut_off) = (cluster.at(leader), cluster.at(others(leader)[0]));
+        let held = cut_off.granted(&Acquire::new("job")).await;
+        let [old, new] = ["old", "new"]
+            .map(|value| json!({"lease": held.lease, "token": held.token, "value": value}));
+        let lost = cluster.lose_requests_to(others(leader)[0]);
+        let copy = cut_off.post(path::UPDATE, &old);
+        assert!(timeout(CLIENT_TIMEOUT, copy).await.is_err());
+        client.post(path::UPDATE, &new).await.expect(200);
+        drop(lost);
+        sleep(CATCH_UP_TIME).await;
+        assert_eq!(holder(&client.lock("job").await)["value"], "new");
+    });
+}
+
+/// The limit that the handbook names for clients that cannot reset.
+#[test]
+fn redis_acquire_whose_packet_was_lost_runs_after_an_ordinary_close() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let (acquire, [cut_off, _]) = (["SET", "job", "alice", "NX"], others(leader));
+        let (first, mut second) = (cluster.redis(cut_off).await, cluster.redis(leader).await);
+        let lost = cluster.lose_requests_to(cut_off);
+        let copy = last_command(first, &acquire);
+        assert!(timeout(CLIENT_TIMEOUT, copy).await.is_err());
+        assert_eq!(second.call(&acquire).await.unwrap(), "+OK");
+        assert_eq!(second.call(&["DEL", "job"]).await.unwrap(), ":1");
+        sleep(seconds(1)).await;
+        drop(lost);
+        sleep(CATCH_UP_TIME).await;
+        assert_eq!(second.call(&["GET", "job"]).await.unwrap(), "alice");
     });
 }
 
