@@ -47,6 +47,7 @@ class PageTest {
             public class Application {
                 static final java.util.concurrent.CountDownLatch REPORTED = new java.util.concurrent.CountDownLatch(1);
 
+                @SuppressWarnings("try")
                 public static void main(String[] endpoints) throws Exception {
                     System.setProperty("palisade.endpoints", endpoints[0]);
                     Class<?>[] beans = {Locks.class, LockedAspect.class, Reports.class, ScheduledAnnotationBeanPostProcessor.class,
@@ -113,7 +114,8 @@ class PageTest {
     private static String run(Path folder, String name, String source, String... arguments) throws Exception {
         Path file = Files.writeString(folder.resolve(name + ".java"), source);
         ByteArrayOutputStream errors = new ByteArrayOutputStream();
-        int status = ToolProvider.getSystemJavaCompiler().run(null, null, errors, "-parameters", "-d", folder.toString(), file.toString());
+        int status = ToolProvider.getSystemJavaCompiler().run(null, null, errors, "-parameters", "-Werror",
+                "-Xlint:all,-classfile,-path,-processing", "-d", folder.toString(), file.toString());
         assertEquals(0, status, errors + source);
         PrintStream output = System.out;
         ByteArrayOutputStream printed = new ByteArrayOutputStream();
