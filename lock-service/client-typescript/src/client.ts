@@ -89,8 +89,8 @@ export interface LeadOptions extends LockOptions {
 /** The options of `record`. All times are in milliseconds. */
 export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "limit"> {
   /**
-   * Aborts the wait, but not the work. Work that returns has succeeded. Work that stops by throwing this signal's
-   * `reason`, or an error with that `cause`, is unfinished.
+   * Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. But
+   * after `AbortSignal.timeout`, work that returns has succeeded.
    */
   readonly signal?: AbortSignal | undefined;
   /**

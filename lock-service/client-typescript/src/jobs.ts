@@ -33,8 +33,11 @@ export function dueField(nextDue: unknown): Json {
 
 /** Reports the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */
 export async function endJob(lock: Lock, signal: AbortSignal | undefined, failure: Failure | undefined): Promise<void> {
-  // The run has not failed if the program has stopped its work. Another process may take over.
-  if (failure && isAbortOf(signal, failure.error)) return lock.release();
+  // Work often returns when it is told to stop. But a timeout is often meant only for the wait.
+  if (signal?.aborted && (failure || !isTimeout(signal.reason))) {
+    await lock.release();
+    throw signal.reason;
+  }
   try {
     await lock.finish(failure ? { result: "failed", message: typeOf(failure.error) } : { result: "succeeded" });
   } catch (error) {
@@ -45,9 +48,8 @@ export async function endJob(lock: Lock, signal: AbortSignal | undefined, failur
   }
 }
 
-/** Whether the error is what `fetch`, or a function of Node.js, throws because `signal` is aborted. */
-function isAbortOf(signal: AbortSignal | undefined, error: unknown): boolean {
-  return signal?.aborted === true && (error === signal.reason || (error as Error | undefined)?.cause === signal.reason);
+function isTimeout(reason: unknown): boolean {
+  return reason instanceof DOMException && reason.name === "TimeoutError";
 }
 
 /** Returns what the work of a job has returned, but throws if that shows that the work has not succeeded yet. */

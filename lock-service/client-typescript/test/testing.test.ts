@@ -113,22 +113,19 @@ onBoth("a waiter takes over a run whose holder has lost the lock", async (cluste
   assert.deepEqual(await waiter, { ran: true, value: { number: 2, previous: "unfinished" } });
 });
 
-onBoth("a signal that is aborted during the work does not change its result", async (_, client) => {
-  const endings = { succeeded: () => "done", failed: () => Promise.reject(new RangeError()) };
-  for (const [result, end] of Object.entries(endings)) {
-    const calls: ((options: { signal: AbortSignal }, work: () => unknown) => Promise<unknown>)[] = [
-      (options, work) => client.once("late", result, options, work),
-      (options, work) => client.record("late", options, work),
-    ];
-    for (const call of calls) {
-      const waiting = new AbortController();
-      const job = call({ signal: waiting.signal }, () => {
-        waiting.abort();
-        return end();
-      });
-      await (result === "failed" ? assert.rejects(job, RangeError) : job);
-      assert.equal((await client.history("late")).holds[0]?.result, result);
-    }
+onBoth("work that returns after the timeout of its wait has succeeded", async (_, client) => {
+  const calls: ((options: { signal: AbortSignal }, work: () => unknown) => Promise<unknown>)[] = [
+    (options, work) => client.once("late", "v1", options, work),
+    (options, work) => client.record("late", options, work),
+  ];
+  const timeout = AbortSignal.timeout(1);
+  await Promise.all([once(timeout, "abort"), sleep(2)]);
+  for (const call of calls) {
+    const waiting = new AbortController();
+    await call({ signal: waiting.signal }, () => {
+      waiting.abort(timeout.reason);
+    });
+    assert.equal((await client.history("late")).holds[0]?.result, "succeeded");
   }
 });
 
@@ -170,19 +167,18 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
 });
 
 onBoth("work that may be incomplete reports no result", async (cluster, client) => {
+  const [stopping, failing] = [new AbortController(), new AbortController()];
+  const [reason, error] = [new Error("the program stops"), new Error("the work was stopped")];
   const options = { maxAttempts: 4 };
-  const stops = [
-    (signal: AbortSignal) => Promise.reject(signal.reason as Error),
-    (signal: AbortSignal) => sleep(TEST_TIMEOUT, undefined, { signal }),
-  ];
-  for (const stop of stops) {
-    const stopping = new AbortController();
-    const stopped = client.once("stopped", "v1", { ...options, signal: stopping.signal }, () => {
-      stopping.abort();
-      return stop(stopping.signal);
-    });
-    await assert.rejects(stopped, { name: "AbortError" });
-  }
+  const returns = client.once("stopped", "v1", { ...options, signal: stopping.signal }, () => {
+    stopping.abort(reason);
+  });
+  await assert.rejects(returns, reason);
+  const throws = client.once("stopped", "v1", { ...options, signal: failing.signal }, () => {
+    failing.abort();
+    throw error;
+  });
+  await assert.rejects(throws, error);
   await assert.rejects(
     client.once("stopped", "v1", options, (lock) => lock.release()),
     LockLostError,
