@@ -23,6 +23,7 @@ OTHER_ID = "0" * 32
 # The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
 LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
 LOCK_HELD = problem(409, "lock_held")
+STILL_WAITING = problem(409, "still_waiting", True, granted=False)
 
 
 class User:
@@ -74,11 +75,13 @@ class User:
 
 
 Case = Callable[[User], None]
-CASES: list[tuple[Case, int]] = []
+CASES: list[tuple[Case, int, str | None]] = []
 
 
-def case(nodes: int = 1) -> Callable[[Case], None]:
-    return lambda function: CASES.append((function, nodes))
+def case(nodes: int = 1, without: str | None = None) -> Callable[[Case], None]:
+    """Some cases are without "rust". That client creates no lease before it waits, so it neither renews during a wait
+    nor revokes afterwards. It also keeps waiting at an overloaded cluster."""
+    return lambda function: CASES.append((function, nodes, without))
 
 
 def healthy(request: Request, answer: Json) -> None:
@@ -207,6 +210,14 @@ def acquire_with_an_unknown_outcome_is_cancelled(user: User) -> None:
     eventually("a cancel arrives", lambda: user.nodes.to("/v1/cancel"))
     acquire = user.nodes.to(ACQUIRE)[0].body
     assert user.nodes.to("/v1/cancel")[0].body == {"lease": acquire["lease"], "request_id": acquire["request_id"]}
+
+
+@case(nodes=2, without="rust")
+def lease_of_an_acquire_with_an_unknown_outcome_is_revoked(user: User) -> None:
+    user.open(always(ACQUIRE, reply(DROP)), request_timeout_ms=3_000)
+    assert user.lock().get("error") == "unavailable"
+    revocation = eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))[0]
+    assert revocation.body["lease"] == user.nodes.to(ACQUIRE)[0].body["lease"]
 
 
 @case()
@@ -585,3 +596,211 @@ def success_that_is_not_recorded_is_an_error(user: User) -> None:
     # The lost attempt may have been recorded, and later holds may have pushed it out of the history.
     user.nodes.script = at_first((FINISH,), reply(DROP), reply(problem(404, "hold_not_found")))
     assert user.once().get("error") == "unavailable"
+
+
+def if_waiting(script: Script) -> Script:
+    """The lock is held, so the client must wait. The script answers the requests that wait."""
+    return always(ACQUIRE, lambda request, answer: script(request, answer) if request.body.get("wait_ms") else LOCK_HELD)
+
+
+def waits(user: User) -> list[Request]:
+    return [request for request in user.nodes.to(ACQUIRE) if request.body.get("wait_ms")]
+
+
+@case(without="rust")
+def free_lock_needs_one_request_and_a_wait_creates_its_lease_first(user: User) -> None:
+    user.open(healthy)
+    user.hold(timeout_ms=50_000)
+    requests = [request for request in user.nodes.requests if request.path != RENEW]
+    assert all((request.path, request.body) == (ACQUIRE, requests[0].body) for request in requests), requests
+    user.ok("unlock")
+    user.nodes.script = if_waiting(at_first((ACQUIRE,), reply(STILL_WAITING)))
+    user.hold(timeout_ms=50_000)
+    first, second, *_ = waits(user)
+    assert (first.body["lease"], first.body["request_id"]) == (second.body["lease"], second.body["request_id"])
+    assert next(it.path for it in user.nodes.requests if it.body.get("lease") == first.body["lease"]) == "/v1/leases"
+
+
+@case(without="rust")
+def old_grant_that_has_ended_is_refused(user: User) -> None:
+    def grant_late(request: Request, answer: Json) -> Answer | None:
+        if request.path == RENEW:
+            answer["holds"] = []
+        elif request.path == ACQUIRE:
+            if not request.body.get("wait_ms"):
+                return LOCK_HELD
+            user.wait_for_renewals(2)
+        return None
+
+    user.open(grant_late)
+    answer = user.lock(ttl_ms=RENEWED_TTL_MS, timeout_ms=50_000)
+    assert answer.get("error") in ("unavailable", "lost"), answer
+
+
+@case(nodes=2)
+def wait_leaves_a_silent_node_and_keeps_its_ids(user: User) -> None:
+    def fall_silent(request: Request, answer: Json) -> Answer:
+        user.nodes.silent_node = request.node
+        return HANG
+
+    user.open(if_waiting(at_first((ACQUIRE,), reply(STILL_WAITING), at_first((ACQUIRE,), fall_silent))))
+    user.hold(timeout_ms=3_600_000)
+    _, first, second, *_ = waits(user)
+    assert first.node != second.node and first.body["request_id"] == second.body["request_id"], (first, second)
+    assert first.body["lease"] == second.body["lease"], (first, second)
+    assert any(check.node == first.node for check in user.nodes.health_checks)
+
+
+@case()
+def waits_outlast_a_balancer_that_cuts_them_all(user: User) -> None:
+    cuts = itertools.cycle([DROP, *(Answer("<html>", status) for status in (502, 503, 504))])
+    cut: set[str] = set()
+
+    def cut_once(request: Request, answer: Json) -> Answer | None:
+        is_new = request.body["lease"] not in cut
+        cut.add(request.body["lease"])
+        return next(cuts) if is_new else None
+
+    user.open(if_waiting(cut_once))
+    user.take(100, LONG_TTL_MS)
+
+
+@case()
+def acquire_is_repeated_after_407(user: User) -> None:
+    """A faulty gateway may have passed the request on."""
+    user.open(at_first((ACQUIRE,), reply(Answer("", 407)), reply(LOCK_HELD)))
+    assert user.lock().get("error") == "held"
+
+
+@case(nodes=2)
+def release_continues_in_the_background(user: User) -> None:
+    user.open(at_first(RELEASES, reply(DROP), reply(DROP)), request_timeout_ms=10_000)
+    user.hold()
+    assert user.program.ask("unlock").get("error") != "ended", "the release waits for the cluster"
+    before = len(user.nodes.to(*RELEASES))
+    eventually("the release is repeated", lambda: len(user.nodes.to(*RELEASES)) > before + 2)
+    user.nodes.script = healthy
+
+
+@case()
+def hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) -> None:
+    user.open(healthy)
+    user.hold(ttl_ms=2 * SHORT_TTL_MS)
+    hanging = user.nodes.to(ACQUIRE)[-1].body["lease"]
+    user.nodes.script = always(RENEW, lambda request, answer: HANG if hanging in leases_of(request) else None)
+    user.wait_for_renewals(1)
+    user.take(1, SHORT_TTL_MS)
+    user.wait_for_loss()
+    assert user.count_held() == 1
+
+
+def cycle_many(user: User) -> list[Request]:
+    """Takes 400 locks at once and gives them back. Returns the requests for that."""
+    user.nodes.script = always(ACQUIRE, change(renew_after_ms=LONG_TTL_MS // 3))
+    user.take(400, LONG_TTL_MS)
+    assert user.ok("give_back")["errors"] == 0
+    return user.nodes.to(ACQUIRE, *RELEASES)
+
+
+@case()
+def many_calls_share_few_connections(user: User) -> None:
+    user.open(healthy)
+    requests = cycle_many(user)
+    # 64 requests run at a time, but a library may open spare connections. Each timeout can replace all of them.
+    repeats = len(requests) - 2 * 400
+    connections = {request.connection for request in requests}
+    assert len(connections) <= 4 * 64 + 64 * repeats, (len(connections), repeats)
+
+
+@case(nodes=3)
+def dead_nodes_cause_no_error_and_later_calls_avoid_them(user: User) -> None:
+    user.open(healthy)
+    user.nodes.silent_node = silent = user.node_of_a_read()
+    refusing = user.nodes.servers[(silent + 1) % 3]
+    refusing.shutdown()
+    refusing.server_close()
+    # On a busy machine, the working node fails too, and then calls rightly ask the silent one.
+    asked = Counter(request.node == silent for request in cycle_many(user))
+    late = [request for request in user.nodes.to(*RELEASES) if request.node == silent]
+    assert not late or asked[False] > 2 * 400, (asked, len(late))
+
+
+@case()
+def lasting_quota_is_reported_as_refused(user: User) -> None:
+    user.open(always(ACQUIRE, reply(problem(429, "quota_exceeded", True, retry_after_ms=2_000))), request_timeout_ms=3_000)
+    # On a busy machine, an attempt can time out. Then the client rightly says that the outcome is unknown.
+    eventually("a call is refused", lambda: (it := user.lock()).get("error") == "refused" and "quota" in it["message"])
+
+
+@case(without="rust")
+def refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
+    user.open(at_first((ACQUIRE,), reply(DROP), reply(problem(403, "forbidden"))))
+    assert "error" in user.lock()
+    eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))
+    acquire = user.nodes.to(ACQUIRE)[0].body
+    assert user.nodes.to("/v1/cancel")[0].body == {"lease": acquire["lease"], "request_id": acquire["request_id"]}
+    assert user.nodes.to("/v1/leases/revoke")[0].body["lease"] == acquire["lease"]
+
+
+@case()
+def token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "token")
+        file.write_text("\ufefffirst", encoding="utf-16-le")
+        user.open(healthy, token_file=str(file))
+        user.hold()
+        file.unlink()
+        user.ok("unlock")
+        user.hold()
+        assert {request.authorization for request in user.nodes.requests} == {"Bearer first"}
+
+
+@case()
+def deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:
+    grant = if_waiting(change(ttl_ms=2 * SHORT_TTL_MS, remaining_ms=2 * SHORT_TTL_MS, renew_after_ms=5_000))
+    user.open(lambda request, answer: problem(503, "no_leader", True) if request.path == RENEW else grant(request, answer))
+    user.hold(timeout_ms=50_000)
+    assert "no node confirmed" in user.wait_for_loss()
+
+
+@case(without="rust")
+def renewal_from_before_the_grant_is_no_loss(user: User) -> None:
+    is_renewing, is_held = threading.Event(), threading.Event()
+
+    def answer_late(request: Request, answer: Json) -> Answer | None:
+        if request.path == ACQUIRE:
+            return None if request.body.get("wait_ms") and is_renewing.wait(PATIENCE) else LOCK_HELD
+        if request.path == RENEW and not is_renewing.is_set():
+            answer.update(holds=[], position=f"{next(user.nodes.cluster.counter)}.0")
+            is_renewing.set()
+            is_held.wait(1)  # A client may wait for this renewal before it hands out the lock.
+        return None
+
+    user.open(answer_late)
+    user.hold(ttl_ms=RENEWED_TTL_MS, timeout_ms=50_000)
+    is_held.set()
+    user.wait_for_renewals(2)
+    user.ok("check")
+
+
+@case()
+def granted_false_means_still_waiting_whatever_the_status(user: User) -> None:
+    answers = iter([Answer({"granted": False}, status) for status in (202, 200, 409, 503)])
+    user.open(if_waiting(lambda request, answer: next(answers, None)))
+    user.hold(timeout_ms=50_000)
+    assert len(waits(user)) >= 5 and len({it.body["request_id"] for it in waits(user)}) == 1, waits(user)
+
+
+@case()
+def lock_that_is_held_back_is_waited_for(user: User) -> None:
+    user.open(always(ACQUIRE, lambda request, _: None if request.body.get("wait_ms") else problem(409, "held_back", True)))
+    user.hold(timeout_ms=50_000)
+
+
+@case(nodes=3, without="rust")
+def many_calls_that_fail_together_do_not_flood_the_cluster(user: User) -> None:
+    user.open(always(ACQUIRE, reply(problem(503, "overloaded", True, retry_after_ms=1))), request_timeout_ms=2_000)
+    began = time.monotonic()
+    assert user.ok("take", count=40, prefix="many/", ttl_ms=LONG_TTL_MS)["errors"] == 40
+    # One request for each call and node, and the retry budget: 30 at once, and then 10 a second.
+    assert len(user.nodes.to(ACQUIRE)) <= 40 * 3 + 30 + 10 * (time.monotonic() - began) + 1
