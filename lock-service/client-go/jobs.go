@@ -54,9 +54,8 @@ func (l *Lock) PreviousAttempt() RunState { return l.previousAttempt }
 // reports whether Once has called the work. It takes the options of [Client.Lock], for one exclusive lock.
 //
 // If the work returns nil, the run has succeeded. If it returns an error, the run has failed, and the history shows the
-// error's text. After a loss of the lock, a cancellation of ctx or a panic, the attempt is unfinished, and the next caller
-// takes over. After the deadline of ctx, nil is still a success, and an error leaves the attempt unfinished. Work that
-// dies just before its report runs again, so it must be repeatable or use the fencing token.
+// error's text. After a loss of the lock, the end of ctx or a panic, the attempt is unfinished, and the next caller takes
+// over. Work that dies just before its report runs again, so it must be repeatable or use the fencing token.
 //
 // Once returns nil only if the cluster has confirmed that the run has succeeded. It returns ErrRunFailed if the run gets
 // no further attempt, and ErrLost or ErrUnavailable if the cluster does not confirm the success of the work.
@@ -109,8 +108,7 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	if err := l.Check(); err != nil {
 		return err
 	}
-	// Work often returns nil when it is told to stop. But a deadline is often meant only for the wait.
-	if err := ctx.Err(); err != nil && (workErr != nil || !errors.Is(err, context.DeadlineExceeded)) {
+	if err := ctx.Err(); err != nil {
 		return &Error{detail: l.first + ": the work may be incomplete, so its result is not recorded", cause: err}
 	}
 	lease.markReleased() // Otherwise, a renewal could take the effect of the report for a loss.

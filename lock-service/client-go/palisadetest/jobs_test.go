@@ -131,34 +131,6 @@ func TestWorkThatMayBeIncompleteHasNoResult(t *testing.T) {
 	})
 }
 
-// expiring is a context whose deadline passes when the test says so.
-type expiring struct{ context.Context }
-
-func (e expiring) Err() error {
-	if e.Context.Err() != nil {
-		return context.DeadlineExceeded
-	}
-	return nil
-}
-
-func TestAfterTheDeadlineOfTheContextOnlyCompletedWorkHasAResult(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		for _, result := range []error{context.DeadlineExceeded, nil} {
-			limited, expire := context.WithCancel(ctx)
-			_, err := client.Once(expiring{limited}, "a", "v7", func(held context.Context, _ *palisade.Lock) error {
-				expire()
-				<-held.Done()
-				return result
-			})
-			expire()
-			expect(t, err, result)
-		}
-		if run := history(ctx, t, client, "v7").Run; run.State != palisade.Succeeded || run.Attempts != 2 {
-			t.Error(run)
-		}
-	})
-}
-
 func TestRecordDoesTheWorkEachTime(t *testing.T) {
 	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
 		if empty := history(ctx, t, client, "v7"); len(empty.Holds) > 0 || empty.LastSuccess != nil || empty.Run != nil {
