@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import pickle
+import sys
 import threading
 import time
 import unittest
@@ -22,6 +23,9 @@ from palisade.testing import FakeCluster
 from test_retries import Nodes
 
 setUpModule = test_testing.setUpModule
+
+# What completed work of a cancelled caller counts as. An older Python does not tell whether the work was cancelled too.
+AFTER_CANCELLATION = "succeeded" if sys.version_info >= (3, 11) else "unfinished"
 
 
 def fail(_: object) -> None:
@@ -124,7 +128,7 @@ class Agreement:
             async def work(_: object) -> object:
                 return make()
 
-            await self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work, max_attempts=99)
+            await self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work, **again)
 
         def submit() -> Future[None]:
             future = self.pool.submit(lambda: time.sleep(0.3) or was_held.append(self.cluster.is_held(self.name)))
@@ -135,6 +139,7 @@ class Agreement:
         self.addCleanup(coroutine.close)
         self.addCleanup(timer.cancel)
         timer.start()
+        again = {"max_attempts": 99, "retry_failed": True}
         for make in (
             lambda: coroutine,
             later,
@@ -145,11 +150,13 @@ class Agreement:
             submit,
         ):
             with self.subTest(make):
-                self.assertRaises(TypeError, self.once, lambda _, make=make: make(), max_attempts=99)
+                self.assertRaises(TypeError, self.once, lambda _, make=make: make(), **again)
                 self.assertRaises(TypeError, asyncio.run, once_in_task(make))
         self.assertRaises(TypeError, asyncio.run, once_in_task(lambda: asyncio.ensure_future(asyncio.sleep(PATIENCE))))
         eventually("the attempt is unfinished", lambda: self.state() == "unfinished")
         self.assertEqual(was_held, [True, True])
+        self.assertRaises(TypeError, self.once, lambda _: timer, **again)
+        self.assertEqual(self.state(), "failed", "nobody may take over while the thread runs")
 
     def test_future_that_has_ended_gives_the_result(self) -> None:
         good, bad = self.pool.submit(int), self.pool.submit(fail, None)
@@ -183,7 +190,7 @@ class Agreement:
         was_held: list[bool] = []
         asyncio.run(main())
         self.assertEqual(was_held, [True] * 4)
-        eventually("the run has succeeded", lambda: self.state() == "succeeded")
+        eventually("the result is known", lambda: self.state() == AFTER_CANCELLATION)
 
     def test_cancellation_after_the_end_of_the_work_loses_no_result(self) -> None:
         async def main() -> None:
@@ -194,7 +201,22 @@ class Agreement:
             await task
 
         self.assertRaises(asyncio.CancelledError, asyncio.run, main())
-        eventually("the run has succeeded", lambda: self.state() == "succeeded")
+        eventually("the result is known", lambda: self.state() == AFTER_CANCELLATION)
+
+    def test_work_that_hides_its_own_cancellation_is_no_success(self) -> None:
+        async def main() -> None:
+            async def work(_: object) -> None:
+                asyncio.current_task().cancel()  # As at the end of asyncio.run, which cancels all tasks.
+                asyncio.get_running_loop().call_soon(task.cancel)
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(0)
+
+            task = asyncio.ensure_future(self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work))
+            await task
+
+        self.assertRaises(asyncio.CancelledError, asyncio.run, main())
+        eventually("the attempt is over", lambda: self.state() != "running")
+        self.assertEqual(self.state(), "unfinished")
 
     def test_record_runs_each_time(self) -> None:
         self.assertEqual(self.client.history(self.name)["holds"], [])

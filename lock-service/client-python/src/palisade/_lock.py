@@ -23,7 +23,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
-from ._work import Work, cancel_and_wait, find_failure, find_unfinished, stop_futures, stop_futures_and_tasks
+from ._work import Work, cancel_and_wait, find_failure, find_unfinished, not_done, stop_futures, stop_futures_and_tasks
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -212,16 +212,16 @@ class Lock(BaseLock):
         with self:
             try:
                 result = work(self)
-                unfinished = find_unfinished(result, is_blocking=True)
-                if not unfinished and (failure := find_failure(result)) is not None:
+                unfinished, failure = find_unfinished(result, is_blocking=True), find_failure(result)
+                stop_futures(unfinished)
+                if failure is not None:
                     raise failure
             except Exception as error:
                 with self._warn_if_unreported():
                     self._finish(error)
                 raise
             if unfinished:
-                stop_futures(unfinished)
-                raise _not_done(unfinished)
+                raise not_done(unfinished[0])
             self._finish(None)
             return result
 
@@ -382,14 +382,15 @@ class AsyncLock(BaseLock):
             return result
 
     async def _finish_with(self, result: object) -> None:
-        if unfinished := find_unfinished(result, is_blocking=False):
-            await stop_futures_and_tasks(unfinished)
-            raise _not_done(unfinished)
-        if (failure := find_failure(result)) is not None:
+        unfinished, failure = find_unfinished(result, is_blocking=False), find_failure(result)
+        await stop_futures_and_tasks(unfinished)
+        if failure is not None:
             if isinstance(failure, Exception):
                 with self._warn_if_unreported():
                     await self._finish(failure)
             raise failure
+        if unfinished:
+            raise not_done(unfinished[0])
         await self._finish(None)
 
     async def _finish(self, error: Exception | None) -> None:
@@ -426,10 +427,6 @@ class AsyncLock(BaseLock):
         with self._lease.ending() as requests:
             for request in requests:
                 await self._cluster.tasks().call(request)
-
-
-def _not_done(unfinished: list[object]) -> TypeError:
-    return TypeError(f"the work has returned {unfinished[0]!r} instead of waiting for it, so no result is recorded")
 
 
 def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:

@@ -32,9 +32,11 @@ class Work(Generic[T]):
 
     @property
     def is_complete(self) -> bool:
-        """Whether the work has returned, and not because it was cancelled."""
+        """Whether the work has returned, and not because it was cancelled. Before Python 3.11, that is unknown."""
         task = self.task
-        return task.done() and not (self._is_interrupted or task.cancelled() or task.exception())
+        if self._is_interrupted or not task.done() or task.cancelled() or task.exception():
+            return False
+        return sys.version_info >= (3, 11) and isinstance(task, asyncio.Task) and not task.cancelling()
 
     async def wait(self) -> None:
         """Passes a cancellation on to the work, and raises it only after the work has ended."""
@@ -101,9 +103,21 @@ def find_unfinished(result: object, is_blocking: bool) -> list[object]:
 
 
 def find_failure(result: object) -> BaseException | None:
-    """Returns the exception of a future that a job has returned. All its futures must have ended."""
-    errors = (part.exception() for part in _parts_of(result) if isinstance(part, FUTURES))
-    return next((error for error in errors if error is not None), None)
+    """Returns the exception of a future that a job has returned.
+
+    Work that the client cannot stop is a failure too, so that nobody takes over while it goes on.
+    """
+    for part in _parts_of(result):
+        may_be_thread = isinstance(part, asyncio.Future) and not isinstance(part, asyncio.Task)
+        if (may_be_thread or isinstance(part, (threading.Thread, subprocess.Popen))) and _is_unfinished(part, False):
+            return not_done(part)
+        if isinstance(part, FUTURES) and not _is_unfinished(part, False) and (error := part.exception()) is not None:
+            return error
+    return None
+
+
+def not_done(part: object) -> TypeError:
+    return TypeError(f"the work has returned {part!r} instead of waiting for it")
 
 
 def stop_futures(unfinished: list[object]) -> None:
