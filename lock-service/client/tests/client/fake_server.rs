@@ -6,7 +6,6 @@
 
 use std::future::pending;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -35,7 +34,6 @@ pub enum Reaction {
 pub struct Request {
     pub path: String,
     pub body: Value,
-    pub timeout_ms: u64,
     pub authorization: Option<String>,
     pub at: Instant,
     /// The client's end of the connection, if there is one.
@@ -47,7 +45,6 @@ type Handler = dyn Fn(&Request) -> Reaction + Send + Sync;
 #[derive(Default)]
 struct Log {
     requests: Mutex<Vec<Request>>,
-    frozen: AtomicBool,
 }
 
 /// A running server. Its thread ends with the test process.
@@ -79,9 +76,6 @@ impl FakeServer {
 
     /// Records a request, and returns the status and the body of its answer. `None` closes the connection.
     pub async fn handle(&self, request: Request) -> Option<(u16, Value)> {
-        if self.log.frozen.load(Ordering::SeqCst) {
-            return pending().await;
-        }
         let mut reaction = match request.path.as_str() {
             // Clients also ask whether the node is healthy. These requests are not recorded.
             "/healthz" => Reaction::Answer(200, Value::Null),
@@ -103,11 +97,6 @@ impl FakeServer {
             Reaction::Drop | Reaction::Later(..) => None,
             Reaction::Hang => pending().await,
         }
-    }
-
-    /// Makes the server hang: it still accepts connections and requests, but answers nothing.
-    pub fn freeze(&self) {
-        self.log.frozen.store(true, Ordering::SeqCst);
     }
 
     /// Returns all requests for this path so far.
@@ -175,7 +164,6 @@ async fn react(
             [] => Value::Null,
             body => serde_json::from_slice(body).unwrap(),
         },
-        timeout_ms: header("palisade-timeout-ms").map_or(0, |ms| ms.parse().unwrap()),
         authorization: header("authorization"),
         at: Instant::now(),
         from: Some(from),

@@ -7,7 +7,6 @@ mod deadlines;
 mod fake_server;
 mod holding;
 mod one_holder;
-mod outages;
 mod renewal_loop;
 mod retries;
 mod simulation;

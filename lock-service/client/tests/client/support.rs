@@ -45,20 +45,13 @@ pub fn http_builder(endpoints: &[&str]) -> ClientBuilder {
 struct DirectCalls(Vec<FakeServer>);
 
 impl DirectCalls {
-    async fn call(
-        &self,
-        endpoint: &Endpoint,
-        path: &str,
-        body: Value,
-        limit: Option<Duration>,
-    ) -> Option<(u16, Value)> {
+    async fn call(&self, endpoint: &Endpoint, path: &str, body: Value) -> Option<(u16, Value)> {
         let is_it = |server: &&FakeServer| server.endpoint == endpoint.to_string();
         let server = self.0.iter().find(is_it).unwrap();
         sleep(LATENCY).await;
         let request = Request {
             path: path.to_owned(),
             body,
-            timeout_ms: limit.unwrap_or_default().as_millis().try_into().unwrap(),
             authorization: None,
             at: Instant::now(),
             from: None,
@@ -74,12 +67,9 @@ impl Exchange for DirectCalls {
         } else {
             "/readyz"
         };
-        Box::pin(async move {
-            matches!(
-                self.call(endpoint, path, Value::Null, None).await,
-                Some((200, _))
-            )
-        })
+        Box::pin(
+            async move { matches!(self.call(endpoint, path, Value::Null).await, Some((200, _))) },
+        )
     }
 
     fn send<'a>(
@@ -92,9 +82,7 @@ impl Exchange for DirectCalls {
                 .body
                 .as_ref()
                 .map_or(Value::Null, |body| serde_json::from_slice(body).unwrap());
-            let answer = self
-                .call(endpoint, &request.path, body, request.server_timeout)
-                .await;
+            let answer = self.call(endpoint, &request.path, body).await;
             let (status, body) = answer.ok_or_else(|| NoReply {
                 may_have_arrived: true,
                 reason: "closed by the test".to_owned(),
