@@ -38,8 +38,6 @@ type script struct {
 	mutex  sync.Mutex
 	all    []received
 	answer func(received) (int, string)
-	// Replaces answer if the nodes must answer several requests at the same time.
-	serve func(received) (int, string)
 	// If this function is set, it is called first for every request.
 	observe func(*http.Request)
 }
@@ -55,16 +53,9 @@ func nodes(t *testing.T, count int, answer func(received) (int, string)) *script
 				s.observe(r)
 			}
 			s.mutex.Lock()
+			defer s.mutex.Unlock()
 			s.all = append(s.all, got)
-			var status int
-			var body string
-			if s.serve != nil {
-				s.mutex.Unlock()
-				status, body = s.serve(got)
-			} else {
-				defer s.mutex.Unlock()
-				status, body = s.answer(got)
-			}
+			status, body := s.answer(got)
 			if status == 0 {
 				panic(http.ErrAbortHandler)
 			}

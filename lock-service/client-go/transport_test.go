@@ -1,12 +1,8 @@
 package palisade_test
 
 import (
-	"bufio"
-	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -14,13 +10,11 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -72,54 +66,12 @@ func certificateFiles(t *testing.T) (certificate, key string) {
 	return certificate, key
 }
 
-// serveTLS starts a node with https, and returns its address and its CA.
-func serveTLS(t *testing.T, clients tls.ClientAuthType) (url, ca string) {
-	ca, key := certificateFiles(t)
-	pair, err := tls.LoadX509KeyPair(ca, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := httptest.NewUnstartedServer(http.HandlerFunc(answerView))
-	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: clients}
-	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	server.StartTLS()
-	t.Cleanup(server.Close)
-	return server.URL, ca
-}
-
-func TestHoldersReadsEveryLegalResponse(t *testing.T) {
-	var zipped bytes.Buffer
-	zip := gzip.NewWriter(&zipped)
-	fmt.Fprint(zip, viewJSON)
-	zip.Close()
-	const ok = "HTTP/1.1 200 OK\r\nConnection: close\r\n"
-	for _, response := range []string{
-		"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + ok + "\r\n" + viewJSON,
-		fmt.Sprintf("%sContent-Length:\t %d \r\n\r\n%s", ok, len(viewJSON), viewJSON),
-		fmt.Sprintf("%sTransfer-Encoding:Chunked\r\n\r\n%x;a=b\r\n%s\r\n0\r\nA: b\r\n\r\n",
-			ok, len(viewJSON), viewJSON),
-		ok + "Content-Encoding: gzip\r\n\r\n" + zipped.String(),
-	} {
-		response := response
-		url := startServer(t, func(w http.ResponseWriter, _ *http.Request) {
-			connection, _, _ := w.(http.Hijacker).Hijack()
-			defer connection.Close()
-			fmt.Fprint(connection, response)
-		})
-		if err := readHolders(t, url, palisade.Config{}); err != nil {
-			t.Errorf("%q: %v", response, err)
-		}
-	}
-}
-
-func TestHoldersFollowsNoRedirect(t *testing.T) {
+func TestHTTPClientFollowsNoRedirect(t *testing.T) {
 	target := startServer(t, answerView)
 	url := startServer(t, func(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, target, http.StatusTemporaryRedirect)
 	})
-	for _, own := range []*http.Client{nil, {}} {
-		expectError(t, "HTTP status 307", url, palisade.Config{HTTPClient: own})
-	}
+	expectError(t, "HTTP status 307", url, palisade.Config{HTTPClient: &http.Client{}})
 }
 
 func TestLockCancelsARequestThatNetHTTPHasSentBeforeADialError(t *testing.T) {
@@ -158,160 +110,44 @@ func TestLockCancelsARequestThatNetHTTPHasSentBeforeADialError(t *testing.T) {
 	eventually(t, "it is cancelled", func() bool { return len(s.to("/v1/cancel")) > 0 })
 }
 
-func TestHeadersAndPathPrefixAreInEveryRequest(t *testing.T) {
-	for _, prefix := range []string{"/locks", "locks", "/locks/"} {
-		prefix := prefix
-		t.Run(prefix, func(t *testing.T) {
-			t.Parallel()
-			s := nodes(t, 1, nil)
-			var closed atomic.Int64
-			s.serve = func(got received) (int, string) {
-				switch got.path {
-				case "/locks/healthz":
-					return http.StatusNoContent, ""
-				case "/locks/v1/acquire":
-					return http.StatusConflict, takenJSON
-				case "/locks/v1/events":
-					return http.StatusOK, "data: {}\n\n"
-				}
-				got.path = strings.TrimPrefix(got.path, "/locks")
-				return http.StatusOK, complete(got, leaseJSON)
-			}
-			s.observe = func(r *http.Request) {
-				if r.Header.Get("X-Team") != "billing" || r.Header.Get("Authorization") != "Basic a" {
-					t.Error(r.URL, r.Header)
-				}
-				// Only a wait has so much time.
-				if r.URL.Path == "/locks/v1/acquire" && len(r.Header.Get("Palisade-Timeout-Ms")) > 4 {
-					<-r.Context().Done()
-					closed.Add(1)
-				}
-			}
-			headers := http.Header{"x-team": {"billing"}, "Authorization": {"Basic a"}}
-			c := newClient(t, palisade.Config{
-				Endpoints: s.urls, Headers: headers, PathPrefix: prefix, Timeout: patience,
-			})
-			ctx, cancel := context.WithCancel(background)
-			defer cancel()
-			go func() { _, _ = c.Lock(ctx, "a", palisade.TTL(time.Hour)) }()
-			go c.Watch(ctx, palisade.Events{Lock: "a"})(func(palisade.Event, error) bool { return false })
-			eventually(t, "it checks and watches", func() bool {
-				return len(s.to("/locks/healthz")) > 1 && len(s.to("/locks/v1/events")) > 0
-			})
-			cancel()
-			eventually(t, "the cancelled wait closes its connection", func() bool { return closed.Load() > 0 })
-		})
-	}
-}
-
-// startProxy starts a proxy for the user "user" with the password "secret@". It counts what it passes on.
-func startProxy(t *testing.T, allowsConnect bool) (address string, passed *atomic.Int64) {
-	passed = new(atomic.Int64)
+func TestHeadersAndPathPrefixGoWithAWatch(t *testing.T) {
 	url := startServer(t, func(w http.ResponseWriter, r *http.Request) {
-		switch {
-		case r.Header.Get("Proxy-Authorization") != "Basic "+base64.StdEncoding.EncodeToString([]byte("user:secret@")):
-			w.WriteHeader(http.StatusProxyAuthRequired)
-		case r.Method != http.MethodConnect && r.URL.IsAbs():
-			if passed.Add(1); !r.Close {
-				t.Error("the client wants to use the connection again")
-			}
-			answerView(w, r)
-		case !allowsConnect:
-			w.WriteHeader(http.StatusForbidden)
-		default:
-			passed.Add(1)
-			node, err := net.Dial("tcp", r.Host)
-			if err != nil {
-				t.Error(err)
-				return
-			}
-			defer node.Close()
-			client, _, _ := w.(http.Hijacker).Hijack()
-			defer client.Close()
-			fmt.Fprint(client, "HTTP/1.1 200 OK\r\n\r\n")
-			go func() { _, _ = io.Copy(client, node) }()
-			_, _ = io.Copy(node, client)
-		}
+		fmt.Fprintf(w, "data: {\"type\":\"%s %s %s\"}\n\n", r.URL.Path, r.Header.Get("X-Team"), r.Header.Get("Authorization"))
 	})
-	return strings.TrimPrefix(url, "http://"), passed
-}
-
-func TestProxyCarriesHTTPAndHTTPSAndExplainsItsRefusals(t *testing.T) {
-	secure, ca := serveTLS(t, tls.NoClientCert)
-	for _, url := range []string{startServer(t, http.NotFound), secure} {
-		proxy, passed := startProxy(t, true)
-		err := readHolders(t, url, palisade.Config{CA: ca, Proxy: "http://user:secret%40@" + proxy})
-		if err != nil || passed.Load() == 0 {
-			t.Error(url, err)
+	headers := http.Header{"x-team": {"billing"}, "Authorization": {"Basic a"}}
+	c := newClient(t, palisade.Config{Endpoints: []string{url}, Headers: headers, PathPrefix: "locks", Timeout: patience})
+	c.Watch(background, palisade.Events{Lock: "a"})(func(event palisade.Event, err error) bool {
+		if event.Type != "/locks/v1/events billing Basic a" {
+			t.Error(event, err)
 		}
-		expectError(t, "another user or password", url, palisade.Config{CA: ca, Proxy: "http://user:secret@" + proxy})
-	}
-	proxy, _ := startProxy(t, false)
-	expectError(t, "refused CONNECT: Forbidden", secure, palisade.Config{Proxy: "http://user:secret%40@" + proxy})
+		return false
+	})
 }
 
-func TestAnAbandonedRequestResetsItsConnectionUnderTLSAndAtAProxy(t *testing.T) {
+func TestAConnectionToAProxyCarriesOnePlainRequest(t *testing.T) {
+	proxy := startServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if !r.Close {
+			t.Error("the client wants to use the connection again")
+		}
+		answerView(w, r)
+	})
+	if err := readHolders(t, proxy, palisade.Config{Proxy: proxy}); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAGatewayThatWantsACertificateIsExplained(t *testing.T) {
 	ca, key := certificateFiles(t)
 	pair, err := tls.LoadX509KeyPair(ca, key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, way := range []string{"https", "http by proxy", "https by proxy"} {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer listener.Close()
-		scheme, _, hasProxy := strings.Cut(way, " ")
-		config := palisade.Config{Endpoints: []string{scheme + "://" + listener.Addr().String()}, CA: ca, Timeout: patience}
-		if hasProxy {
-			config.Proxy = "http://" + listener.Addr().String()
-		}
-		ctx, cancel := context.WithCancel(background)
-		c := newClient(t, config)
-		go func() { _, _ = c.Holders(ctx, "a") }()
-		var raw net.Conn
-		eventually(t, "a request arrives", func() bool {
-			if raw, err = listener.Accept(); err != nil {
-				t.Fatal(err)
-			}
-			connection := raw
-			if way == "https by proxy" {
-				_, _ = http.ReadRequest(bufio.NewReader(raw))
-				fmt.Fprint(raw, "HTTP/1.1 200 OK\r\n\r\n")
-			}
-			if scheme == "https" {
-				connection = tls.Server(raw, &tls.Config{Certificates: []tls.Certificate{pair}})
-			}
-			_, err := http.ReadRequest(bufio.NewReader(connection))
-			return err == nil
-		})
-		cancel()
-		if _, err := io.ReadAll(raw); !errors.Is(err, syscall.ECONNRESET) {
-			t.Error(way, err)
-		}
-		raw.Close()
-	}
-}
-
-func TestCertificateIsShownToAGateway(t *testing.T) {
-	url, ca := serveTLS(t, tls.RequireAnyClientCert)
-	certificate, key := certificateFiles(t)
-	both := filepath.Join(t.TempDir(), "both.pem")
-	text, err := exec.Command("cat", key, certificate).Output()
-	if err == nil {
-		err = os.WriteFile(both, append([]byte("\ufeff"), bytes.ReplaceAll(text, []byte("\n"), []byte(`\n`))...), 0o600)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, config := range []palisade.Config{{Certificate: certificate, Key: key}, {Certificate: both}} {
-		config.CA = ca
-		if err := readHolders(t, url, config); err != nil {
-			t.Error(err)
-		}
-	}
-	expectError(t, "Config.Certificate", url, palisade.Config{CA: ca})
+	server := httptest.NewUnstartedServer(http.HandlerFunc(answerView))
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert}
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	defer server.Close()
+	expectError(t, "Config.Certificate", server.URL, palisade.Config{CA: ca})
 }
 
 // closable is a transport that notes whether somebody closes its connections.

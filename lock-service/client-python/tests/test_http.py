@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import functools
-import gzip
 import json
 import logging
 import os
@@ -151,31 +149,10 @@ class Both:
         client = self.client(urls, **options)
         return self.call(*[lambda: client.holders("a")] * times)
 
-    def serve_https(self, needs_certificate=False):
+    def serve_https(self):
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(folder / "node.crt", folder / "node.key")
-        if needs_certificate:
-            tls.verify_mode = ssl.CERT_REQUIRED
-            tls.load_verify_locations(folder / "client.crt")
         return Nodes(self, 1, lambda *_: (200, VIEW), tls).urls[0].replace("http://127.0.0.1", "https://localhost")
-
-    def test_client_reads_all_legal_responses_on_one_connection(self):
-        chunks = (
-            b"".join(b"%x;x=y\r\n%s\r\n" % (len(part), part) for part in (VIEW[:9], VIEW[9:])) + b"0\r\na: b\r\n\r\n"
-        )
-        for name, answer in {
-            "interim": b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 100 Continue\r\n\r\n" + response(VIEW),
-            "spacing": OK + b"Content-LENGTH: \t %d  \r\n\r\n" % len(VIEW) + VIEW,
-            "gzip": response(gzip.compress(VIEW), OK + b"content-encoding: gzip\r\n"),
-            "chunks": OK + b"Transfer-Encoding:   chunked\r\n\r\n" + chunks,
-        }.items():
-            with self.subTest(name):
-                server = RawServer(self, lambda *_, answer=answer: answer)
-                # Without this patience, a busy machine could make the client give up a connection.
-                with mock.patch.object(_call, "ATTEMPT", PATIENCE):
-                    with mock.patch.multiple(_attempt, LONGEST_CONNECT=PATIENCE, LONGEST_BODY=PATIENCE):
-                        self.assertEqual(self.holders(server.url, times=3), [])
-                self.assertEqual((len(server.opened), len(server.heads)), (1, 3))
 
     def test_attempt_ends_in_time_while_the_head_drips(self):
         def answer(head, _body, connection):
@@ -201,21 +178,6 @@ class Both:
         with mock.patch.object(_attempt, "LONGEST_BODY", PATIENCE):
             self.holders(server.url)
         self.assertLess(time.monotonic() - began, PATIENCE)
-
-    def test_client_neither_waits_for_a_body_nor_follows_redirects(self):
-        other = RawServer(self, lambda *_: response(VIEW))
-        redirect = response(b"", f"HTTP/1.1 307 Moved\r\nlocation: {other.url}/v1/locks?name=a\r\n".encode())
-        for status, answer in ((204, b"HTTP/1.1 204 No Content\r\n\r\n"), (307, redirect)):
-            with self.assertRaisesRegex(palisade.Unavailable, f"HTTP {status}, not from Palisade"):
-                self.holders(RawServer(self, lambda *_, answer=answer: answer).url, timeout=2)
-        self.assertEqual(other.heads, [])
-
-    def test_client_refuses_a_response_that_is_too_long(self):
-        answer = response(gzip.compress(b" " * (17 << 20) + VIEW), OK + b"content-encoding: gzip\r\n")
-        answers = iter([answer])
-        server = RawServer(self, lambda *_: next(answers, response(VIEW)))
-        self.holders(server.url)
-        self.assertGreater(len(server.heads), 1)
 
     def test_search_for_the_leader_delays_no_close_and_leaves_no_connection(self):
         def answer_late(*_):
@@ -288,45 +250,12 @@ class Both:
         with self.assertRaises(error):
             await call()
 
-    def test_headers_and_path_prefix_go_with_every_request(self):
-        def answer(head, body, _):
-            path = head.split()[1].removeprefix("/locks")
-            if path.startswith("/v1/events"):
-                return OK + b'content-type: text/event-stream\r\n\r\nid: 1.0\ndata: {"type": "granted"}\n\n'
-            if body.get("wait_ms") == 0:
-                return response(b'{"code": "lock_held", "detail": "taken"}')
-            if body.get("wait_ms"):
-                eventually("it is probed and renewed", lambda: {"/locks/healthz", "/locks/v1/renew"} <= paths())
-            return response(json.dumps(complete(path, body, {**GRANT, "renew_after_ms": 200})).encode())
-
-        def paths():
-            return {head.split()[1].partition("?")[0] for head in server.heads}
-
-        server = RawServer(self, answer)
-        client = self.client(server.url, headers={"X-Tenant": "shop"}, path_prefix="locks/")
-        lock, events = client.lock("a"), client.watch("a")
-        self.call(lock.acquire, lock.release, getattr(events, "__anext__", None) or events.__next__)
-        self.assertIn("/locks/v1/events", paths())
-        for head in server.heads:
-            self.assertRegex(head, r"(?si)^\w+ /locks/.*\nx-tenant: shop\r")
-
-    def test_proxy_gets_http_with_the_password(self):
-        proxy = RawServer(self, lambda *_: response(VIEW))
-        self.holders("http://node.invalid", proxy=proxy.url.replace("//", "//me:p%40ss@"))
-        self.assertRegex(proxy.heads[0], "^GET http://node.invalid:7101/v1/locks")
-        self.assertIn(base64.b64encode(b"me:p@ss").decode(), proxy.heads[0])
-
-    def test_proxy_tunnels_https(self):
-        proxy = RawServer(self, tunnel)
-        self.holders(self.serve_https(), ca=folder / "node.crt", proxy=proxy.url.replace("//", "//me:pass@"))
-        self.assertRegex(proxy.heads[0], f"(?s)^CONNECT localhost:.*{base64.b64encode(b'me:pass').decode()}")
-
-    def test_proxy_that_refuses_is_named_without_the_password(self):
-        for url, status, reason in (("http://a", 407, "407"), ("https://a", 407, "407"), ("https://a", 403, "CONNECT")):
-            proxy = RawServer(self, lambda *_, status=status: response(b"", b"HTTP/1.1 %d No\r\n" % status))
-            with self.assertRaisesRegex(palisade.Unavailable, f"the proxy.*{reason}") as refused:
-                self.holders(url, proxy=proxy.url.replace("//", "//me:sesame@"), timeout=2)
-            self.assertNotIn("sesame", str(refused.exception))
+    def test_headers_and_path_prefix_go_with_a_watch(self):
+        stream = OK + b'content-type: text/event-stream\r\n\r\nid: 1.0\ndata: {"type": "granted"}\n\n'
+        server = RawServer(self, lambda *_: stream)
+        events = self.client(server.url, headers={"X-Tenant": "shop"}, path_prefix="locks/").watch("a")
+        self.call(getattr(events, "__anext__", None) or events.__next__)
+        self.assertRegex(server.heads[0], r"(?si)^GET /locks/v1/events.*\nx-tenant: shop\r")
 
     def test_client_ignores_the_proxy_of_the_environment(self):
         proxy, node = (RawServer(self, lambda *_: response(VIEW)) for _ in range(2))
@@ -360,15 +289,6 @@ class Both:
         for host, ca, advice in (("localhost", "client", "right CA"), ("127.0.0.1", "node", "use an address")):
             with self.assertRaisesRegex(palisade.Unavailable, advice):
                 self.holders(url.replace("localhost", host), ca=folder / f"{ca}.crt")
-
-    def test_certificate_is_shown_to_a_gateway(self):
-        url, ca = self.serve_https(needs_certificate=True), folder / "node.crt"
-        self.holders(url, ca=ca, certificate=folder / "client.crt", key=str(folder / "client.key"))
-        both = (folder / "client.key").read_text() + (folder / "client.crt").read_text()
-        for content in (both.encode(), both.encode("utf-16"), both.replace("\n", "\\n").encode()):
-            (folder / "both.pem").write_bytes(content)
-            self.holders(url, ca=ca, certificate=folder / "both.pem")
-        self.assertRaises(palisade.Unavailable, self.holders, url, ca=ca, timeout=0.5)
 
     def test_own_transport_sends_renewals_and_stays_open(self):
         nodes, sent = Nodes(self, 1, lambda *_: (200, {**GRANT, "renew_after_ms": 200})), []

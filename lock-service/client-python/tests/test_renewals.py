@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -147,27 +146,6 @@ class Renewals(unittest.TestCase):
 
 
 class Values(unittest.TestCase):
-    def setUp(self) -> None:
-        def answer(_: int, path: str, body: Request) -> Any:
-            is_first = path == "/v1/update" and len(self.nodes.bodies(path)) == 1
-            if is_first:
-                self.has_newer_call.wait(PATIENCE)
-            return None if is_first else (200, LEASE if path == "/v1/update" else LONG)
-
-        self.nodes, self.has_newer_call = Nodes(self, 1, answer), threading.Event()
-
-    def values(self) -> list[str]:
-        return [body["value"] for body in self.nodes.bodies("/v1/update")]
-
-    def test_the_retry_of_an_older_value_comes_before_a_newer_one(self) -> None:
-        with palisade.Client(self.nodes.urls, timeout=PATIENCE).lock("a") as lock, ThreadPoolExecutor() as pool:
-            older = pool.submit(lock.set_value, "1")
-            eventually("it is sent", self.values)
-            threading.Timer(0.3, self.has_newer_call.set).start()
-            lock.set_value("2")
-            older.result()
-        self.assertEqual(self.values()[-1], "2")
-
     def test_a_refusal_says_whether_a_value_may_have_changed(self) -> None:
         refusal = 403, {"code": "permission_denied", "detail": "no"}
         for updates, expected in (([refusal], False), ([None, refusal], True), ([(200, LEASE), refusal], True)):
@@ -176,15 +154,6 @@ class Values(unittest.TestCase):
                 with self.assertRaises(palisade.Refused) as refused:
                     lock.set_value("1")
             self.assertEqual(refused.exception.maybe_applied, expected)
-
-    def test_asyncio_keeps_the_same_order(self) -> None:
-        async def main() -> None:
-            async with palisade.AsyncClient(self.nodes.urls, timeout=PATIENCE).lock("a") as lock:
-                threading.Timer(0.3, self.has_newer_call.set).start()
-                await asyncio.gather(lock.set_value("1"), lock.set_value("2"))
-
-        asyncio.run(main())
-        self.assertEqual(self.values(), sorted(self.values()))
 
 
 if __name__ == "__main__":

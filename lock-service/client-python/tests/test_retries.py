@@ -10,7 +10,6 @@ import socket
 import ssl
 import tempfile
 import threading
-import time
 import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -32,8 +31,6 @@ OVERLOADED = {
     "retry_after_ms": 1,
 }
 
-# An answer that arrives byte by byte.
-DRIP = b" " * 300
 
 POSITIONS = itertools.count(1)
 
@@ -110,9 +107,6 @@ class Nodes:
                 self.send_response(reply[0])
                 self.send_header("content-length", str(len(content)))
                 self.end_headers()
-                for byte in content if reply[1] is DRIP else ():
-                    time.sleep(0.1)
-                    self.wfile.write(bytes([byte]))
                 self.wfile.write(content)
 
             def log_message(self, *_: object) -> None:
@@ -143,16 +137,6 @@ class Retries(unittest.TestCase):
             change()
             client.lock("a").acquire().release()
         self.assertEqual(nodes.authorizations, ["Bearer first"] * 4 + ["Bearer second"] * 2)
-
-    def test_an_error_explains_a_wrong_port(self) -> None:
-        answers = [(200, b"<html>Welcome</html>"), (421, b"another port")]
-        nodes = Nodes(self, 2, lambda node, _, __: answers[node])
-        urls = [*nodes.urls, "http://127.0.0.1:1"]
-        with self.assertRaises(palisade.Unavailable) as error:
-            palisade.Client(urls, timeout=2).lock("a").acquire()
-        reasons = ("HTTP 200, not from Palisade", "nodes use this port for each other", "cannot connect")
-        for url, reason in zip(urls, reasons):
-            self.assertRegex(str(error.exception), f"{url}: {reason}")
 
     def test_an_exceeded_quota_is_both_refused_and_unavailable(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (429, {**OVERLOADED, "code": "quota_exceeded", "retry_after_ms": 5000}))
@@ -196,13 +180,6 @@ class Retries(unittest.TestCase):
         nodes, stop, connect = Nodes(self, 1, answer), threading.Event(), socket.create_connection
         with mock.patch("socket.create_connection", connect_once), self.assertRaises(palisade.Stopped):
             palisade.Client(nodes.urls, timeout=1).lock("a", timeout=5, stop=stop).acquire()
-
-    def test_a_call_ends_at_its_deadline_even_if_the_answer_drips(self) -> None:
-        nodes = Nodes(self, 1, lambda *_: (200, DRIP))
-        begin = time.monotonic()
-        with self.assertRaises(palisade.Unavailable):
-            palisade.Client(nodes.urls, timeout=0.5).lock("a").acquire()
-        self.assertLess(time.monotonic() - begin, 15)
 
 
 if __name__ == "__main__":

@@ -76,15 +76,6 @@ void test("an answer that arrived while the event loop was blocked is used", asy
   assert.equal(nodes.to("/v1/acquire").length, 1);
 });
 
-void test("an error explains a peer port and a refused connection", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 1, () => [421, "another port"]);
-  await assert.rejects(new Client([...nodes.urls, "http://127.0.0.1:1"], { timeout: 1000 }).lock("a"), (error) => {
-    assert.match(String(error), /nodes use this port for each other/);
-    assert.match(String(error), /:1: cannot connect/);
-    return true;
-  });
-});
-
 void test("the trace of the caller is passed on, but not with renewals", async (t) => {
   const traceparent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
   const nodes = await ScriptedNodes.start(t, 1, () => [200, { ...GRANT, renew_after_ms: 10 }]);

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import net, { type AddressInfo } from "node:net";
@@ -11,14 +11,12 @@ import os from "node:os";
 import path from "node:path";
 import { pipeline } from "node:stream";
 import { after, test, type TestContext } from "node:test";
-import { gzipSync } from "node:zlib";
 
 import { Client, UnavailableError, type ClientOptions } from "../src/index.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
 const VIEW = JSON.stringify({ lock: "a", holders: [], position: "1.0" });
-const TAKEN = { code: "lock_held", detail: "taken" };
 
 const folder = mkdtempSync(path.join(os.tmpdir(), "palisade-typescript-"));
 after(() => {
@@ -73,35 +71,6 @@ async function expectError(text: RegExp, url: string, options: ClientOptions = {
   assert.ok(error instanceof UnavailableError && !error.message.includes("secret"));
 }
 
-void test("holders reads every legal response", async (t) => {
-  const ok = "HTTP/1.1 200 OK\r\nConnection: close\r\n";
-  for (const response of [
-    `HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n${ok}\r\n${VIEW}`,
-    `${ok}Content-Length:\t ${VIEW.length} \r\n\r\n${VIEW}`,
-    `${ok}Transfer-Encoding:Chunked\r\n\r\n${VIEW.length.toString(16)};a=b\r\n${VIEW}\r\n0\r\nA: b\r\n\r\n`,
-    Buffer.concat([Buffer.from(`${ok}Content-Encoding: gzip\r\n\r\n`), gzipSync(VIEW)]),
-  ]) {
-    await readHolders(
-      await listen(
-        t,
-        http.createServer(({ socket }) => socket.end(response)),
-      ),
-    );
-  }
-});
-
-void test("holders follows no redirect, and reads no endless answer", async (t) => {
-  const location = `http://${await listen(
-    t,
-    http.createServer((_, response) => response.end(VIEW)),
-  )}`;
-  const redirects = http.createServer((_, response) => response.writeHead(307, { location }).end());
-  await expectError(/HTTP 307/, await listen(t, redirects));
-  const long = gzipSync(" ".repeat(17 << 20) + VIEW);
-  const zips = http.createServer((_, response) => response.writeHead(200, { "content-encoding": "gzip" }).end(long));
-  await expectError(/too long/, await listen(t, zips));
-});
-
 void test("lock reports no effect only if it had no connection", async (t) => {
   const isCertain = (error: unknown): boolean => error instanceof UnavailableError && !error.maybeApplied;
   const silent = await listen(t, net.createServer());
@@ -116,76 +85,34 @@ void test("lock reports no effect only if it had no connection", async (t) => {
   await assert.rejects(new Client(dropping.urls).lock("a"), { name: "UnavailableError", maybeApplied: true });
 });
 
-void test("headers and pathPrefix are in every request, and an aborted wait closes its connection", async (t) => {
+void test("headers and pathPrefix go with a watch", async (t) => {
+  const gateway = http.createServer(({ url = "", headers }, response) => {
+    const type = [url.split("?")[0], headers["x-team"], headers.authorization].join(" ");
+    response.end(`data: ${JSON.stringify({ type })}\n\n`);
+  });
   const headers = { "X-Team": "billing", Authorization: "Basic a" };
-  const run = async (pathPrefix: string): Promise<void> => {
-    const seen: string[] = [];
-    let isClosed = false;
-    const node = await ScriptedNodes.start(t, 1, ({ path }) => (path === "/v1/acquire" ? [409, TAKEN] : [200, LEASE]));
-    const gateway = http.createServer((request, response) => {
-      const { url = "", method, headers } = request;
-      seen.push([url.split("?")[0], headers["x-team"], headers.authorization].join(" "));
-      if (url.endsWith("/healthz")) response.writeHead(204).end();
-      else if (url.includes("/events")) response.end("data: {}\n\n");
-      // Only a wait has so much time.
-      else if (Number(headers["palisade-timeout-ms"]) > 10_000) response.on("close", () => (isClosed = true));
-      else {
-        const passed = http.request(node.urls.join() + url.replace("/locks", ""), { method }, (answer) =>
-          answer.pipe(response),
-        );
-        request.pipe(passed.on("error", () => response.destroy()));
-      }
-    });
-    const client = new Client(await listen(t, gateway), { headers, pathPrefix, timeout: TEST_TIMEOUT });
-    for await (const event of client.watch("a")) if (typeof event === "object") break;
-    const stopping = new AbortController();
-    const waiting = client.lock("a", { ttl: 600_000, signal: stopping.signal });
-    await eventually("it checks the health", () => seen.filter((line) => line.includes("/healthz")).length > 1);
-    stopping.abort();
-    await assert.rejects(waiting);
-    await eventually("the connection is closed", () => isClosed);
-    await client.close();
-    for (const line of seen) assert.match(line, /^\/locks\/(v1\/\S+|healthz) billing Basic a$/);
-  };
-  await Promise.all(["/locks", "locks", "/locks/"].map(run));
+  const client = new Client(await listen(t, gateway), { headers, pathPrefix: "locks", timeout: TEST_TIMEOUT });
+  for await (const { type } of client.watch("a")) {
+    assert.equal(type, "/locks/v1/events billing Basic a");
+    break;
+  }
 });
 
-/** Starts a proxy for the user "user" with the password "secret@". It answers plain requests by itself. */
-async function startProxy(t: TestContext, connectStatus = 200): Promise<{ address: string; tunnels: () => number }> {
-  const isKnown = ({ headers }: http.IncomingMessage) =>
-    headers["proxy-authorization"] === `Basic ${btoa("user:secret@")}`;
-  const server = http.createServer((request, response) => {
-    if (!isKnown(request)) response.writeHead(407).end();
-    else if (request.headers.connection !== "close") response.end("the connection is kept open");
-    else response.end(request.url?.startsWith(`http://${request.headers.host ?? ""}/v1/`) ? VIEW : "");
-  });
-  let tunnels = 0;
+/** Returns HOST:PORT of a proxy. It answers plain requests by itself, if they ask it to close the connection. */
+function startProxy(t: TestContext): Promise<string> {
+  const server = http.createServer(({ headers }, response) => response.end(headers.connection === "close" ? VIEW : ""));
   server.on("connect", (request, socket) => {
-    const status = isKnown(request) ? connectStatus : 407;
-    socket.on("error", () => socket.destroy()).write(`HTTP/1.1 ${status} Text\r\n\r\n`);
-    if (status !== 200) return;
-    tunnels += 1;
-    const node = net.connect(Number(request.url?.split(":")[1]), "127.0.0.1");
-    pipeline(socket, node, socket, () => undefined);
+    socket.on("error", () => socket.destroy()).write("HTTP/1.1 200 OK\r\n\r\n");
+    pipeline(socket, net.connect(Number(request.url?.split(":")[1]), "127.0.0.1"), socket, () => undefined);
   });
-  return { address: await listen(t, server), tunnels: () => tunnels };
+  return listen(t, server);
 }
 
-void test("proxy carries http and https, and its refusals are explained", async (t) => {
-  const [plain, secure] = [await listen(t, net.createServer()), await startHttps(t)];
-  const { address, tunnels } = await startProxy(t);
-  const [ca, proxy] = [NODE.certificate, `http://user:secret%40@${address}`];
-  for (const url of [plain, secure]) {
-    await readHolders(url, { ca, proxy });
-    await expectError(/another user or password/, url, { ca, proxy: `http://user:secret@${address}` });
-  }
-  const [client, before] = [new Client(secure, { ca, proxy, timeout: TEST_TIMEOUT }), tunnels()];
-  for (let count = 0; count < 20; count += 1) await client.holders("a");
-  assert.ok(before > 0 && tunnels() - before < 10, "tunnels are used again");
+void test("a connection to a proxy carries one plain request, and a tunnel checks the certificate", async (t) => {
+  const [secure, proxy] = [await startHttps(t), `http://user:secret@${await startProxy(t)}`];
+  await readHolders(await listen(t, net.createServer()), { proxy });
   await expectError(/name the CA/, secure, { proxy });
-  await expectError(/does not match/, secure.replace("127.0.0.1", "localhost"), { ca, proxy });
-  const strict = await startProxy(t, 403);
-  await expectError(/refused CONNECT with HTTP 403/, secure, { proxy: `http://user:secret%40@${strict.address}` });
+  await expectError(/does not match/, secure.replace("127.0.0.1", "localhost"), { ca: NODE.certificate, proxy });
 });
 
 void test("a request that is given up resets its connection, also under TLS and through a proxy", async (t) => {
@@ -206,14 +133,14 @@ void test("a request that is given up resets its connection, also under TLS and 
       const server = isHttps ? https.createServer(secure, answer) : http.createServer(answer);
       const node = await listen(t, server);
       // A TLS server does not tell how a connection has ended, so a relay is the client's peer.
-      const target = hasProxy ? (await startProxy(t)).address : node;
+      const target = hasProxy ? await startProxy(t) : node;
       let wasReset = false;
       const relay = net.createServer((socket) => {
         socket.on("error", ({ code }: NodeJS.ErrnoException) => (wasReset ||= code === "ECONNRESET"));
         pipeline(socket, net.connect(Number(target.split(":")[1]), "127.0.0.1"), socket, () => undefined);
       });
       const address = await listen(t, relay);
-      const proxy = hasProxy ? `http://user:secret%40@${address}` : undefined;
+      const proxy = hasProxy ? `http://${address}` : undefined;
       await readHolders(`${isHttps ? "https" : "http"}://${hasProxy ? node : address}`, { ...options, proxy });
       await eventually(`the connection is reset: ${way}, ${first}`, () => wasReset);
     }
@@ -261,15 +188,9 @@ void test("a look for the leader does not keep the process alive", async (t) => 
   }
 });
 
-void test("certificate is shown to a gateway", async (t) => {
+void test("a gateway that wants a certificate is explained", async (t) => {
   const url = await startHttps(t, { requestCert: true, ca: readFileSync(CLIENT.certificate) });
-  const [ca, both] = [NODE.certificate, path.join(folder, "both.pem")];
-  const text = [CLIENT.key, CLIENT.certificate].map((file) => readFileSync(file, "utf8")).join("");
-  writeFileSync(both, `\ufeff${text.replaceAll("\n", "\\n")}`, "utf16le");
-  const proxy = `http://user:secret%40@${(await startProxy(t)).address}`;
-  for (const options of [CLIENT, { certificate: both }, { ...CLIENT, proxy }])
-    await readHolders(url, { ca, ...options });
-  await expectError(/set `certificate`/, url, { ca });
+  await expectError(/set `certificate`/, url, { ca: NODE.certificate });
 });
 
 void test("agent opens the connections, and keeps them after close", async (t) => {

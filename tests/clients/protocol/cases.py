@@ -3,12 +3,17 @@ request, so no case counts on an exact number of them."""
 
 from __future__ import annotations
 
+import gzip
 import itertools
+import json
+import re
+import socket
+import ssl
 import tempfile
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -62,6 +67,16 @@ class User:
         self.ok("fence", name="a", token=7)
         return self.nodes.to("/v1/fence")[-1].node
 
+    def expect_unavailable(self, pattern: str, script: Script, **options: Any) -> None:
+        """On a busy machine, a read can end before it has met the fault. So each try has more time."""
+        for timeout_ms in (500, 2_000, 8_000, 30_000):
+            self.open(script, request_timeout_ms=timeout_ms, **options)
+            answer = self.program.ask("holders", name="a")
+            assert answer.get("error") == "unavailable" and "sesame" not in answer["message"], answer
+            if re.search(pattern, answer["message"]):
+                return
+        raise AssertionError(f"{pattern} is missing: {answer}")
+
     def wait_for_loss(self) -> str:
         eventually("the lock is lost", lambda: self.program.ask("check").get("error") == "lost")
         return str(self.program.ask("check")["message"])
@@ -80,7 +95,7 @@ CASES: list[tuple[Case, int, str | None]] = []
 
 def case(nodes: int = 1, without: str | None = None) -> Callable[[Case], None]:
     """Some cases are without "rust". That client creates no lease before it waits, so it neither renews during a wait
-    nor revokes afterwards. It also keeps waiting at an overloaded cluster."""
+    nor revokes afterwards. It also keeps waiting at an overloaded cluster, and words some errors differently."""
     return lambda function: CASES.append((function, nodes, without))
 
 
@@ -154,7 +169,7 @@ def calls_move_to_each_new_leader(user: User) -> None:
     first = user.node_of_a_read()
     for leader in ((first + 2) % 3, (first + 1) % 3):
         user.nodes.leader = leader
-        eventually("the leader gets the calls", lambda: {user.node_of_a_read() for _ in range(5)} == {user.nodes.leader})
+        eventually("calls go to the leader", lambda: {user.node_of_a_read() for _ in range(5)} == {user.nodes.leader})
     user.nodes.script = lambda request, answer: DROP if request.node == user.nodes.leader else None
     assert user.node_of_a_read() != user.nodes.leader
 
@@ -227,7 +242,7 @@ def token_file_is_read_again_after_a_rejection(user: User) -> None:
         file.write_text("first\n")
 
         def replace_token(request: Request, answer: Json) -> Answer | None:
-            if request.authorization == "Bearer second":
+            if request.headers["authorization"] == "Bearer second":
                 return None
             file.write_text("second\n")
             return problem(401, "unauthenticated")
@@ -248,6 +263,17 @@ def error_names_every_node_and_its_reason(user: User) -> None:
     assert answer.get("error") == "unavailable", answer
     for words in (*user.nodes.urls, "no leader", "not from Palisade"):
         assert words in answer["message"], f"{words} is missing: {answer}"
+
+
+@case(nodes=3, without="rust")
+def error_explains_a_wrong_port(user: User) -> None:
+    answers = [problem(503, "no_leader", True), Answer("<html>Welcome</html>"), Answer("another port", 421)]
+    reasons = [r"no leader \(no_leader\)", "HTTP (status )?200, not from Palisade", "nodes use this port for each"]
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        urls = [*user.nodes.urls, f"http://127.0.0.1:{refusing.getsockname()[1]}"]
+        pattern = "".join(f"(?=.*{url}: {why})" for url, why in zip(urls, [*reasons, "(cannot connect|dial)"]))
+        user.expect_unavailable(pattern, lambda request, answer: answers[request.node], endpoints=",".join(urls))
 
 
 @case(nodes=2)
@@ -321,20 +347,6 @@ def reads_believe_no_foreign_answer(user: User) -> None:
     holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": 7, "age_ms": 1, "remaining_ms": 1}
     user.nodes.script = at_first(("/v1/locks",), change(lock="b", holders=[holder]))
     assert user.ok("holders", name="a") == {"tokens": []}
-
-
-@case()
-def interim_responses_are_skipped(user: User) -> None:
-    tokens = itertools.count(1)
-
-    def answer_after_hints(request: Request, answer: Json) -> Answer:
-        holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": next(tokens), "age_ms": 1, "remaining_ms": 1}
-        return Answer({**answer, "holders": [holder]}, has_interim=True)
-
-    user.open(answer_after_hints)
-    for _ in range(3):
-        before = next(tokens)
-        assert user.ok("holders", name="a")["tokens"][0] > before
 
 
 @case()
@@ -535,6 +547,21 @@ def value_is_not_confirmed_by_an_old_answer(user: User) -> None:
     assert_repeated_elsewhere(user.nodes.to(UPDATE))
 
 
+@case(without="rust java")
+def new_value_waits_for_the_older_one(user: User) -> None:
+    """The programs for Rust and Java cannot set two values at the same time."""
+    user.open(at_first((UPDATE,), reply(HANG)))
+    user.hold()
+    user.program.send("set_value", value="old")
+    eventually("the old value is sent", lambda: user.nodes.to(UPDATE))
+    user.ok("set_value", value="new")
+    assert "ok" in user.program.read_answer()
+    user.ok("unlock")
+    assert user.program.ask("set_value", value="late").get("error") == "lost"
+    values = ",".join(request.body["value"] for request in user.nodes.to(UPDATE))
+    assert re.match("old(,old)+,new", values) and "late" not in values, values
+
+
 @case()
 def once_tells_the_attempt_and_reports_the_result(user: User) -> None:
     user.open(always(START, change(attempt=2, previous_attempt="unfinished")))
@@ -600,7 +627,7 @@ def success_that_is_not_recorded_is_an_error(user: User) -> None:
 
 def if_waiting(script: Script) -> Script:
     """The lock is held, so the client must wait. The script answers the requests that wait."""
-    return always(ACQUIRE, lambda request, answer: script(request, answer) if request.body.get("wait_ms") else LOCK_HELD)
+    return always(ACQUIRE, lambda it, answer: script(it, answer) if it.body.get("wait_ms") else LOCK_HELD)
 
 
 def waits(user: User) -> list[Request]:
@@ -727,7 +754,8 @@ def dead_nodes_cause_no_error_and_later_calls_avoid_them(user: User) -> None:
 
 @case()
 def lasting_quota_is_reported_as_refused(user: User) -> None:
-    user.open(always(ACQUIRE, reply(problem(429, "quota_exceeded", True, retry_after_ms=2_000))), request_timeout_ms=3_000)
+    quota = problem(429, "quota_exceeded", True, retry_after_ms=2_000)
+    user.open(always(ACQUIRE, reply(quota)), request_timeout_ms=3_000)
     # On a busy machine, an attempt can time out. Then the client rightly says that the outcome is unknown.
     eventually("a call is refused", lambda: (it := user.lock()).get("error") == "refused" and "quota" in it["message"])
 
@@ -752,13 +780,13 @@ def token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
         file.unlink()
         user.ok("unlock")
         user.hold()
-        assert {request.authorization for request in user.nodes.requests} == {"Bearer first"}
+        assert {request.headers["authorization"] for request in user.nodes.requests} == {"Bearer first"}
 
 
 @case()
 def deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:
     grant = if_waiting(change(ttl_ms=2 * SHORT_TTL_MS, remaining_ms=2 * SHORT_TTL_MS, renew_after_ms=5_000))
-    user.open(lambda request, answer: problem(503, "no_leader", True) if request.path == RENEW else grant(request, answer))
+    user.open(lambda it, answer: problem(503, "no_leader", True) if it.path == RENEW else grant(it, answer))
     user.hold(timeout_ms=50_000)
     assert "no node confirmed" in user.wait_for_loss()
 
@@ -793,7 +821,7 @@ def granted_false_means_still_waiting_whatever_the_status(user: User) -> None:
 
 @case()
 def lock_that_is_held_back_is_waited_for(user: User) -> None:
-    user.open(always(ACQUIRE, lambda request, _: None if request.body.get("wait_ms") else problem(409, "held_back", True)))
+    user.open(always(ACQUIRE, lambda it, _: None if it.body.get("wait_ms") else problem(409, "held_back", True)))
     user.hold(timeout_ms=50_000)
 
 
@@ -804,3 +832,146 @@ def many_calls_that_fail_together_do_not_flood_the_cluster(user: User) -> None:
     assert user.ok("take", count=40, prefix="many/", ttl_ms=LONG_TTL_MS)["errors"] == 40
     # One request for each call and node, and the retry budget: 30 at once, and then 10 a second.
     assert len(user.nodes.to(ACQUIRE)) <= 40 * 3 + 30 + 10 * (time.monotonic() - began) + 1
+
+
+OK = b"HTTP/1.1 200 OK\r\n"
+
+
+def sized(body: bytes, head: bytes = OK) -> bytes:
+    return head + b"Content-LENGTH:\t %d  \r\n\r\n" % len(body) + body
+
+
+def chunked(body: bytes, head: bytes = OK, extension: bytes = b"", trailer: bytes = b"") -> bytes:
+    chunks = b"".join(b"%x%s\r\n%s\r\n" % (len(part), extension, part) for part in (body[:9], body[9:]))
+    return head + b"Transfer-Encoding:Chunked \r\n\r\n" + chunks + b"0\r\n" + trailer + b"\r\n"
+
+
+def read_in_form(user: User, form: Callable[[bytes], bytes]) -> Request:
+    """Each answer has another token, so that a client cannot take one answer for the next."""
+
+    def answer_in_form(request: Request, answer: Json) -> Answer:
+        holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": token, "age_ms": 1, "remaining_ms": 1}
+        return Answer(raw=[form(json.dumps({**answer, "holders": [holder]}).encode())])
+
+    token, user.nodes.script = next(user.nodes.cluster.counter), answer_in_form
+    assert user.ok("holders", name="a") == {"tokens": [token]}
+    return user.nodes.requests[-1]
+
+
+@case()
+def http_responses_of_every_legal_form_are_read(user: User) -> None:
+    interim = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 102 Wait\r\n\r\nHTTP/1.1 103 Hints\r\nlink: </a>\r\n\r\n"
+    user.open(healthy)
+    for form in (
+        sized,
+        chunked,
+        lambda body: interim + sized(body),
+        lambda body: sized(gzip.compress(body), OK + b"content-encoding: gzip\r\n"),
+        lambda body: chunked(gzip.compress(body), OK + b"content-encoding: gzip\r\n"),
+    ):
+        connections = [read_in_form(user, form).connection for _ in range(10)]
+        assert len(set(connections[1:])) < 9, f"no connection is used again after {form(b'{}')!r}"
+    read_in_form(user, lambda body: chunked(body, extension=b";a=b", trailer=b"a: b\r\n"))
+    read_in_form(user, lambda body: b"HTTP/1.0 200 OK\r\n\r\n" + body)
+
+
+@case(nodes=2)
+def http_redirect_is_not_followed_and_204_has_no_body(user: User) -> None:
+    for status, head in ((204, ""), (307, f"location: {user.nodes.urls[1]}/v1/locks?name=a\r\ncontent-length: 0\r\n")):
+        answer = Answer(raw=[f"HTTP/1.1 {status} X\r\n{head}\r\n".encode()])
+        user.expect_unavailable(f"HTTP (status )?{status}|cannot be read", reply(answer), endpoints=user.nodes.urls[0])
+    assert not any(request.node for request in user.nodes.requests)
+
+
+@case(without="go")
+def http_answer_that_is_too_long_is_refused(user: User) -> None:
+    """The Go client refuses it too, but says that it is not from Palisade."""
+    body = b" " * (17 << 20) + json.dumps({"lock": "a", "holders": [], "queue": [], "position": "1.0"}).encode()
+    for raw in (sized(body), chunked(gzip.compress(body), OK + b"content-encoding: gzip\r\n")):
+        user.expect_unavailable("(?<!took )too (long|large)|longer than", reply(Answer(raw=[raw])))
+
+
+@case()
+def http_answer_that_drips_does_not_prolong_a_call(user: User) -> None:
+    def drip() -> Iterator[bytes]:
+        yield OK + b"content-length: 1000000\r\n\r\n"
+        while True:
+            time.sleep(0.05)
+            yield b" "
+
+    user.open(always(ACQUIRE, lambda request, answer: Answer(raw=drip())), request_timeout_ms=1_000)
+    eventually("a call fails", lambda: user.lock().get("error") == "unavailable" and user.nodes.to(ACQUIRE))
+
+
+@case()
+def http_headers_and_path_prefix_go_with_every_request(user: User) -> None:
+    def grant_after_a_check(request: Request, answer: Json) -> None:
+        eventually("the node is checked", lambda: user.nodes.health_checks)
+
+    user.nodes.prefix, headers = "/a/locks", {"X-Team": "billing", "Authorization": "Basic a"}
+    for prefix in ("/a/locks", "a/locks", "/a/locks/"):
+        user.open(if_waiting(grant_after_a_check), headers=headers, path_prefix=prefix)
+        user.node_of_a_read()
+    user.hold(ttl_ms=RENEWED_TTL_MS, timeout_ms=50_000)
+    eventually("the lock is renewed", lambda: user.nodes.to(RENEW))
+    user.ok("unlock")
+    for it in user.nodes.requests + user.nodes.health_checks:
+        assert it.target.startswith("/a/locks/") and {name: it.headers[name] for name in headers} == headers, it
+
+
+def proxy(user: User, password: str = "sesame%40+") -> str:
+    return user.nodes.urls[0].replace("//", f"//me:{password}@")
+
+
+@case(nodes=2)
+def http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> None:
+    ca, _, _ = user.nodes.use_tls()
+    for address in ("node.invalid:7101", user.nodes.urls[1].removeprefix("http://")):
+        user.open(healthy, endpoints=address.removesuffix(":7101"), proxy=proxy(user))
+        request = read_in_form(user, sized)
+        assert request.target.startswith(f"http://{address}/v1/") and request.headers["host"] == address, request
+        user.open(healthy, endpoints=f"https://{address}", proxy=proxy(user), ca=ca)
+        assert len({read_in_form(user, sized).connection for _ in range(10)}) < 10, "no tunnel is used again"
+        assert address in user.nodes.tunnels
+    assert not any(request.node for request in user.nodes.requests)
+
+
+@case(nodes=2, without="rust")
+def http_proxy_that_refuses_is_named_without_the_password(user: User) -> None:
+    plain, secure = user.nodes.urls[1], user.nodes.urls[1].replace("http", "https")
+    for url in (plain, secure):
+        user.expect_unavailable("proxy.*(407|password)", healthy, endpoints=url, proxy=proxy(user, "sesame"))
+    user.nodes.connect_status = 403
+    user.expect_unavailable("(?i)proxy.*(refused|allow).* connect", healthy, endpoints=secure, proxy=proxy(user))
+    assert not user.nodes.requests
+
+
+@case()
+def http_request_is_reset_under_tls_and_at_a_proxy(user: User) -> None:
+    ca, _, _ = user.nodes.use_tls()
+    plain, secure = user.nodes.urls[0], user.nodes.urls[0].replace("http", "https")
+    by_proxy = {"proxy": proxy(user)}
+    for url, options in ((secure, {"ca": ca}), (secure, {"ca": ca, **by_proxy}), (plain, by_proxy)):
+        before = len(user.nodes.requests)
+        if user.open(at_first(("/v1/fence",), reply(HANG)), endpoints=url, **options).get("cannot_reset"):
+            return
+        user.node_of_a_read()
+        ends = eventually("it gives up", lambda new=before: {it.end for it in user.nodes.requests[new:] if it.end})
+        assert ends == {"reset"}, options
+
+
+@case()
+def http_gateway_gets_the_certificate_of_the_client(user: User) -> None:
+    ca, certificate, key = user.nodes.use_tls()
+    user.nodes.tls.verify_mode = ssl.CERT_REQUIRED
+    gateway = {"endpoints": user.nodes.urls[0].replace("http", "https"), "ca": ca}
+    for options in ({}, {"proxy": proxy(user)}):
+        user.open(healthy, certificate=certificate, key=key, **gateway, **options)
+        user.node_of_a_read()
+    both = Path(key).read_text() + Path(certificate).read_text()
+    one_line = both.replace("\n", "\\n")
+    for text, encoding in ((both, "utf-8"), (both, "utf-16"), (one_line, "utf-8-sig"), (one_line, "utf-16")):
+        Path(certificate).write_text(text, encoding)
+        user.open(healthy, certificate=certificate, **gateway)
+        user.node_of_a_read()
+    user.expect_unavailable("", healthy, **gateway)

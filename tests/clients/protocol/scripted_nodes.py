@@ -1,20 +1,31 @@
-"""Nodes that answer as a healthy cluster would, unless a case changes their answers. They grant every lock."""
+"""Nodes that answer as a healthy cluster would, unless a case changes their answers. They grant every lock.
+
+A node's port also serves HTTPS after `use_tls`, and acts as a proxy that answers in the place of any target."""
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import itertools
 import json
+import select
+import socket
+import ssl
+import subprocess
+import tempfile
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 Json = dict[str, Any]
 HEALTH_CHECKS = ("/healthz", "/readyz")
+PROXY_LOGIN = "Basic " + base64.b64encode(b"me:sesame@+").decode()
+TLS_HANDSHAKE = b"\x16"
 
 
 @dataclass
@@ -25,7 +36,9 @@ class Request:
     body: Json
     """The JSON of a POST, or the query of a GET."""
     timeout_ms: int
-    authorization: str | None
+    headers: Message
+    target: str
+    """As in the request line: with the prefix, and for a proxy with the host."""
     end: str | None = None
     """How the client has given up an unanswered request: "closed" or "reset"."""
 
@@ -34,7 +47,8 @@ class Request:
 class Answer:
     body: Json | str = field(default_factory=dict)
     status: int = 200
-    has_interim: bool = False
+    raw: Iterable[bytes] = ()
+    """The pieces of a whole response, to send instead. The node closes the connection after one of HTTP/1.0."""
 
 
 DROP = Answer()
@@ -121,12 +135,31 @@ class Nodes:
         self.connections = itertools.count()
         self.first_known_connection = 0
         self.forgotten_requests: list[Request] = []
+        self.prefix = ""
+        self.tunnels: list[str] = []
+        self.connect_status = 200
+        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.folder = tempfile.TemporaryDirectory()
         self.mutex = threading.Lock()
         self.servers = [Server(self, number) for number in range(count)]
         self.urls = [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
 
     def to(self, *paths: str) -> list[Request]:
         return [request for request in list(self.requests) if request.path in paths]
+
+    def use_tls(self) -> tuple[str, str, str]:
+        """Returns the files of a CA, and of a certificate and its key that serve both the nodes and a client."""
+        ca, ca_key, certificate, key = (f"{self.folder.name}/{name}" for name in ("ca", "ca-key", "certificate", "key"))
+        new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes".split()
+        leaf = "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1,DNS:node.invalid".split()
+        for options in (
+            ["-subj", "/CN=CA", "-out", ca, "-keyout", ca_key],
+            ["-subj", "/CN=node", "-out", certificate, "-keyout", key, "-CA", ca, "-CAkey", ca_key, *leaf],
+        ):
+            subprocess.run([*new, *options], check=True, capture_output=True)
+        self.tls.load_cert_chain(certificate, key)
+        self.tls.load_verify_locations(ca)
+        return ca, certificate, key
 
     def forget_connections(self) -> None:
         """From now on, all that is sent over today's connections is lost, as after the restart of a balancer."""
@@ -153,6 +186,7 @@ class Nodes:
         for server in self.servers:
             server.shutdown()
             server.server_close()
+        self.folder.cleanup()
 
 
 class Server(ThreadingHTTPServer):
@@ -171,8 +205,30 @@ class Handler(BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         self.number = next(self.server.nodes.connections)
-        with contextlib.suppress(ConnectionError):  # Clients close the connection of a request that they give up.
+        # Clients close the connection of a request that they give up, or of a node that they do not trust.
+        with contextlib.suppress(OSError):
+            if self.request.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
+                self.start_tls()
             super().handle()
+
+    def start_tls(self) -> None:
+        super().finish()
+        self.request = self.server.nodes.tls.wrap_socket(self.request, server_side=True)
+        self.setup()
+
+    def finish(self) -> None:
+        super().finish()
+        if isinstance(self.request, ssl.SSLSocket):
+            self.request.close()
+
+    def do_CONNECT(self) -> None:
+        status = self.server.nodes.connect_status if self.headers["proxy-authorization"] == PROXY_LOGIN else 407
+        if status != 200:
+            return self.send_error(status)
+        self.server.nodes.tunnels.append(self.path)
+        self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        self.start_tls()
+        self.close_connection = False
 
     def do_GET(self) -> None:
         self.reply(dict(parse_qsl(urlsplit(self.path).query)))
@@ -185,17 +241,23 @@ class Handler(BaseHTTPRequestHandler):
         self.reply(json.loads(text))
 
     def reply(self, body: Json) -> None:
-        nodes, path = self.server.nodes, urlsplit(self.path).path
+        if self.path.startswith("http:") and self.headers["proxy-authorization"] != PROXY_LOGIN:
+            return self.send_error(407)
+        nodes = self.server.nodes
+        path = urlsplit(self.path).path.removeprefix(nodes.prefix)
         timeout_ms = int(self.headers.get("palisade-timeout-ms", 0))
-        request = Request(self.server.number, self.number, path, body, timeout_ms, self.headers["authorization"])
+        request = Request(self.server.number, self.number, path, body, timeout_ms, self.headers, self.path)
         answer = nodes.answer(request)
         if answer is HANG:
             request.end = self.wait_for_end()
         if answer is HANG or answer is DROP:
             self.close_connection = True
             return
-        if answer.has_interim:
-            self.wfile.write(b"HTTP/1.1 103 Early Hints\r\n\r\n")
+        if answer.raw:
+            for piece in answer.raw:
+                self.wfile.write(piece)
+                self.close_connection |= piece.startswith(b"HTTP/1.0")
+            return
         text = (answer.body if isinstance(answer.body, str) else json.dumps(answer.body)).encode()
         self.send_response(answer.status)
         self.send_header("content-type", "application/json" if answer.status < 400 else "application/problem+json")
@@ -206,11 +268,11 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(text)
 
     def wait_for_end(self) -> str:
-        try:
-            self.rfile.read()
-        except ConnectionResetError:
-            return "reset"
-        return "closed"
+        """Does not read, because TLS would answer an ordinary close with an alert, and so cause a reset."""
+        ends = select.poll()
+        ends.register(self.request, select.POLLRDHUP)
+        [(_, events)] = ends.poll()
+        return "reset" if events & select.POLLHUP else "closed"
 
     def log_message(self, *_: object) -> None:
         pass

@@ -63,22 +63,13 @@ class GatewaysTest {
     }
 
     @Test
-    void headers_and_the_prefix_go_with_calls_events_and_health_checks() throws Exception {
-        for (String prefix : List.of("/a/locks", "a/locks", "/a/locks/")) {
-            try (var node = node();
-                    var client = node.client().pathPrefix(prefix).headers(Map.of("X-Team", "billing")).build();
-                    var watch = client.watch("a")) {
-                client.holders("a");
-                watch.next();
-                client.cluster.nodes.get(0).recordFailure();
-                eventually("the node is checked", () -> {
-                    client.cluster.nodes.get(0).avoidUntil(client.cluster);
-                    return node.heads.stream().anyMatch(head -> head.contains("/healthz"));
-                });
-                for (String head : node.heads) {
-                    assertTrue(head.matches("(?s)GET /a/locks/(v1/|healthz).*x-team: billing\r\n.*"), head);
-                }
-            }
+    void headers_and_the_prefix_go_with_a_watch() throws Exception {
+        try (var node = node();
+                var client = node.client().pathPrefix("a/locks").headers(Map.of("X-Team", "billing")).build();
+                var watch = client.watch("a")) {
+            watch.next();
+            String head = node.heads.get(0);
+            assertTrue(head.matches("(?s)GET /a/locks/v1/events.*x-team: billing\r\n.*"), head);
         }
     }
 
@@ -134,33 +125,13 @@ class GatewaysTest {
     }
 
     @Test
-    void proxy_gets_the_request_and_the_password() throws Exception {
-        try (var proxy = node();
-                var client = client("n1.invalid").proxy(proxy.url.replace("//", "//u:a%40+b@")).build()) {
-            client.holders("a");
-            String head = proxy.heads.get(0);
-            assertTrue(head.startsWith("GET http://n1.invalid:7101/v1/locks") && head.contains("Basic dTphQCti\r\n"),
-                    head);
-        }
-    }
-
-    @Test
-    void proxy_that_refuses_gives_a_clear_error_and_no_direct_connection() throws Exception {
-        for (String[] row : new String[][] {{"http", "407", "valid user and password"},
-                {"https", "407", "disabledSchemes"},
-                {"https", "403", "the proxy refused to connect to it"}}) {
-            try (var node = node();
-                    var proxy = new RawServer((head, connection) -> response(Integer.parseInt(row[1]), ""));
-                    var client = client(node.url.replace("http", row[0])).proxy(proxy.url.replace("//", "//u:sesame@"))
-                            .timeout(ofMillis(500)).build()) {
-                // On a busy machine, a call can end before the proxy answers.
-                eventually("the error says " + row[2], () -> {
-                    var error = assertThrows(UnavailableException.class, () -> client.holders("a"));
-                    assertFalse(error.getMessage().contains("sesame"));
-                    return error.getMessage().contains(row[2]);
-                });
-                assertEquals(List.of(), node.connections);
-            }
+    void proxy_that_refuses_a_tunnel_names_the_setting_of_the_jdk() throws Exception {
+        try (var proxy = new RawServer((head, connection) -> response(407, ""));
+                var client = client(DEAD.replace("http", "https")).proxy(proxy.url.replace("//", "//u:sesame@"))
+                        .timeout(ofMillis(500)).build()) {
+            // On a busy machine, a call can end before the proxy answers.
+            eventually("the error names it", () -> assertThrows(UnavailableException.class, () -> client.holders("a"))
+                    .getMessage().contains("disabledSchemes"));
         }
     }
 
@@ -279,7 +250,7 @@ class GatewaysTest {
         var cuts = new AtomicInteger();
         try (var balancer = balancer(request -> {
             Thread.sleep(700);
-            Answer cut = cuts.incrementAndGet() % 2 == 0 ? null : new Answer(502, "cut", 0);
+            Answer cut = cuts.incrementAndGet() % 2 == 0 ? null : new Answer(502, "cut");
             return cuts.get() > 8 ? Answer.of(200, GRANT) : cut;
         })) {
             balancer.client().timeout(ofSeconds(5)).build().lock("a").ttl(ofHours(1)).acquire().close();

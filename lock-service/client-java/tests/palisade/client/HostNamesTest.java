@@ -35,7 +35,7 @@ class HostNamesTest {
 
     @BeforeEach
     void start() throws IOException {
-        server = new ScriptedNodes(1, request -> new ScriptedNodes.Answer(200, "ok", 0));
+        server = new ScriptedNodes(1, request -> new ScriptedNodes.Answer(200, "ok"));
         int port = URI.create(server.urls.get(0)).getPort();
         cluster = PalisadeClient.of("a.test:" + port, "b.test:" + port).cluster;
         cluster.names.resolver = this::lookUp;

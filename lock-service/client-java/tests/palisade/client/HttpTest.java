@@ -1,7 +1,6 @@
 package palisade.client;
 
 import static java.time.Duration.ofMillis;
-import static org.junit.jupiter.api.Assertions.assertAll;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -25,7 +24,6 @@ import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import java.util.zip.GZIPOutputStream;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.function.Executable;
 
 /** Tests the client with every kind of legal HTTP, and what it does with connections and threads. */
 class HttpTest {
@@ -54,69 +52,10 @@ class HttpTest {
     }
 
     @Test
-    void send_reads_every_legal_response_and_keeps_the_connection() throws Exception {
-        for (String legal : List.of(
-                "HTTP/1.1 100 Continue\r\n\r\n" + response(200, FREE),
-                "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n" + response(200, FREE),
-                "HTTP/1.1 200 OK\r\nContent-Length:\t " + FREE.length() + " \t\r\n\r\n" + FREE,
-                CHUNKED + "\r\n" + chunk(FREE.substring(0, 9)) + chunk(FREE.substring(9)) + chunk(""),
-                CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(gzip(FREE)) + chunk(""))) {
-            try (var server = new RawServer((head, connection) -> legal); var client = server.client().build()) {
-                for (int request = 0; request < 5; request++) {
-                    assertEquals(Json.readObject(FREE), send(client, "{}", false).body(), legal);
-                }
-                assertTrue(server.connections.size() < 5, legal);
-            }
-        }
-    }
-
-    @Test
-    void send_reads_rare_forms_of_responses() throws Exception {
-        String size = Integer.toHexString(FREE.length());
-        List<Executable> checks = new ArrayList<>();
-        for (String legal : List.of(
-                CHUNKED + "\r\n" + chunk(FREE) + "0\r\nserver-timing: 1\r\n\r\n",
-                CHUNKED + "\r\n" + size + ";a=b\r\n" + FREE + "\r\n" + chunk(""),
-                "HTTP/1.1 200 \r\nTransfer-Encoding:Chunked \r\nx: folded\r\n line\r\n\r\n" + chunk(FREE) + chunk(""),
-                "HTTP/1.0 200 OK\r\n\r\n" + FREE)) {
-            checks.add(() -> {
-                try (var server = new RawServer((head, connection) -> {
-                    connection.getOutputStream().write(legal.getBytes(StandardCharsets.ISO_8859_1));
-                    connection.shutdownOutput();
-                    return "";
-                })) {
-                    assertEquals(Json.readObject(FREE), send(server.client().build(), "{}", false).body(), legal);
-                }
-            });
-        }
-        assertAll(checks);
-    }
-
-    @Test
-    void send_does_not_wait_for_the_body_of_a_204() throws Exception {
-        try (var server = new RawServer((head, connection) -> "HTTP/1.1 204 No Content\r\n\r\n")) {
-            assertEquals(204, send(server.client().build(), null, false).status());
-        }
-    }
-
-    @Test
-    void send_follows_no_redirect() throws Exception {
-        try (var server = new RawServer((head, connection) ->
-                "HTTP/1.1 307 X\r\nlocation: /b\r\ncontent-length: 0\r\n\r\n")) {
-            assertEquals(307, send(server.client().build(), "{}", false).status());
-            assertEquals(1, server.heads.size());
-        }
-    }
-
-    @Test
-    void send_refuses_a_response_that_is_too_long() throws Exception {
-        String spaces = " ".repeat(Exchange.MAX_BODY_BYTES + 1);
-        for (String huge : List.of(response(200, spaces),
-                CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(gzip(spaces)) + chunk(""))) {
-            try (var server = new RawServer((head, connection) -> huge)) {
-                var error = assertThrows(IOException.class, () -> send(server.client().build(), null, false));
-                assertEquals("the answer is too long", error.getMessage());
-            }
+    void send_reads_rare_forms_of_headers() throws Exception {
+        String legal = "HTTP/1.1 200 \r\nx: folded\r\n line\r\nContent-Length: " + FREE.length() + " \t\r\n\r\n" + FREE;
+        try (var server = new RawServer((head, connection) -> legal)) {
+            assertEquals(Json.readObject(FREE), send(server.client().build(), "{}", false).body());
         }
     }
 

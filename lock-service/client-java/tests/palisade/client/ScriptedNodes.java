@@ -3,7 +3,6 @@ package palisade.client;
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
-import java.io.OutputStream;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
@@ -27,10 +26,9 @@ final class ScriptedNodes implements AutoCloseable {
 
     record Request(int node, String path, Map<String, Object> body, String traceparent) {}
 
-    /** The node waits {@code delay} milliseconds before each byte of the body. */
-    record Answer(int status, String body, long delay) {
+    record Answer(int status, String body) {
         static Answer of(int status, Map<String, Object> body) {
-            return new Answer(status, Json.write(body), 0);
+            return new Answer(status, Json.write(body));
         }
 
         static Answer problem(int status, String code, boolean retryable) {
@@ -72,16 +70,7 @@ final class ScriptedNodes implements AutoCloseable {
             }
             byte[] bytes = complete(request, answer.body).getBytes(StandardCharsets.UTF_8);
             exchange.sendResponseHeaders(answer.status, bytes.length);
-            OutputStream out = exchange.getResponseBody();
-            if (answer.delay == 0) {
-                out.write(bytes);
-                return;
-            }
-            for (byte some : bytes) {
-                Thread.sleep(answer.delay);
-                out.write(some);
-                out.flush();
-            }
+            exchange.getResponseBody().write(bytes);
         } catch (IOException error) {
             throw error; // The client has hung up.
         } catch (Exception error) {

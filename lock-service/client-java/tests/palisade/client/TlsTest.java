@@ -105,10 +105,7 @@ class TlsTest {
         for (String name : List.of("ec", "rsa", "ed")) {
             trusting("127.0.0.1").certificate(file(name + ".crt")).key(file(name + ".key")).build().holders("a");
         }
-        trusting("127.0.0.1").certificate(file("both.pem")).build().holders("a");
         client("127.0.0.1").sslContext(tls).build().holders("a");
-        assertThrows(UnavailableException.class, () ->
-                trusting("127.0.0.1").timeout(ofMillis(500)).build().holders("a"));
     }
 
     @Test
@@ -143,17 +140,6 @@ class TlsTest {
             var client = trusting("b.test").certificate(file("both.pem")).proxy(proxy.url).build();
             String message = assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage();
             assertTrue(message.contains("its certificate is not accepted"), message);
-        }
-    }
-
-    /** This needs {@code -Djdk.http.auth.tunneling.disabledSchemes=}. */
-    @Test
-    void proxy_gets_the_password_and_makes_a_tunnel() throws Exception {
-        try (var proxy = new RawServer((head, connection) -> head.contains("Basic dTpw\r\n")
-                ? RawServer.tunnel(connection, port) : RawServer.response(407, ""))) {
-            trusting("a.test").certificate(file("both.pem")).proxy(proxy.url.replace("//", "//u:p@")).build()
-                    .holders("a");
-            assertTrue(proxy.heads.get(0).startsWith("CONNECT a.test:" + port), proxy.heads.get(0));
         }
     }
 }
