@@ -34,7 +34,7 @@ const TOKEN: u64 = 16;
 const INDEXED_TOKEN: u64 = 80;
 const METADATA: u64 = 600;
 const METADATA_ENTRY: u64 = 80;
-const RECENT_CHANGE: u64 = 240;
+const RECENT_CHANGE: u64 = 220;
 const HISTORY: u64 = 1_300;
 const RECORDED_HOLD: u64 = 300;
 const RUN: u64 = 80;
@@ -281,8 +281,10 @@ impl Subject {
             Self::Key(lock) | Self::Delay(lock) | Self::History(lock) => {
                 RECENT_CHANGE + text_bytes(lock.bytes())
             }
-            Self::Grant(lock, value) => {
-                RECENT_CHANGE + text_bytes(lock.bytes()) + value_bytes(Some(value))
+            Self::Grant(grant) => {
+                // Two maps have a copy of the box.
+                let (boxes, (lock, value)) = (2 * size_of_val(&**grant) as u64, &**grant);
+                RECENT_CHANGE + boxes + text_bytes(lock.bytes()) + value_bytes(Some(value))
             }
             _ => RECENT_CHANGE,
         }

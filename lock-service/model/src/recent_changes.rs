@@ -39,8 +39,9 @@ pub(crate) enum Subject {
     Quota,
     AccessToken(Principal),
     History(LockName),
-    /// The grant of a key with this value. A Redis client that repeats its acquire sends the same value.
-    Grant(LockName, Value),
+    /// The grant of a key with this value. A Redis client that repeats its acquire sends the same value. The box keeps
+    /// the other subjects small.
+    Grant(Box<(LockName, Value)>),
 }
 
 #[derive(Debug, Clone, Default)]

@@ -31,9 +31,9 @@ impl LockTable {
 /// The grant of a free key replaces nothing. But it must not follow its own repeat, which may have been released since.
 fn grant_of_free_key(compared: &ComparedLock, rules: Rules) -> Option<Subject> {
     match (&compared.holder, &compared.change) {
-        (None, Some(LockChange::Grant { value, .. })) if rules.compares_values_of_grants() => {
-            Some(Subject::Grant(compared.lock.clone(), value.clone()))
-        }
+        (None, Some(LockChange::Grant { value, .. })) if rules.compares_values_of_grants() => Some(
+            Subject::Grant(Box::new((compared.lock.clone(), value.clone()))),
+        ),
         _ => None,
     }
 }
