@@ -104,7 +104,12 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     try {
       // Release the previous lock. If it was lost, its lease may still exist.
       await lock?.release().catch(() => undefined);
-      const options = { ttl: ttl_ms, timeout: timeout_ms, stopTime: ttl_ms / 8, signal: waiting.signal };
+      const options = {
+        ttl: ttl_ms,
+        timeout: timeout_ms,
+        stopTime: Math.min(1000, ttl_ms / 8),
+        signal: waiting.signal,
+      };
       const names = one_of ? { oneOf: one_of } : [name, ...and];
       const taken = (lock = await client.lock(names, { ...options, owner, metadata, value: value ?? undefined }));
       const { token, signal } = taken;
@@ -119,7 +124,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
 
   async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, next_due_unix_ms, fails }) {
     if (!client) throw new TypeError("open comes first");
-    const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: ttl_ms / 8 };
+    const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: Math.min(1000, ttl_ms / 8) };
     const nextDue = next_due_unix_ms === undefined ? undefined : new Date(next_due_unix_ms);
     const options = { ...times, maxAttempts: max_attempts, retryFailed: retry_failed, nextDue };
     const result = await client.once(name, run, options, (_, { number, previous = null }) => {
