@@ -16,13 +16,24 @@ import time
 from typing import Protocol
 
 from ._attempt import PROBE, Attempt
-from ._background import CHECK_INTERVAL, Workers, log, now, start, start_or_call, unfinished, wait_for_threads, warn
+from ._background import (
+    CHECK_INTERVAL,
+    Mailbox,
+    Workers,
+    log,
+    now,
+    start,
+    start_or_call,
+    unfinished,
+    wait_for_threads,
+    warn,
+)
 from ._call import ATTEMPT
 from ._connections import close_idle_connections
 from ._errors import PalisadeError, Refused
 from ._lease import Lease, Ticket
 from ._nodes import NoAnswer, Node, Nodes
-from ._renewal import Renewal, gather_batches
+from ._renewal import Renewal, gather_batches, longest_delay
 from ._request import LEASE_IS_GONE, Request
 from ._threads import Threads
 
@@ -30,9 +41,11 @@ from ._threads import Threads
 PARALLEL_RELEASES = 16
 # How long `close`, or a process that ends, waits for the leases that are being freed.
 LONGEST_END = 3.0
-# How often the loop probes the nodes at which requests wait. It checks all leases at least as often, because nothing
-# tells it of a lock object that was deleted.
+# How often the loop probes the nodes at which requests wait.
 PROBE_INTERVAL = 1.0
+# Nothing tells the loop of a lock object that was deleted, so it checks all leases once a second, even if none is due.
+# With thousands of leases, that would be a third of its work, so it checks only this many a second.
+CHECKS_PER_SECOND = 2_500
 # The shortest pause between two checks. Thousands of leases could otherwise leave little time for the requests.
 SHORTEST_PAUSE = 0.04
 NO_THREAD = "cannot start the thread that renews locks"
@@ -118,27 +131,40 @@ class Keeper:
                 # gevent can replace this function at any time. Its greenlets run only while we wait for its own mutex.
                 allocate = _thread.allocate_lock
                 self._bell = allocate()  # It is not locked, so a call of the old bell is not lost.
+            if now() >= self._next_probe:
+                self._probe_nodes()
             if is_woken or now() >= self._next_check:
                 self._check_leases()
             # Timers do not run while the machine is suspended, so read the clock often.
-            is_woken = self._bell.acquire(timeout=max(min(self._next_check - now(), CHECK_INTERVAL), SHORTEST_PAUSE))
+            left = min(self._next_check, self._next_probe) - now()
+            is_woken = self._bell.acquire(timeout=max(min(left, CHECK_INTERVAL), SHORTEST_PAUSE))
+
+    def _probe_nodes(self) -> None:
+        time = now()
+        self._next_probe = time + PROBE_INTERVAL
+        for node in self._nodes.all:
+            if time - node.waited_at < PROBE_INTERVAL:
+                start_or_call(functools.partial(self._probe, node))
 
     def _check_leases(self) -> None:
         time = now()
-        if time >= self._next_probe:
-            self._next_probe = time + PROBE_INTERVAL
-            for node in self._nodes.all:
-                if time - node.waited_at < PROBE_INTERVAL:
-                    start_or_call(functools.partial(self._probe, node))
         # Set this first. If a lease changes after its turn below, `check_by` compares with the latest possible time.
-        self._next_check = self._next_probe
+        self._next_check = latest = time + max(1, len(self.leases) / CHECKS_PER_SECOND)
         leases = list(self.leases.values())
-        next_check = min([self._next_probe, *[lease.poll(time) for lease in leases]])
-        for batch in gather_batches(leases, time):
-            start_or_call(functools.partial(self._renew, batch))
+        next_check = min([latest, *[lease.poll(time) for lease in leases]])
+        for batches in gather_batches(leases, time):
+            start_or_call(functools.partial(self._renew_in_turn, batches))
         self._next_check = min([next_check, *[lease.renew_at for lease in leases]])
 
-    def _renew(self, batch: list[Ticket]) -> None:
+    def _renew_in_turn(self, batches: list[list[Ticket]]) -> None:
+        """With little CPU time, requests that run together all end late. So each waits a moment for the one before."""
+        for batch, following in zip(batches, batches[1:]):
+            ended: Mailbox[None] = Mailbox()
+            start_or_call(functools.partial(self._renew, batch, ended))
+            ended.get(longest_delay(following))
+        self._renew(batches[-1], Mailbox())
+
+    def _renew(self, batch: list[Ticket], ended: Mailbox[None]) -> None:
         renewal = Renewal(batch)
         try:
             renewal.record(self._background.call(renewal.request))
@@ -146,6 +172,7 @@ class Keeper:
             if not isinstance(error, PalisadeError):
                 warn("a renewal has failed: %r", error)
             renewal.record_error(error)
+        ended.put(None)
 
     def _end(self, secret: str, requests: list[Request]) -> None:
         try:

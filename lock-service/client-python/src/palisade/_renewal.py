@@ -13,15 +13,24 @@ MAX_LEASES, MAX_HELD_BYTES = 1024, 1 << 20
 RETRY_INTERVAL = 0.5
 
 
-def gather_batches(leases: list[Lease], time: float) -> list[list[Ticket]]:
-    """Begins the renewals that are due, and those that will soon be due, so that all leases gather in few requests."""
+def gather_batches(leases: list[Lease], time: float) -> list[list[list[Ticket]]]:
+    """Begins the renewals that are due, and those that will soon be due, so that all leases gather in few requests.
+
+    Returns the batches of each group of TTLs.
+    """
     groups: dict[int, list[Ticket]] = {lease.ttl_group: [] for lease in leases if lease.renew_at <= time}
     if groups:
         for lease in leases:
             is_half_due = lease.may_renew_at <= time or lease.renew_at <= time
             if is_half_due and lease.ttl_group in groups and (ticket := lease.begin_renewal()):
                 groups[lease.ttl_group].append(ticket)
-    return [batch for group in sorted(groups) for batch in _split(groups[group])]
+    return [_split(groups[group]) for group in sorted(groups) if groups[group]]
+
+
+def longest_delay(batch: list[Ticket]) -> float:
+    """How long a batch may wait for the one before. It keeps a quarter of its TTL for a slow cluster."""
+    ttl = batch[0].lease.options.ttl
+    return max(min(batch[0].until - ttl / 4 - now(), ttl / 15), 0)
 
 
 def _split(tickets: list[Ticket]) -> list[list[Ticket]]:
