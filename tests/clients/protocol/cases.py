@@ -721,35 +721,40 @@ def hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) -> No
     assert user.count_held() == 1
 
 
-def cycle_many(user: User) -> list[Request]:
-    """Takes 400 locks at once and gives them back. Returns the requests for that."""
+def cycle_many(user: User) -> tuple[list[Request], int]:
+    """Takes 400 locks at once and gives them back. Returns the requests for that, and how many failed or were repeated
+    at a working node. That happens on a busy machine, where a release continues in the background after 5 s."""
     user.nodes.script = always(ACQUIRE, change(renew_after_ms=LONG_TTL_MS // 3))
     user.take(400, LONG_TTL_MS)
-    assert user.ok("give_back")["errors"] == 0
-    return user.nodes.to(ACQUIRE, *RELEASES)
+    errors = user.ok("give_back")["errors"]
+
+    def served(*paths: str) -> list[Request]:
+        return [request for request in user.nodes.to(*paths) if request.node != user.nodes.silent_node]
+
+    eventually("all are released", lambda: len({request.body["lease"] for request in served(*RELEASES)}) == 400)
+    return user.nodes.to(ACQUIRE, *RELEASES), errors + len(served(ACQUIRE, *RELEASES)) - 2 * 400
 
 
 @case()
 def many_calls_share_few_connections(user: User) -> None:
     user.open(healthy)
-    requests = cycle_many(user)
+    requests, repeats = cycle_many(user)
     # 64 requests run at a time, but a library may open spare connections. Each timeout can replace all of them.
-    repeats = len(requests) - 2 * 400
     connections = {request.connection for request in requests}
     assert len(connections) <= 4 * 64 + 64 * repeats, (len(connections), repeats)
 
 
 @case(nodes=3)
-def dead_nodes_cause_no_error_and_later_calls_avoid_them(user: User) -> None:
+def many_calls_pass_dead_nodes_and_later_calls_avoid_them(user: User) -> None:
     user.open(healthy)
     user.nodes.silent_node = silent = user.node_of_a_read()
     refusing = user.nodes.servers[(silent + 1) % 3]
     refusing.shutdown()
     refusing.server_close()
     # On a busy machine, the working node fails too, and then calls rightly ask the silent one.
-    asked = Counter(request.node == silent for request in cycle_many(user))
+    _, repeats = cycle_many(user)
     late = [request for request in user.nodes.to(*RELEASES) if request.node == silent]
-    assert not late or asked[False] > 2 * 400, (asked, len(late))
+    assert not late or repeats, len(late)
 
 
 @case()
