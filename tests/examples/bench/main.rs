@@ -8,7 +8,6 @@ mod distant;
 mod failover;
 mod load;
 mod one_of;
-mod peers;
 
 use std::process::ExitCode;
 
@@ -21,7 +20,6 @@ enum Benchmark {
     Distant(distant::Arguments),
     Failover(failover::Arguments),
     OneOf(one_of::Arguments),
-    Peers(peers::Arguments),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -40,7 +38,6 @@ async fn main() -> ExitCode {
             one_of::run(arguments).await;
             Ok(())
         }
-        Benchmark::Peers(arguments) => peers::run(&arguments).await,
     };
     if let Err(error) = measured {
         eprintln!("{error}");
