@@ -8,14 +8,14 @@ PARTS ?=
 SEED ?=
 # Of `make release` and `make bench-peers`: a folder of programs, instead of compiling those of the package.
 PROGRAMS ?=
+# Of `make bench-peers`: see `tests/speed/peers/run --help`.
+OPTIONS ?=
 
 # rustup installs cargo there, and a shell that was open before does not know yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 # scripts/set-up installs there what Debian does not have.
 tools := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/palisade-tools
 export PATH := $(tools)/bin:$(PATH)
-# Of `make bench-peers`.
-ETCD ?= $(tools)/etcd/usr/bin/etcd
 
 # Where cargo puts what it builds; asked only when a recipe needs it.
 target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
@@ -129,15 +129,12 @@ campaigns: set-up
 list-campaigns:
 	@tests/campaigns/run --list
 
-# The nodes need a disk, which /tmp may not be, and PostgreSQL's user may not reach the target folder.
+# The nodes need a disk, which /tmp may not be.
 .PHONY: bench-peers
 bench-peers:
 	@scripts/set-up bench
 	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
-	cargo build --release --locked --package tests --example bench
-	$(build_to_run)
-	TMPDIR=/var/tmp '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)' \
-	    --package '$(or $(abspath $(PROGRAMS)),$(target_dir)/dist)'
+	TMPDIR=/var/tmp tests/clients/test-clients peers '$(or $(PROGRAMS),$(target_dir)/dist)' $(OPTIONS)
 
 .PHONY: interfaces
 interfaces: programs

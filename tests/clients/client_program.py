@@ -18,6 +18,12 @@ PATIENCE = 60.0
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 
+def cpu_time_of(pid: int) -> float:
+    """The seconds that a process has used, in user and kernel mode."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
 class Program:
     def __init__(self, command: str, **variables: str) -> None:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PALISADE_", "XDG_"))}
@@ -55,8 +61,7 @@ class Program:
             os.killpg(self.process.pid, by)
 
     def cpu_time(self) -> float:
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return cpu_time_of(self.process.pid)
 
     def count_connections(self) -> int:
         """How many TCP connections are open."""
