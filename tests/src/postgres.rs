@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use crate::{send_signal, until};
 
 const DATA: &str = "data";
-const DEFAULT_PORT: u16 = 5432;
+/// Only a part of the socket's name.
+const PORT: &str = "5432";
 
 /// A server in a folder of its own. It stops when dropped.
 #[derive(Debug)]
@@ -20,7 +21,6 @@ pub struct Postgres {
     server: Child,
     programs: PathBuf,
     folder: TempDir,
-    port: Option<u16>,
 }
 
 impl Postgres {
@@ -32,29 +32,12 @@ impl Postgres {
         Some(servers.max_by_key(number)?.path().join("bin"))
     }
 
-    /// Starts with an empty database. Without a port on loopback, it listens only on a Unix socket in its folder.
-    pub async fn start(programs: &Path, port: Option<u16>, settings: &[&str]) -> Self {
-        let mut initdb = Command::new(programs.join("initdb"));
-        initdb.args(["--auth=trust", "--username=test", "--no-sync"]);
-        Self::start_after(initdb, programs, port, settings).await
-    }
-
-    /// Starts a copy that follows this server.
-    pub async fn start_standby(&self) -> Self {
-        let mut copy = self.client("pg_basebackup").into_std();
-        copy.args(["--write-recovery-conf", "--checkpoint=fast"]);
-        Self::start_after(copy, &self.programs, None, &[]).await
-    }
-
-    /// `create` writes the server's data.
-    async fn start_after(
-        mut create: Command,
-        programs: &Path,
-        port: Option<u16>,
-        settings: &[&str],
-    ) -> Self {
+    /// Starts with an empty database. It listens only on a Unix socket in its folder.
+    pub async fn start(programs: &Path, settings: &[&str]) -> Self {
         let folder = TempDir::with_prefix("palisade-postgres-").unwrap();
-        let created = as_owner(&mut create, folder.path())
+        let mut initdb = Command::new(programs.join("initdb"));
+        let created = as_owner(&mut initdb, folder.path())
+            .args(["--auth=trust", "--username=test", "--no-sync"])
             .args(["--pgdata", DATA])
             .output()
             .unwrap();
@@ -63,15 +46,13 @@ impl Postgres {
         as_owner(&mut server, folder.path())
             .args(["-D", DATA, "-k"])
             .arg(folder.path())
-            .args(["-h", port.map_or("", |_| "127.0.0.1")])
-            .args(["-p", &port.unwrap_or(DEFAULT_PORT).to_string()])
+            .args(["-h", "", "-p", PORT])
             .args(settings.iter().flat_map(|setting| ["-c", setting]))
             .stderr(fs::File::create(folder.path().join("log")).unwrap());
         let postgres = Self {
             server: server.spawn().unwrap(),
             programs: programs.to_owned(),
             folder,
-            port,
         };
         until("PostgreSQL answers", async || {
             let asked = postgres.client("pg_isready").output().await;
@@ -83,13 +64,10 @@ impl Postgres {
 
     /// One of PostgreSQL's programs, such as `psql`, which connects to this server.
     pub fn client(&self, program: &str) -> tokio::process::Command {
-        let host = self
-            .port
-            .map_or(self.folder.path(), |_| Path::new("127.0.0.1"));
         let mut client = tokio::process::Command::new(self.programs.join(program));
         client
-            .env("PGHOST", host)
-            .env("PGPORT", self.port.unwrap_or(DEFAULT_PORT).to_string())
+            .env("PGHOST", self.folder.path())
+            .env("PGPORT", PORT)
             .envs([("PGUSER", "test"), ("PGDATABASE", "postgres")])
             .kill_on_drop(true);
         client

@@ -11,7 +11,6 @@ use tokio::process::Command;
 pub struct Noticed {
     pub per_second: f64,
     pub p50_ms: f64,
-    pub p99_ms: f64,
 }
 
 /// Puts load on the node at `endpoint`. Each client keeps its lease.
@@ -43,7 +42,6 @@ pub async fn run(
         Some(Noticed {
             per_second: number("per_second")?,
             p50_ms: number("p50_ms")?,
-            p99_ms: number("p99_ms")?,
         })
     };
     let failed = || io::Error::other(format!("not all requests succeeded: {run}"));

@@ -5,7 +5,6 @@
 
 mod comparison;
 mod distant;
-mod failover;
 mod load;
 mod one_of;
 
@@ -18,7 +17,6 @@ use clap::Parser;
 enum Benchmark {
     Comparison(comparison::Arguments),
     Distant(distant::Arguments),
-    Failover(failover::Arguments),
     OneOf(one_of::Arguments),
 }
 
@@ -30,10 +28,6 @@ async fn main() -> ExitCode {
             Ok(())
         }
         Benchmark::Distant(arguments) => distant::run(&arguments).await,
-        Benchmark::Failover(arguments) => {
-            failover::run(arguments).await;
-            Ok(())
-        }
         Benchmark::OneOf(arguments) => {
             one_of::run(arguments).await;
             Ok(())
