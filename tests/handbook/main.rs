@@ -102,11 +102,13 @@ fn contributors_pages() -> Vec<PathBuf> {
 }
 
 /// Pages that only say where their text has moved, so that old links work.
-const MOVED_PAGES: [&str; 4] = [
+const MOVED_PAGES: [&str; 6] = [
     "docs/operating/sizing.md",
     "docs/recipes/file.md",
     "docs/recipes/postgresql.md",
+    "docs/reference/client-details.md",
     "docs/reference/dotnet.md",
+    "docs/reference/write-a-client.md",
 ];
 
 #[test]

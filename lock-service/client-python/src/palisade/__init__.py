@@ -9,6 +9,18 @@
 
 `AsyncClient` offers the same methods for asyncio.
 
+Rare cases:
+
+- `gevent.Timeout` and `kill` end a wait, unless you give them an `OSError` with a socket's own message, such as
+  `timed out`.
+- Ignore the warning about forking a multi-threaded process in Python 3.13.0 to 3.13.9 and 3.14.0. The client stops its
+  threads before each fork. If a request hangs, the first fork waits a second for it, and any Python from 3.12 on can
+  warn.
+- While Python 3.12 exits, it starts no threads. A lock that an `atexit` function acquires may then not be renewed, and
+  the client logs a warning. The releasing thread then calls the observer.
+- `Client` ignores the frozen time of freezegun and time-machine.
+- The client drops httpcore's debug records in its own threads, so that a stuck log handler cannot stop renewals.
+
 To understand the source, read `_client.py` first, then `_lock.py`. Decisions need no IO, and are shared by threads and
 asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.py` and `_attempt.py` for requests.
 `_threads.py` sends the requests with httpx, and `_tasks.py` with aiohttp. `_keeper.py` has the loop that renews.

@@ -118,7 +118,12 @@ class BaseClient(Generic[L]):
         headers: further headers for every request.
         path_prefix: the path under which a gateway serves the HTTP API, such as `/locks`.
         transport: your own transport of httpx, instead of `proxy`, `ca`, `certificate` and `key`. The client never
-            closes it. `AsyncClient` needs an asynchronous one, and then renews its locks in your asyncio loop.
+            closes it. `AsyncClient` needs an asynchronous one, and then renews its locks in your asyncio loop, so a
+            blocked loop can lose them. `Client` sends each request in a new thread, which costs more CPU time.
+            Create the transport after a fork, because a forked child keeps its connections open. Give it
+            `limits=httpx.Limits(max_connections=None)`, and a `keepalive_expiry` below the idle time of any load
+            balancer, because the client cannot drop its idle connections. To reset the connections of abandoned
+            requests, give it `socket_options=[(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))]`.
         observer: a function that gets an `Observation` for each wait, grant, release and loss. The client calls it in a
             separate thread, for one observation after the other.
         """
@@ -196,6 +201,10 @@ class BaseClient(Generic[L]):
         stop: an event, such as `threading.Event`. When any thread sets it, the wait ends with `Stopped`.
 
         To give a lock its own mode, write it as in the HTTP API: `{"name": "stock", "mode": "shared"}`.
+
+        A `with` inside a `with` of the same lock raises `LockHeld` with the code `already_held`. After `acquire()` or
+        through a `@contextmanager`, another thread may release the lock. So a second request waits until `timeout`, and
+        logs a warning after 5 s.
         """
         names = _check_names(name, others, one_of)
         _check_seconds(
@@ -442,7 +451,7 @@ class Client(BaseClient[Lock]):
     def close(self) -> None:
         """Waits a few seconds for locks that are being freed and for the observer, and closes idle connections.
 
-        The same happens automatically when the process ends.
+        The same happens automatically when the process ends. Both wait up to 3 s.
         """
         threads = self._cluster.threads()
         wait_until_finished()
@@ -451,7 +460,13 @@ class Client(BaseClient[Lock]):
 
 
 class AsyncClient(BaseClient[AsyncLock]):
-    """A client of one cluster, for asyncio. It has the same methods as `Client`."""
+    """A client of one cluster, for asyncio. It has the same methods as `Client`.
+
+    A cancel scope of anyio, as in FastAPI, also applies to the work of `with_lock`, `lock.run`, `lead`, `once` and
+    `record`. Shielded parts, such as `anyio.to_thread.run_sync`, finish before the lock is released, so shield your
+    clean-up. If the work then returns, it has succeeded (before Python 3.11, it is unfinished). So a thread that stops
+    early must raise.
+    """
 
     _lock_type = AsyncLock
     _transport_type = httpx.AsyncBaseTransport

@@ -155,7 +155,11 @@ class Lock(BaseLock):
             raise
 
     def release(self) -> None:
-        """Frees the lock. Raises `LockLost` if the lock was already lost, so somebody else may have held it."""
+        """Frees the lock. Raises `LockLost` if the lock was already lost, so somebody else may have held it.
+
+        It waits up to 5 s, or the client's `timeout` if that is shorter, and then continues in the background. A slow
+        connection can add about 3 s.
+        """
         # Call as little as possible before `try`. An exception from a signal handler there would leave the lock held.
         if self._rejected_callers:
             self._check_may_release(threading.current_thread())

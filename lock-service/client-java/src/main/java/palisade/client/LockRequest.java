@@ -274,6 +274,10 @@ public final class LockRequest {
     /**
      * Waits for the locks. An interrupt ends the wait: the client leaves the queue, and releases any granted lock.
      *
+     * <p>A thread that asks for its own lock gets the code {@code already_held} only inside {@code call} or
+     * {@code lead}, or while it holds a {@link FencedLock}. After {@code acquire}, another thread may close the lock.
+     * So the client waits, and logs a warning.
+     *
      * @throws LockHeldException if the locks do not become free in time
      * @throws UnavailableException if no node answers
      * @throws RefusedException if the cluster rejects the request

@@ -26,6 +26,13 @@ import javax.net.ssl.SSLContext;
  *     work(lock.token());
  * }
  * }</pre>
+ *
+ * <p>Clients with equal settings share one {@code HttpClient}. After you close them all, the garbage collector ends its
+ * connections and daemon threads. If a node stops answering, the client replaces the {@code HttpClient}, because its
+ * idle connections may be dead. It does so at most once a second, and less often in a long outage.
+ *
+ * <p>When DNS fails, the {@code Host} header has the name's last address, so a gateway cannot route by it. That also
+ * happens if a name's first address is unreachable, or the name has an underscore. A proxy's address is not remembered.
  */
 public class PalisadeClient implements AutoCloseable {
     final Cluster cluster;
@@ -207,6 +214,13 @@ public class PalisadeClient implements AutoCloseable {
         /**
          * Sends all requests through this proxy: {@code http://[user:password@]host:port}. By default, the client uses
          * the JVM's proxy, if there is one, only for nodes to which it cannot connect directly.
+         *
+         * <p>Such a node must pass a health check through the JVM's proxy ({@code -Dhttp.proxyHost},
+         * {@code ProxySelector}). This can delay the first call by a little over a second, and the choice stays until a
+         * request fails. With {@code http} endpoints, a proxy sees the access token.
+         *
+         * <p>For {@code https} through a proxy with a password, set {@code -Djdk.http.auth.tunneling.disabledSchemes=}.
+         * Otherwise Java does not send the password, and the proxy answers 407.
          */
         public Builder proxy(String url) {
             proxy = url;
@@ -233,7 +247,8 @@ public class PalisadeClient implements AutoCloseable {
 
         /**
          * Sends all requests with your HTTP client, which decides about TLS, proxies and DNS. It must not follow
-         * redirects. {@link PalisadeClient#close} does not close it.
+         * redirects. {@link PalisadeClient#close} does not close it. The client cannot replace it if its idle
+         * connections are dead, so set {@code -Djdk.httpclient.keepalive.timeout} below your firewall's idle timeout.
          */
         public Builder httpClient(HttpClient client) {
             httpClient = client;
