@@ -102,8 +102,9 @@ fn contributors_pages() -> Vec<PathBuf> {
 }
 
 /// Pages that only say where their text has moved, so that old links work.
-const MOVED_PAGES: [&str; 6] = [
+const MOVED_PAGES: [&str; 7] = [
     "docs/operating/sizing.md",
+    "docs/operating/upgrade-from-early-builds.md",
     "docs/recipes/file.md",
     "docs/recipes/postgresql.md",
     "docs/reference/client-details.md",
