@@ -444,6 +444,14 @@ impl Command {
         }
     }
 
+    /// Whether the command can be refused as outdated. Its node then proposes it again.
+    pub(crate) fn is_conditional(&self) -> bool {
+        match self {
+            Self::IfRepeated { command } => command.is_conditional(),
+            other => matches!(other, Self::IfUnchanged { .. }),
+        }
+    }
+
     /// The first model version that has this command. With an earlier version, the model refuses the command. A node
     /// whose build is too old stops when it reads the command.
     pub fn since(&self) -> ModelVersion {

@@ -123,6 +123,7 @@ mod state;
 mod timestamp;
 mod version_1;
 mod waiters;
+mod work;
 
 pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefusal, TokenTerms};
 pub use apply::WAIT_WITHOUT_CLIENT_MS;

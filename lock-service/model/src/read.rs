@@ -387,10 +387,19 @@ impl LockTable {
         creator.map(|creator| creator.as_ref() == Some(principal))
     }
 
+    pub fn origin_of(&self, id: LeaseId) -> Option<Origin> {
+        self.leases.get(&id).map(|lease| lease.origin)
+    }
+
+    /// The holder of the lock with the smallest lease id.
+    pub fn first_holder(&self, name: &LockName) -> Option<HolderView> {
+        let lock = self.locks.get(name)?;
+        self.view_holders(name, lock).next()
+    }
+
     /// Whether an acquire created the lease, and the lease still waits for its first grant.
     pub fn only_waits(&self, id: LeaseId) -> bool {
-        let lease = self.leases.get(&id);
-        lease.is_some_and(|lease| lease.origin == Origin::Waiting)
+        self.origin_of(id) == Some(Origin::Waiting)
     }
 
     /// The known attempts of this lease that have not ended. They belong to the lease's waiting requests and to its
@@ -499,11 +508,14 @@ impl LockTable {
         }
     }
 
-    fn view_lock(&self, name: &LockName, lock: &Lock, most: usize) -> Option<LockView> {
-        let holder = |id: LeaseId| {
+    fn view_holders(&self, name: &LockName, lock: &Lock) -> impl Iterator<Item = HolderView> {
+        lock.holders().filter_map(|id| {
             let lease = self.live_lease(id)?;
             lease.hold(name).map(|hold| view_holder(id, lease, hold))
-        };
+        })
+    }
+
+    fn view_lock(&self, name: &LockName, lock: &Lock, most: usize) -> Option<LockView> {
         let waiter = |queued_position: Position| {
             let wait = self.live_wait(queued_position)?;
             let lease = self.live_lease(wait.lease)?;
@@ -521,7 +533,7 @@ impl LockTable {
         };
         // If `most` cut the list, use the stored total. This total includes overdue items that have not been ended yet.
         let count = |shown: usize, all: usize| (if shown < most { shown } else { all }) as u64;
-        let holders: Vec<_> = lock.holders().filter_map(holder).take(most).collect();
+        let holders: Vec<_> = self.view_holders(name, lock).take(most).collect();
         let mut queue: Vec<_> = self
             .waiters_of(lock)
             .flat_map(|waiters| waiters.iter().filter_map(waiter).take(most))

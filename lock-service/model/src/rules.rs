@@ -54,4 +54,6 @@ rules! {
     V10 forgets_many_histories;
     /// Only a grant with the same value outdates the grant of a free key, and not each change of the key.
     V10 compares_values_of_grants;
+    /// A full entry leaves further grants, and commands that use overdue items, to later entries.
+    V10 limits_work_of_entries;
 }

@@ -25,6 +25,7 @@ pub struct Settings {
     /// for a daily job, and an abandoned request is gone within a day.
     pub wait_max_ms: u64,
     /// How many overdue locks and waiters one entry may end, besides those that its command uses. Default 1,000.
+    /// It also bounds the grants to waiters in one entry.
     pub expiry_cap: u64,
     /// How many of the newest events are kept. Default 10,000.
     pub events_max: u64,

@@ -802,9 +802,25 @@ impl LockTable {
         delay: Delay,
         principal: Option<&Principal>,
     ) {
-        if self.is_past(delay.until) {
-            return;
+        if !self.is_past(delay.until) {
+            self.put_delay(name, limit, delay, principal);
         }
+    }
+
+    /// Gives the lock a delay that is overdue at once. The entry that ends this delay serves the lock's queue.
+    pub(crate) fn postpone_grants(&mut self, request: &LockRequest) {
+        let (until, reason) = (self.clock, DelayReason::LockDelay);
+        let delay = Delay { until, reason };
+        self.put_delay(&request.lock, request.mode.limit(), delay, None);
+    }
+
+    fn put_delay(
+        &mut self,
+        name: &LockName,
+        limit: Option<u32>,
+        delay: Delay,
+        principal: Option<&Principal>,
+    ) {
         let before = change_lock(&mut self.locks, name, |lock| {
             lock.limit = limit;
             let before = lock.delay;

@@ -47,12 +47,12 @@ impl Queue {
     /// How many requests wait ahead of the request that was queued at `place`.
     pub(crate) fn ahead_of(&self, place: Position) -> usize {
         let places = self.0.as_ref();
-        places.map_or(0, |places| places.partition_point(|other| *other < place))
+        places.map_or(0, |places| find(places, place).unwrap_or_else(|at| at))
     }
 
     pub(crate) fn insert(&mut self, place: Position) {
         let places = Arc::make_mut(self.0.get_or_insert_default());
-        if let Err(at) = places.binary_search(&place) {
+        if let Err(at) = find(places, place) {
             places.insert(at, place);
         }
     }
@@ -60,12 +60,23 @@ impl Queue {
     pub(crate) fn remove(&mut self, place: Position) {
         let Some(shared) = &mut self.0 else { return };
         let places = Arc::make_mut(shared);
-        if let Ok(at) = places.binary_search(&place) {
+        if let Ok(at) = find(places, place) {
             places.remove(at);
         }
         if places.is_empty() {
             self.0 = None;
         }
+    }
+}
+
+/// Like a binary search, but tries the ends first: requests mostly join at the back, and leave at the front. A search
+/// in each of a thousand long queues would miss the processor's cache at each step.
+fn find(places: &VecDeque<Position>, place: Position) -> Result<usize, usize> {
+    match places.back() {
+        Some(last) if *last < place => Err(places.len()),
+        Some(last) if *last == place => Ok(places.len() - 1),
+        _ if places.front() == Some(&place) => Ok(0),
+        _ => places.binary_search(&place),
     }
 }
 

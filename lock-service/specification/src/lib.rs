@@ -63,7 +63,7 @@ impl Specification {
             self.raise_tokens(*floor);
         }
         self.take_date(unwrapped(command));
-        self.end_overdue(unwrapped(command), is_first);
+        self.end_overdue(command, is_first);
         self.grant_waiters();
         let position = self.next_position();
         let response = self.run(command, position);

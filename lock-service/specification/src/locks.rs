@@ -100,6 +100,8 @@ impl Specification {
             (_, Some(delay)) => {
                 let remaining_ms = left_ms(self.clock, delay.until);
                 match delay.reason {
+                    // The entry had no room to grant the lock to the next request.
+                    _ if remaining_ms == 0 => LockHeldReason::Queued,
                     DelayReason::LockDelay => LockHeldReason::Delayed { remaining_ms },
                     DelayReason::HeldBack => LockHeldReason::HeldBack { remaining_ms },
                     DelayReason::MinimumHold => LockHeldReason::MinimumHold { remaining_ms },

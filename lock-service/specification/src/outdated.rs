@@ -56,6 +56,7 @@ impl Specification {
             self.clock <= after(since.clock, LIFETIME_MS),
             Refusal::Outdated,
         )?;
+        ensure(!self.has_no_room, Refusal::Outdated)?;
         let mut things = things_of(command);
         if let Command::CompareAndChange { locks, .. } = command {
             things.extend(locks.iter().map(|it| self.thing_of_key(it)));

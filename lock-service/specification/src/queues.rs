@@ -7,7 +7,7 @@ use lock_model::*;
 use crate::numbers::{after, left_ms};
 use crate::quotas::{check_limit, check_size};
 use crate::state::*;
-use crate::{Answer, Attempts, ensure};
+use crate::{Answer, Attempts, Delay, ensure};
 
 /// The locks that have events for a waiting request: all of them, or only the first if the request wants only one.
 fn announced(acquire: &Acquire, is_one_of: bool) -> &[LockRequest] {
@@ -129,7 +129,16 @@ impl Specification {
             let Some((place, locks)) = next else {
                 return;
             };
-            if let Some(wait) = self.waits.remove(&place)
+            if self.room(if locks.len() > 1 { 2 } else { 4 }) == 0 {
+                // This delay is overdue at once, so a later command ends it.
+                let delay = Delay {
+                    until: self.clock,
+                    reason: DelayReason::LockDelay,
+                    limit: locks[0].mode.limit(),
+                    principal: None,
+                };
+                self.delays.insert(locks[0].lock.clone(), delay);
+            } else if let Some(wait) = self.waits.remove(&place)
                 && let Some(lease) = self.leases.remove(&wait.acquire.lease)
             {
                 let granted = Acquire {

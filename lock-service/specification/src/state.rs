@@ -44,6 +44,8 @@ pub struct Specification {
     pub(crate) command_start: Position,
     /// The leases and tombstones that the current command creates count against this principal's quota.
     pub(crate) principal: Option<Principal>,
+    /// Whether the current command uses overdue items for which its entry had no room.
+    pub(crate) has_no_room: bool,
 }
 
 #[derive(Debug, Default)]

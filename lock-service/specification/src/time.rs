@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use lock_model::*;
 
+use crate::outdated::unwrapped;
 use crate::{Specification, Wait};
 
 /// An item that ends at a deadline.
@@ -65,16 +66,28 @@ impl Specification {
         all
     }
 
+    /// How many positions the entry has left, if it may have so many times `expiry_cap`.
+    pub(crate) fn room(&self, times: u64) -> u64 {
+        match self.model_version {
+            10.. => {
+                (times * self.settings.expiry_cap).saturating_sub(self.next_position.ordinal.into())
+            }
+            _ => u64::MAX,
+        }
+    }
+
     /// Ends the overdue items that the command uses. An entry's first command also ends others, up to `expiry_cap`.
     pub(crate) fn end_overdue(&mut self, command: &Command, is_first: bool) {
         let used: Vec<Overdue> = self
             .overdue()
             .into_iter()
-            .filter(|it| self.is_used(&it.item, command))
+            .filter(|it| self.is_used(&it.item, unwrapped(command)))
             .collect();
+        let cost: u64 = used.iter().map(|it| self.expiry_cost(&it.item)).sum();
+        self.has_no_room = has_moment(command) && cost > self.room(2);
         for overdue in used {
             // A wait, for example, may have ended together with its lease.
-            if self.overdue().contains(&overdue) {
+            if !self.has_no_room && self.overdue().contains(&overdue) {
                 self.end(overdue.item);
             }
         }
@@ -134,6 +147,12 @@ impl Specification {
                 let waits = self.waits_of(*id).into_iter().map(of_wait);
                 self.leases[id].holds.len() as u64 + waits.sum::<u64>()
             }
+            // A delay counts like the next request, if it is on that request's first lock.
+            Item::Delay(lock) if self.model_version >= 10 => {
+                let next = self.queue(lock).into_iter().next();
+                next.filter(|it| it.acquire.locks[0].lock == *lock)
+                    .map_or(0, of_wait)
+            }
             _ => 0,
         };
         locks.max(1)
@@ -155,6 +174,14 @@ impl Specification {
                 }
             }
         }
+    }
+}
+
+fn has_moment(command: &Command) -> bool {
+    match command {
+        Command::IfUnchanged { .. } => true,
+        Command::IfRepeated { command } => has_moment(command),
+        _ => false,
     }
 }
 

@@ -1,19 +1,33 @@
 //! Step 1 of an entry: ends the leases, waits and other items whose deadlines have passed.
 //!
-//! First, the overdue items that the command may use end, without a limit. These are the leases that the command names,
-//! the holders and delays of its locks, and the requests at the front of these locks' queues and pools. Then the other
-//! overdue items end, earliest deadline first, up to the setting `expiry_cap`. This second part runs only for the first
-//! command of an entry.
+//! First, the overdue items that the command may use end. These are the leases that the command names, the holders and
+//! delays of its locks, and the requests at the front of these locks' queues and pools. A command never runs before all
+//! of them have ended: if the entry has no room for them, the command is refused, and its node proposes it again.
+//! Then the other overdue items end, earliest deadline first, up to the setting `expiry_cap`. This second part runs only
+//! for the first command of an entry.
 
 use std::collections::BTreeSet;
 
 use super::Transition;
 use crate::state::{Deadline, Due, Lock, LockTable, Wait};
 use crate::waiters::Waiters;
-use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, Position, WaitEnd};
+use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, WaitEnd};
 
-/// To free this many names takes about as long as to change one lock.
-const NAMES_PER_LOCK: u64 = 64;
+/// The overdue items that a command uses.
+#[derive(Default)]
+struct Overdue {
+    items: BTreeSet<Deadline>,
+    cost: u64,
+    /// `None` if the command cannot be refused.
+    room: Option<u64>,
+}
+
+impl Overdue {
+    /// Then the search stops, because no item will be ended.
+    fn is_too_much(&self) -> bool {
+        self.room.is_some_and(|room| self.cost > room)
+    }
+}
 
 impl LockTable {
     /// Whether an item is past its deadline and has not been ended yet.
@@ -28,8 +42,14 @@ impl Transition<'_> {
         if !self.table.is_anything_overdue() {
             return;
         }
-        for deadline in self.overdue_items_used_by(command) {
-            self.end(deadline);
+        let mut used = Overdue {
+            room: self.room_in_entry().filter(|_| command.is_conditional()),
+            ..Overdue::default()
+        };
+        self.collect_used(command, &mut used);
+        self.meets_overdue_items = used.is_too_much();
+        if !self.meets_overdue_items {
+            used.items.into_iter().for_each(|item| self.end(item));
         }
         if !ends_all {
             return;
@@ -45,6 +65,13 @@ impl Transition<'_> {
             }
             freed = more;
             self.end(deadline);
+        }
+    }
+
+    fn collect(&self, deadline: Deadline, overdue: &mut Overdue) {
+        if self.table.is_past(deadline.0) && !overdue.items.contains(&deadline) {
+            overdue.cost += self.expiry_cost(&deadline);
+            overdue.items.insert(deadline);
         }
     }
 
@@ -69,41 +96,28 @@ impl Transition<'_> {
         }
     }
 
-    /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
-    /// A request in a pool counts less: see [`Self::cost_of_wait`].
+    /// How much this item counts towards `expiry_cap`.
     fn expiry_cost(&self, deadline: &Deadline) -> u64 {
-        let freed = match &deadline.1 {
-            Due::Wait(place) => self.cost_of_wait(*place),
-            Due::Lease(id) => self.table.leases.get(id).map(|lease| {
-                let waits = lease.waits.iter();
-                let waits = waits.filter_map(|it| self.cost_of_wait(it.queued_position));
-                lease.holds.len() as u64 + waits.sum::<u64>()
-            }),
-            Due::Delay(_)
-            | Due::Tombstone(_)
-            | Due::RestoreHold
-            | Due::OldToken(_)
-            | Due::Answer(_) => None,
-        };
-        freed.unwrap_or(1).max(1)
+        match &deadline.1 {
+            Due::Wait(place) => self.table.work_of_wait(*place).max(1),
+            Due::Lease(id) => self.table.work_of_lease(*id),
+            Due::Delay(lock) => self.work_after_delay(lock).unwrap_or(1),
+            Due::Tombstone(_) | Due::RestoreHold | Due::OldToken(_) | Due::Answer(_) => 1,
+        }
     }
 
-    /// While others stay in its pool, a request touches none of its locks, and only frees its list.
-    fn cost_of_wait(&self, place: Position) -> Option<u64> {
-        let wait = self.table.waits.get(&place)?;
-        let pool = wait.pool.and_then(|id| self.table.pools.get(&id));
-        let names = wait.locks.len() as u64;
-        Some(match pool {
-            Some(pool) if pool.waiters.len() > 1 => names.div_ceil(NAMES_PER_LOCK),
-            _ => names,
-        })
+    /// The work of the request that may be granted when the delay ends. Only the first of its locks counts it.
+    fn work_after_delay(&self, name: &LockName) -> Option<u64> {
+        let table = &*self.table;
+        let head = table.head(table.locks.get(name)?)?;
+        let is_first = table.waits.get(&head)?.locks.first()?.lock == *name;
+        (is_first && table.rules().limits_work_of_entries()).then(|| table.work_of_wait(head))
     }
 
-    fn overdue_items_used_by(&self, command: &Command) -> BTreeSet<Deadline> {
-        let mut overdue = BTreeSet::new();
+    fn collect_used(&self, command: &Command, overdue: &mut Overdue) {
         match command {
             Command::IfUnchanged { command, .. } | Command::IfRepeated { command } => {
-                return self.overdue_items_used_by(command);
+                self.collect_used(command, overdue);
             }
             Command::Bootstrap { .. }
             | Command::Tick
@@ -127,26 +141,26 @@ impl Transition<'_> {
             | Command::CancelFor { lease, .. }
             | Command::Revoke { lease }
             | Command::Update { lease, .. }
-            | Command::RevokeById { lease, .. } => self.collect_lease(*lease, &mut overdue),
+            | Command::RevokeById { lease, .. } => self.collect_lease(*lease, overdue),
             Command::ForceRelease { lock, lease, .. } | Command::Finish { lock, lease, .. } => {
-                self.collect_lease(*lease, &mut overdue);
-                self.collect_locks([lock], &mut overdue);
+                self.collect_lease(*lease, overdue);
+                self.collect_locks([lock], overdue);
             }
             Command::Renew { leases } => leases
                 .iter()
-                .for_each(|lease| self.collect_lease(*lease, &mut overdue)),
+                .for_each(|lease| self.collect_lease(*lease, overdue)),
             Command::ReportAttempts { attempts, .. } => attempts
                 .iter()
-                .for_each(|attempt| self.collect_lease(attempt.lease, &mut overdue)),
+                .for_each(|attempt| self.collect_lease(attempt.lease, overdue)),
             Command::EndDelay { lock } | Command::Forget { lock, .. } => {
-                self.collect_locks([lock], &mut overdue)
+                self.collect_locks([lock], overdue)
             }
-            Command::ForgetAll { locks } => self.collect_locks(locks, &mut overdue),
+            Command::ForgetAll { locks } => self.collect_locks(locks, overdue),
             Command::CompareAndChange { locks, .. } => {
-                self.collect_locks(locks.iter().map(|it| &it.lock), &mut overdue);
+                self.collect_locks(locks.iter().map(|it| &it.lock), overdue);
                 for compared in locks {
                     if let Some(LockChange::Grant { lease, .. }) = &compared.change {
-                        self.collect_lease(*lease, &mut overdue);
+                        self.collect_lease(*lease, overdue);
                     }
                 }
             }
@@ -156,19 +170,14 @@ impl Transition<'_> {
             | Command::AcquireOneOf { acquire, .. }
             | Command::Start { acquire, .. }
             | Command::StartScheduled { acquire, .. } => {
-                self.collect_lease(acquire.lease, &mut overdue);
-                self.collect_locks(acquire.locks.iter().map(|it| &it.lock), &mut overdue);
+                self.collect_lease(acquire.lease, overdue);
+                self.collect_locks(acquire.locks.iter().map(|it| &it.lock), overdue);
             }
         }
-        overdue
     }
 
-    fn collect_lease(&self, id: LeaseId, overdue: &mut BTreeSet<Deadline>) {
-        let mut add = |deadline: Deadline| {
-            if self.table.is_past(deadline.0) {
-                overdue.insert(deadline);
-            }
-        };
+    fn collect_lease(&self, id: LeaseId, overdue: &mut Overdue) {
+        let mut add = |deadline| self.collect(deadline, overdue);
         if let Some(lease) = self.table.leases.get(&id) {
             add((lease.deadline, Due::Lease(id)));
             for waiting in &lease.waits {
@@ -185,7 +194,7 @@ impl Transition<'_> {
     fn collect_locks<'n>(
         &self,
         names: impl IntoIterator<Item = &'n LockName, IntoIter: ExactSizeIterator>,
-        overdue: &mut BTreeSet<Deadline>,
+        overdue: &mut Overdue,
     ) {
         let names = names.into_iter();
         if self.are_only_tombstones_overdue(names.len()) {
@@ -193,11 +202,14 @@ impl Transition<'_> {
         }
         let mut pools = BTreeSet::new();
         for name in names {
+            if overdue.is_too_much() {
+                return;
+            }
             let Some(lock) = self.table.locks.get(name) else {
                 continue;
             };
-            if let Some(delay) = lock.delay.filter(|delay| self.table.is_past(delay.until)) {
-                overdue.insert((delay.until, Due::Delay(name.clone())));
+            if let Some(delay) = lock.delay {
+                self.collect((delay.until, Due::Delay(name.clone())), overdue);
             }
             self.collect_holders(name, lock, overdue);
             self.collect_front(&lock.waiters, overdue);
@@ -216,7 +228,7 @@ impl Transition<'_> {
         other.is_some_and(|(at, _)| !self.table.is_past(*at))
     }
 
-    fn collect_front(&self, waiters: &Waiters, overdue: &mut BTreeSet<Deadline>) {
+    fn collect_front(&self, waiters: &Waiters, overdue: &mut Overdue) {
         for queue in [&waiters.queue, &waiters.away] {
             let waits = queue
                 .iter()
@@ -225,6 +237,9 @@ impl Transition<'_> {
                 self.table.live_lease(wait.lease).is_some() && !self.table.is_past(wait.deadline)
             };
             for wait in waits.take_while(|wait| !is_live(wait)) {
+                if overdue.is_too_much() {
+                    return;
+                }
                 self.collect_lease(wait.lease, overdue);
             }
         }
@@ -232,16 +247,23 @@ impl Transition<'_> {
 
     /// Collects the overdue items of the lock's holders. A lock can have very many holders, of which few are overdue.
     /// So this goes through either the holders or all overdue items, whichever list is shorter.
-    fn collect_holders(&self, name: &LockName, lock: &Lock, overdue: &mut BTreeSet<Deadline>) {
+    fn collect_holders(&self, name: &LockName, lock: &Lock, overdue: &mut Overdue) {
         let holders = lock.holder_count();
         let is_past = |deadline: &&Deadline| self.table.is_past(deadline.0);
         let all_overdue = || self.table.deadlines.iter().take_while(is_past);
         if all_overdue().take(holders).count() == holders {
-            lock.holders()
-                .for_each(|holder| self.collect_lease(holder, overdue));
+            for holder in lock.holders() {
+                if overdue.is_too_much() {
+                    break;
+                }
+                self.collect_lease(holder, overdue);
+            }
             return;
         }
         for deadline in all_overdue() {
+            if overdue.is_too_much() {
+                break;
+            }
             let id = match &deadline.1 {
                 Due::Wait(place) => self.table.waits.get(place).map(|wait| wait.lease),
                 Due::Lease(id) => Some(*id),

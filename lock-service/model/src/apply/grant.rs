@@ -46,6 +46,7 @@ impl<'a> Request<'a> {
 impl Transition<'_> {
     /// Grants requests at the heads of the changed queues, until no more can be granted. The requests are granted in
     /// the order of the names of the first locks that they get. Each grant changes all queues of its request again.
+    /// Grants for which the entry has no room are left to a later one.
     pub(super) fn grant_waiters(&mut self) {
         if self.changed_queues.is_empty() {
             return;
@@ -61,6 +62,12 @@ impl Transition<'_> {
             let Some((queued_position, locks)) = self.grantable_head(&lock) else {
                 continue;
             };
+            if !self.has_room_for_grant(locks.len())
+                && let Some(first) = locks.first()
+            {
+                self.table.postpone_grants(first);
+                continue;
+            }
             let Some(wait) = self.table.take_wait(queued_position) else {
                 continue;
             };

@@ -30,6 +30,9 @@ use crate::{
     Principal, Quota, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
 };
 
+/// An entry is full at this many times `expiry_cap` positions. So its expiries leave room for their grants.
+const POSITIONS_PER_EXPIRY_CAP: u64 = 2;
+
 impl LockTable {
     /// Applies one command of the log.
     ///
@@ -85,6 +88,8 @@ struct Transition<'a> {
     changed_queues: Vec<LockName>,
     /// The pools whose locks are all in `changed_queues`.
     changed_pools: BTreeSet<PoolId>,
+    /// Whether the entry had no room for the overdue items that the command uses. Then the command must not run.
+    meets_overdue_items: bool,
 }
 
 impl<'a> Transition<'a> {
@@ -104,7 +109,25 @@ impl<'a> Transition<'a> {
             principal: None,
             changed_queues: Vec::new(),
             changed_pools: BTreeSet::new(),
+            meets_overdue_items: false,
         }
+    }
+
+    /// For how many more responses and events the entry has room. `None` if there is no limit.
+    fn room_in_entry(&self) -> Option<u64> {
+        self.room_up_to(POSITIONS_PER_EXPIRY_CAP)
+    }
+
+    /// Grants of one lock have twice the room, so that they need not wait until many large grants are over.
+    fn has_room_for_grant(&self, locks: usize) -> bool {
+        let factor = if locks == 1 { 2 } else { 1 };
+        self.room_up_to(factor * POSITIONS_PER_EXPIRY_CAP) != Some(0)
+    }
+
+    fn room_up_to(&self, expiry_caps: u64) -> Option<u64> {
+        let positions = self.table.settings.expiry_cap * expiry_caps;
+        let room = positions.saturating_sub(self.next_position.ordinal.into());
+        self.table.rules().limits_work_of_entries().then_some(room)
     }
 
     fn next_position(&mut self) -> Position {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_model::{Command, Entry, EntryOutcome, EventKind, LockTable, Principal, Timestamp};
+use lock_model::{Command, Entry, EntryOutcome, Event, EventKind, LockTable, Principal, Timestamp};
 use property_tests::{cases, seed};
 
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
@@ -101,11 +101,13 @@ fn run(
 #[test]
 fn apply_answers_random_logs_as_specified() {
     let (seed, mut coverage) = (seed(), Coverage::default());
+    let (mut delays, mut postponed) = (0, 0);
     for log in 0..u64::from(cases(LOGS)) {
         // A second state, which is restored from its own snapshot now and then.
         let mut restored = LockTable::new();
         let mut tokens_before = restored.access_tokens().clone();
         let new = match log % 5 {
+            1 => Workload::with_long_entries,
             2 => Workload::with_pools,
             3 => Workload::with_absent_clients,
             4 => Workload::with_jobs,
@@ -120,6 +122,11 @@ fn apply_answers_random_logs_as_specified() {
                     .events
                     .iter()
                     .for_each(|event| coverage.count(&event.kind));
+                // Without an expiry, a new lock delay is a postponed grant.
+                let before =
+                    std::mem::replace(&mut delays, judged.table.counts().delays.lock_delay);
+                let is_expiry = |event: &Event| matches!(event.kind, EventKind::Expired { .. });
+                postponed += u64::from(delays > before && !outcome.events.iter().any(is_expiry));
                 if entry.index % 16 == 0 {
                     check_reads(judged).unwrap();
                 }
@@ -147,6 +154,8 @@ fn apply_answers_random_logs_as_specified() {
         );
     }
     coverage.check();
+    println!("{postponed} commands have postponed grants");
+    assert!(postponed > 0);
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub struct Workload {
     has_jobs: bool,
     /// Whether most requests want one lock of a list.
     has_pools: bool,
+    /// Whether most commands share their entry with others.
+    has_long_entries: bool,
     /// The number in the last request id. Each new request takes the next number.
     requests: u64,
     /// Some of the last acquires, which later lines may repeat.
@@ -89,6 +91,7 @@ impl Workload {
             has_absent_clients: false,
             has_jobs: false,
             has_pools: false,
+            has_long_entries: false,
             requests: 0,
             repeatable: Vec::new(),
             clusters: 1,
@@ -122,6 +125,16 @@ impl Workload {
         }
     }
 
+    /// Creates a log whose entries often have no room for their grants and expiries.
+    pub fn with_long_entries(seed: u64) -> Self {
+        Self {
+            has_long_entries: true,
+            has_pools: seed % 4 < 2,
+            has_jobs: seed % 4 == 2,
+            ..Self::new(seed)
+        }
+    }
+
     fn settings(&mut self, remembers_by_time: bool) -> String {
         let mut chosen = SETTINGS.map(|(name, values)| (name, self.random.from(values)));
         if self.has_long_memory {
@@ -133,7 +146,7 @@ impl Workload {
                 }
             }
         }
-        if self.has_pools {
+        if self.has_pools || self.has_long_entries {
             for (name, value) in &mut chosen {
                 if [
                     "leases_max",
@@ -144,6 +157,8 @@ impl Workload {
                 .contains(name)
                 {
                     *value = 100;
+                } else if *name == "expiry_cap" && self.has_long_entries {
+                    *value = self.random.from(&[1, 2]);
                 }
             }
         }
@@ -162,7 +177,7 @@ impl Workload {
         // The first command is a random one, so that the log also tests the refusal `NotBootstrapped`.
         let is_first = self.entry.index == 0;
         // The commands of one entry share its index and its time.
-        if is_first || !self.random.one_in(6) {
+        if is_first || self.random.one_in(6) == self.has_long_entries {
             self.next_entry(table);
         }
         let is_bootstrapped = table.cluster_id().is_some();
@@ -172,7 +187,9 @@ impl Workload {
             // With the high floor, the clocks of later lines are behind the first fencing token.
             let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
             let version = self.random.from(&VERSIONS);
-            let version = if self.has_jobs || self.has_pools {
+            let version = if self.has_long_entries {
+                10
+            } else if self.has_jobs || self.has_pools {
                 self.random.rarely(5, 9, 10)
             } else if self.has_absent_clients {
                 version.max(7)

@@ -1,0 +1,69 @@
+//! Measures work in locks: how many a command, a read or the end of an item has to look at or change.
+
+use crate::state::{Held, LockTable};
+use crate::{Command, LeaseId, LockName, Position, RequestId};
+
+/// To free this many names takes about as long as to change one lock.
+const NAMES_PER_LOCK: u64 = 64;
+
+impl LockTable {
+    /// The work of the command itself. The grants and expiries that it causes have their own limit for each entry.
+    pub fn work_of(&self, command: &Command) -> u64 {
+        match command.inner() {
+            Command::Renew { leases } => leases.iter().map(|id| self.work_of_lease(*id)).sum(),
+            Command::Revoke { lease }
+            | Command::RevokeById { lease, .. }
+            | Command::ForceRelease { lease, .. } => self.work_of_lease(*lease),
+            Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
+                self.work_of_request(*lease, request)
+            }
+            Command::Release { tokens, .. } => tokens.len() as u64,
+            Command::CompareAndChange { locks, .. } => locks.len() as u64,
+            Command::ForgetAll { locks } => locks.len() as u64,
+            other => other.acquire().map_or(1, |it| it.locks.len() as u64),
+        }
+    }
+
+    /// The number of locks that the lease holds or waits for, but at least 1. A request in a pool counts less.
+    pub fn work_of_lease(&self, id: LeaseId) -> u64 {
+        let work = self.leases.get(&id).map_or(0, |lease| {
+            let waits = lease.waits.iter();
+            let waits = waits.map(|it| self.work_of_wait(it.queued_position));
+            lease.holds.len() as u64 + waits.sum::<u64>()
+        });
+        work.max(1)
+    }
+
+    /// The work of [`Self::fence`]. Each holder of permits has its own fencing token, so it searches them all.
+    pub fn work_of_fence(&self, name: &LockName) -> u64 {
+        match self.locks.get(name).map(|lock| &lock.held) {
+            Some(Held::Permits { leases, .. }) => leases.len() as u64,
+            _ => 1,
+        }
+    }
+
+    /// While others stay in its pool, a request touches none of its locks, and only frees its list.
+    pub(crate) fn work_of_wait(&self, place: Position) -> u64 {
+        let Some(wait) = self.waits.get(&place) else {
+            return 0;
+        };
+        let names = wait.locks.len() as u64;
+        match wait.pool.and_then(|id| self.pools.get(&id)) {
+            Some(pool) if pool.waiters.len() > 1 => names.div_ceil(NAMES_PER_LOCK),
+            _ => names,
+        }
+    }
+
+    fn work_of_request(&self, id: LeaseId, request: &RequestId) -> u64 {
+        self.leases
+            .get(&id)
+            .map_or(1, |lease| match lease.waiting(request) {
+                Some(waiting) => self.work_of_wait(waiting.queued_position),
+                None => lease
+                    .holds
+                    .iter()
+                    .filter(|it| it.request == *request)
+                    .count() as u64,
+            })
+    }
+}
