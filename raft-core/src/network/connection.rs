@@ -235,6 +235,12 @@ struct Calls {
 }
 
 impl Calls {
+    /// Whether several callers forward proposals. Then further ones are probably about to.
+    fn has_several_proposals(&self) -> bool {
+        let waiting = self.waiting.as_ref().map_or(0, Waiting::len);
+        waiting > self.unanswered + 1
+    }
+
     /// Counts a reply that has arrived, and returns the channel to the caller that waits for it, if any.
     fn take_waiter(&mut self, number: u64, reply: &Reply) -> Option<oneshot::Sender<Reply>> {
         let rejects_proposal = matches!(
@@ -316,10 +322,11 @@ impl Connection {
                     }
                 }
             };
+            let expects_more = || waiting.lock().has_several_proposals();
             let ended: io::Result<()> = tokio::select! {
                 biased;
                 ended = reader => ended,
-                ended = write_frames(write, queue) => ended,
+                ended = write_frames(write, queue, expects_more) => ended,
             };
             tracing::debug!(peer = %node, ?ended, "a peer connection ended");
             waiting.lock().waiting = None;
@@ -415,13 +422,20 @@ impl Connection {
 }
 
 /// Writes queued frames. Flushes when the queue is empty.
+///
+/// tokio runs this task right after each task that queues a frame, so each frame would cost a system call and a packet.
+/// If `expects_more`, the other tasks that are ready run first.
 pub(super) async fn write_frames(
     write: WriteHalf,
     mut queue: mpsc::Receiver<Bytes>,
+    expects_more: impl Fn() -> bool,
 ) -> io::Result<()> {
     let mut write = BufWriter::with_capacity(64 << 10, write);
     while let Some(frame) = queue.recv().await {
         write.write_all(&frame).await?;
+        if expects_more() {
+            tokio::task::yield_now().await;
+        }
         while let Ok(frame) = queue.try_recv() {
             write.write_all(&frame).await?;
         }

@@ -248,7 +248,7 @@ impl Caller {
         (
             requests,
             Replies(replies),
-            write_frames(self.stream.write, queue),
+            write_frames(self.stream.write, queue, || false),
         )
     }
 }
