@@ -14,7 +14,7 @@
 //!
 //! - **Starting and configuring:** `command_line`, `start`, `settings`, `setup`, `files`.
 //! - **Offline tools:** `offline`.
-//! - **Serving:** `connections`, `http`, `auth`, `routes`, `redis`, `service`, `events`.
+//! - **Serving:** `connections`, `http`, `auth`, `routes`, `redis`, `service`, `throttle`, `events`.
 //! - **The replicated lock table:** `replica`, `cluster_clock`.
 //! - **Observing:** `telemetry`, `status`, and the files of the web page in `console/`.
 
@@ -41,6 +41,7 @@ mod simulation;
 mod start;
 mod status;
 mod telemetry;
+mod throttle;
 
 #[cfg(any(test, fuzzing))]
 pub use redis::fuzzing;

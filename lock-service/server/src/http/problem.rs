@@ -14,6 +14,7 @@ use raft_core::{ProposeError, ReadError};
 use crate::http::bodies::lease_end;
 use crate::http::json::{Json, set_position};
 use crate::telemetry::metrics::AnsweredCode;
+use crate::throttle::NoTurn;
 
 #[derive(Debug, From)]
 #[from(Problem)]
@@ -58,6 +59,16 @@ pub fn unavailable(code: ErrorCode, detail: &str) -> Failure {
     let mut problem = Problem::new(code, detail);
     problem.retry_after_ms = Some(1000);
     problem.into()
+}
+
+impl From<NoTurn> for Failure {
+    fn from(_: NoTurn) -> Self {
+        unavailable(
+            ErrorCode::Overloaded,
+            "too many large requests wait on this node, such as lists or requests for many locks; this one was not \
+             applied. Retry later",
+        )
+    }
 }
 
 impl From<ProposeError> for Failure {

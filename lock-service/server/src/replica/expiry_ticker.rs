@@ -21,6 +21,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(400);
 const QUIET_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the ticker runs if no deadline is pending.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -74,9 +75,14 @@ impl Ticker {
                     continue;
                 }
             };
-            let deadline = Instant::now() + self.node.time_limit(PROPOSE_TIMEOUT);
+            let began = Instant::now();
+            let deadline = began + self.node.time_limit(PROPOSE_TIMEOUT);
             let proposed = self.node.propose(&command, deadline).await;
             more_due = proposed.as_ref().is_ok_and(|it| it.response.more_due);
+            if more_due {
+                // A long backlog must leave half of the time to the clients.
+                tokio::time::sleep(began.elapsed().min(MAX_BACKLOG_PAUSE)).await;
+            }
             match proposed {
                 Ok(_) if command == Command::Tick => counter!(TICKS).increment(1),
                 Ok(_) if matches!(command, Command::RaiseTokens { .. }) => *must_raise = false,

@@ -3,6 +3,7 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use lock_model::{
     Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Moment, Refusal, Response,
@@ -14,6 +15,9 @@ use crate::cluster_clock::{token_floor, unix_ms};
 use crate::replica::node_context::NodeContext;
 use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
+
+/// An ordinary command takes a few microseconds to apply.
+const SLOW_COMMAND: Duration = Duration::from_micros(100);
 
 /// What a node proposes for a command that it has made from the state at `since`.
 pub fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
@@ -45,6 +49,13 @@ impl LockMachine {
     pub fn watched_locks(&self) -> &WatchedLocks {
         &self.context.watched_locks
     }
+
+    /// Each node counts the commands of all nodes, so the throttles limit the whole cluster.
+    fn throttle_after(&self, command: &Command, took: Duration) {
+        if took >= SLOW_COMMAND {
+            self.context.throttles.of(command).add_work(took);
+        }
+    }
 }
 
 impl StateMachine for LockMachine {
@@ -64,7 +75,9 @@ impl StateMachine for LockMachine {
             index: entry.index,
             now: Timestamp(entry.stamp),
         };
+        let began = Instant::now();
         let outcome = self.table.apply(at, &command);
+        self.throttle_after(&command, began.elapsed());
         if let Response::Refused(refusal @ Refusal::EntryOutOfOrder { .. }) = &outcome.response {
             return Err(MachineError(refusal.to_string()));
         }

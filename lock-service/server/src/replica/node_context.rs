@@ -13,6 +13,7 @@ use crate::replica::applied_record::AppliedRecord;
 use crate::replica::event_dates::EventDates;
 use crate::replica::waiters::Waiters;
 use crate::replica::watched_locks::WatchedLocks;
+use crate::throttle::Throttles;
 
 #[derive(Clone, Debug, Default)]
 pub struct NodeContext {
@@ -21,6 +22,7 @@ pub struct NodeContext {
     pub clock: AppliedClock,
     pub deadline_timer: DeadlineTimer,
     pub auth: Arc<Auth>,
+    pub throttles: Arc<Throttles>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,
     pub event_dates: EventDates,

@@ -16,7 +16,7 @@ use super::cross_origin::member_addresses;
 use super::extract::{Call, UrlQuery};
 use super::jobs::now;
 use super::locks::delay_reason;
-use super::{App, build_listing, console_jobs, not_found};
+use super::{App, console_jobs, not_found};
 use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 
@@ -136,42 +136,43 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
     let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
-    build_listing(&app, service, options.deadline(), move |table| {
-        let (mut all, mut all_waited, mut all_delayed) = (0, 0, 0);
-        let (mut rows, mut others) = (Vec::new(), Vec::new());
-        for lock in table.lock_summaries() {
-            let matches = contains(lock.name.as_str(), &search.text)
-                || lock
-                    .holders()
-                    .any(|(_, lease)| contains(lease.owner.as_str(), &search.text));
-            if !matches || !caller.may(Role::Read, lock.name.as_str()) {
-                continue;
+    service
+        .build_listing(caller.principal(), options.deadline(), move |table| {
+            let (mut all, mut all_waited, mut all_delayed) = (0, 0, 0);
+            let (mut rows, mut others) = (Vec::new(), Vec::new());
+            for lock in table.lock_summaries() {
+                let matches = contains(lock.name.as_str(), &search.text)
+                    || lock
+                        .holders()
+                        .any(|(_, lease)| contains(lease.owner.as_str(), &search.text));
+                if !matches || !caller.may(Role::Read, lock.name.as_str()) {
+                    continue;
+                }
+                let waited = lock.queue_length() > 0;
+                let delayed = lock.delay().is_some();
+                all += 1;
+                all_waited += u64::from(waited);
+                all_delayed += u64::from(delayed);
+                let shown = match search.show {
+                    Show::All => true,
+                    Show::Waited => waited,
+                    Show::Delayed => delayed,
+                };
+                // Locks with waiters come first.
+                let rows = if waited { &mut rows } else { &mut others };
+                if shown && rows.len() < MAX_ROWS {
+                    rows.push(lock_row(lock, table));
+                }
             }
-            let waited = lock.queue_length() > 0;
-            let delayed = lock.delay().is_some();
-            all += 1;
-            all_waited += u64::from(waited);
-            all_delayed += u64::from(delayed);
-            let shown = match search.show {
-                Show::All => true,
-                Show::Waited => waited,
-                Show::Delayed => delayed,
-            };
-            // Locks with waiters come first.
-            let rows = if waited { &mut rows } else { &mut others };
-            if shown && rows.len() < MAX_ROWS {
-                rows.push(lock_row(lock, table));
-            }
-        }
-        rows.append(&mut others);
-        rows.truncate(MAX_ROWS);
-        // `all`, `waited` and `delayed` count the locks that match the search text and that the caller may read,
-        // including the locks that are not in `rows`.
-        let answer =
-            json!({"all": all, "waited": all_waited, "delayed": all_delayed, "rows": rows});
-        Json(answer).into_response()
-    })
-    .await
+            rows.append(&mut others);
+            rows.truncate(MAX_ROWS);
+            // `all`, `waited` and `delayed` count the locks that match the search text and that the caller may read,
+            // including the locks that are not in `rows`.
+            let answer =
+                json!({"all": all, "waited": all_waited, "delayed": all_delayed, "rows": rows});
+            Json(answer).into_response()
+        })
+        .await
 }
 
 fn lock_row(lock: LockSummary<'_>, table: &LockTable) -> Value {
@@ -205,32 +206,33 @@ async fn leases(call: Call<Search>) -> Result<Response, Failure> {
     let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
     caller.check(Role::Read, "")?;
     let service = app.service()?;
-    build_listing(&app, service, options.deadline(), move |table| {
-        let text = &search.text;
-        let matches = |lease: &LeaseSummary<'_>| {
-            contains(lease.owner.as_str(), text)
-                || lease.holds().any(|lock| contains(lock.as_str(), text))
-                || contains(&lease.id.to_string(), text)
-        };
-        let clock = table.clock();
-        let (mut all, mut rows) = (0, Vec::new());
-        for lease in table.lease_summaries().filter(matches) {
-            all += 1;
-            if rows.len() < MAX_ROWS {
-                rows.push(json!({
-                    "lease_id": lease.id,
-                    "owner": lease.owner,
-                    "ttl_ms": lease.ttl_ms,
-                    "remaining_ms": clock.ms_until(lease.deadline),
-                    "holds": lease.holds().len(),
-                    "first": lease.holds().next(),
-                    "waits": lease.wait_count(),
-                }));
+    service
+        .build_listing(caller.principal(), options.deadline(), move |table| {
+            let text = &search.text;
+            let matches = |lease: &LeaseSummary<'_>| {
+                contains(lease.owner.as_str(), text)
+                    || lease.holds().any(|lock| contains(lock.as_str(), text))
+                    || contains(&lease.id.to_string(), text)
+            };
+            let clock = table.clock();
+            let (mut all, mut rows) = (0, Vec::new());
+            for lease in table.lease_summaries().filter(matches) {
+                all += 1;
+                if rows.len() < MAX_ROWS {
+                    rows.push(json!({
+                        "lease_id": lease.id,
+                        "owner": lease.owner,
+                        "ttl_ms": lease.ttl_ms,
+                        "remaining_ms": clock.ms_until(lease.deadline),
+                        "holds": lease.holds().len(),
+                        "first": lease.holds().next(),
+                        "waits": lease.wait_count(),
+                    }));
+                }
             }
-        }
-        Json(json!({"all": all, "rows": rows})).into_response()
-    })
-    .await
+            Json(json!({"all": all, "rows": rows})).into_response()
+        })
+        .await
 }
 
 /// `GET /console/jobs`: the jobs whose name or last owner matches. Those in trouble come first.
@@ -238,16 +240,17 @@ async fn jobs(call: Call<Search>) -> Result<Response, Failure> {
     let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
-    build_listing(&app, service, options.deadline(), move |table| {
-        let matches = |(lock, history): &(&LockName, &History)| {
-            let owner = history.holds.back().map_or("", |it| it.owner.as_str());
-            (contains(lock.as_str(), &search.text) || contains(owner, &search.text))
-                && caller.may(Role::Read, lock.as_str())
-        };
-        let found = table.histories("", None).filter(matches);
-        Json(console_jobs::page(found, now(table), MAX_ROWS)).into_response()
-    })
-    .await
+    service
+        .build_listing(caller.principal(), options.deadline(), move |table| {
+            let matches = |(lock, history): &(&LockName, &History)| {
+                let owner = history.holds.back().map_or("", |it| it.owner.as_str());
+                (contains(lock.as_str(), &search.text) || contains(owner, &search.text))
+                    && caller.may(Role::Read, lock.as_str())
+            };
+            let found = table.histories("", None).filter(matches);
+            Json(console_jobs::page(found, now(table), MAX_ROWS)).into_response()
+        })
+        .await
 }
 
 /// Whether `text` contains `part`, ignoring the case of ASCII letters.

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use lock_api::{
     DEFAULT_REQUEST_TIMEOUT_MS, ErrorCode, EventPosition, EventsQuery, FenceQuery, HistoriesQuery,
     HistoryQuery, InvalidRequest, JSON_CONTENT_TYPE, LeaseQuery, LeasesQuery, LocksQuery,
-    MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody, TIMEOUT_HEADER,
+    MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody, TIMEOUT_HEADER, path,
 };
 use lock_model::{Command, LockTable, ModelVersion, Position, Response};
 use percent_encoding::percent_decode_str;
@@ -24,9 +24,12 @@ use crate::auth::Caller;
 use crate::connections::presence::Presence;
 use crate::http::problem::{Failure, invalid, invalid_field};
 use crate::service::Service;
+use crate::throttle::Throttle;
 
 /// A body that is too large is read and discarded up to this size, so that the connection stays usable.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
+/// The time to decode a body depends on its fields and list items, which commas separate.
+const MAX_LIGHT_ITEMS: usize = 100;
 /// A body must arrive within this time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -67,8 +70,11 @@ impl<T> Call<T> {
         mut make: impl FnMut(&LockTable) -> Result<Command, Failure>,
     ) -> Result<(Response, Position), Failure> {
         let (service, deadline) = (self.service()?, self.options.deadline());
+        let principal = self.caller.principal();
         let outcome = service
-            .propose_for(&self.client, deadline, |table| make(table).map(Arc::new))
+            .propose_for(&self.client, principal.as_ref(), deadline, |table| {
+                make(table).map(Arc::new)
+            })
             .await?;
         Ok((outcome.response, outcome.position))
     }
@@ -89,14 +95,35 @@ impl<T: RequestBody> FromRequest<App> for Call<T> {
         let options = RequestOptions::of(&parts.headers)?;
         let body = read_json(&parts.headers, body).await?;
         app.check_may_send(&caller, parts.uri.path(), &body).await?;
+        let request = match find_throttle(app, &parts, &body) {
+            None => T::from_json(&body)?,
+            Some(throttle) => {
+                let (principal, work) = (caller.principal(), body.len() as u64);
+                let turn = throttle.wait_for_turn(principal.as_ref(), work, options.deadline());
+                let _turn = turn.await?;
+                throttle.measure(|| T::from_json(&body))?
+            }
+        };
         Ok(Self {
             app: app.clone(),
             caller,
             client: client_of(&parts)?,
             options,
-            request: T::from_json(&body)?,
+            request,
         })
     }
+}
+
+/// Returns the throttle for a body that takes long to decode.
+fn find_throttle<'a>(app: &'a App, parts: &Parts, body: &[u8]) -> Option<&'a Throttle> {
+    if body.iter().filter(|byte| **byte == b',').count() <= MAX_LIGHT_ITEMS {
+        return None;
+    }
+    let throttles = &app.service().ok()?.throttles;
+    Some(match parts.uri.path() {
+        path::RENEW => &throttles.renewal_bodies,
+        _ => &throttles.bodies,
+    })
 }
 
 impl<T: UrlQuery> FromRequestParts<App> for Call<T> {

@@ -7,7 +7,7 @@ use axum::response::IntoResponse;
 use lock_api::{
     ErrorCode, FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse, ForgetRequest,
     ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse, LockName,
-    NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunState, StartRequest,
+    NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, RunState, StartRequest,
     StartedResponse,
 };
 use lock_model::{
@@ -21,7 +21,7 @@ use super::extract::Call;
 use super::leases::{fill_page, page_size};
 use super::metrics::CONTENT_TYPE;
 use super::schema::JobMetricsQuery;
-use super::{Reply, build_listing, service_for_read};
+use super::{Reply, service_for_read};
 use crate::auth::Role;
 use crate::cluster_clock::unix_ms;
 use crate::http::job_bodies;
@@ -148,8 +148,20 @@ pub async fn history(call: Call<HistoryQuery>) -> Reply<HistoryResponse> {
     } = call.request;
     call.caller.check(Role::Read, lock.as_str())?;
     let (service, _) = service_for_read(&call.app, &call.options, consistency).await?;
-    let table = service.table();
-    let (empty, now) = (History::default(), now(&table));
+    let work = service.read(|table| table.history(&lock).map_or(0, |it| it.holds.len())) as u64;
+    let build = move |table: &LockTable| view_history(table, lock, run);
+    service
+        .build_response(
+            work,
+            call.caller.principal(),
+            call.options.deadline(),
+            build,
+        )
+        .await
+}
+
+fn view_history(table: &LockTable, lock: LockName, run: Option<RunName>) -> Json<HistoryResponse> {
+    let (empty, now) = (History::default(), now(table));
     let history = table.history(&lock).unwrap_or(&empty);
     let holds = job_bodies::holds(history, now.clock).into_iter().rev();
     let last_success = history.last_success.as_ref();
@@ -164,7 +176,7 @@ pub async fn history(call: Call<HistoryQuery>) -> Reply<HistoryResponse> {
         unix_ms: now.unix_ms,
         position: table.last_position(),
     };
-    Ok(Json::at(body.position, &body))
+    Json::at(body.position, &body)
 }
 
 pub async fn histories(call: Call<HistoriesQuery>) -> Reply<HistoryPage> {
@@ -175,22 +187,23 @@ pub async fn histories(call: Call<HistoriesQuery>) -> Reply<HistoryPage> {
     );
     call.caller.check(Role::Read, &prefix)?;
     let (service, _) = service_for_read(&app, &options, query.consistency).await?;
-    build_listing(&app, service, options.deadline(), move |table| {
-        let (all, now) = (table.histories(&prefix, query.cursor.as_ref()), now(table));
-        let all = all.map(|(lock, history)| job_bodies::summary(lock, history, now));
-        let (histories, has_more) = fill_page(all, size, |_| (1, 0));
-        let page = HistoryPage {
-            next_cursor: histories
-                .last()
-                .filter(|_| has_more)
-                .map(|it| it.lock.clone()),
-            histories,
-            unix_ms: now.unix_ms,
-            position: table.last_position(),
-        };
-        Json::at(page.position, &page)
-    })
-    .await
+    service
+        .build_listing(call.caller.principal(), options.deadline(), move |table| {
+            let (all, now) = (table.histories(&prefix, query.cursor.as_ref()), now(table));
+            let all = all.map(|(lock, history)| job_bodies::summary(lock, history, now));
+            let (histories, has_more) = fill_page(all, size, |_| (1, 0));
+            let page = HistoryPage {
+                next_cursor: histories
+                    .last()
+                    .filter(|_| has_more)
+                    .map(|it| it.lock.clone()),
+                histories,
+                unix_ms: now.unix_ms,
+                position: table.last_position(),
+            };
+            Json::at(page.position, &page)
+        })
+        .await
 }
 
 pub async fn forget(call: Call<ForgetRequest>) -> Reply<ForgetResponse> {
@@ -291,7 +304,7 @@ pub async fn job_metrics(call: Call<JobMetricsQuery>) -> Result<impl IntoRespons
     call.caller.check(Role::Read, &prefix)?;
     let only_scheduled = call.request.scheduled == Some(true);
     let (service, deadline) = (call.service()?, call.options.deadline());
-    let text = build_listing(&call.app, service, deadline, move |table| {
+    let text = service.build_listing(call.caller.principal(), deadline, move |table| {
         render(table, &prefix, only_scheduled)
     });
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text.await??))

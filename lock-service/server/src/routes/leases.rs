@@ -8,7 +8,8 @@ use lock_api::{
     Outcome, Position, Problem, RenewAnswer, RenewManyResponse, RenewRequest, RenewResponse,
     Renewal, RevokeLeaseRequest, RevokeLeaseResponse,
 };
-use lock_model::{Command, Grant, Origin, Response, Timestamp};
+use lock_model::{Command, Grant, LockTable, Origin, Response, Timestamp};
+use raft_core::simulated_host::spawn_blocking;
 
 use super::audit::log_if_abandoned;
 use super::extract::Call;
@@ -19,6 +20,7 @@ use crate::http::bodies;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field, refused};
 use crate::service::{Service, ttl_warning, unexpected};
+use crate::throttle::is_heavy;
 
 /// The limit for the holders and waiters in a page of locks, and for the holds and waits in a page of leases. The first
 /// lock or lease of a page can exceed the limit.
@@ -34,19 +36,39 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
         invalid_field("lease", expected)
     })?;
     let service = call.service()?;
-    if secrets.len() > 1 {
+    let leases = Vec::from_iter(secrets.iter().map(LeaseSecret::id));
+    if leases.len() > 1 {
         let table = service.table();
-        let held_bytes: usize = secrets
-            .iter()
-            .map(|secret| table.held_bytes(secret.id()))
-            .sum();
+        let held_bytes: usize = leases.iter().map(|lease| table.held_bytes(*lease)).sum();
         if held_bytes > PAGE_BYTES {
             let why =
                 "they hold too many locks to list in one response; renew fewer leases at once";
             return Err(invalid_field("leases", why));
         }
     }
-    let renewals = service.renew(secrets, call.options.deadline()).await?;
+    let (principal, deadline) = (call.caller.principal(), call.options.deadline());
+    let renewals = service.renew(&leases, principal.as_ref(), deadline).await?;
+    let holds = renewals
+        .iter()
+        .flat_map(|it| &it.result)
+        .map(|it| it.holds.len());
+    if !is_heavy(holds.sum::<usize>().max(leases.len()) as u64) {
+        return answer_renewals(&call, renewals);
+    }
+    let throttles = service.throttles.clone();
+    let built = spawn_blocking(move || {
+        throttles
+            .renewals
+            .measure(|| answer_renewals(&call, renewals))
+    });
+    built.await.map_err(|error| Failure::internal(&error))?
+}
+
+fn answer_renewals(
+    call: &Call<RenewRequest>,
+    renewals: Vec<lock_model::Renewal>,
+) -> Reply<Renewed> {
+    let service = call.service()?;
     let Some(position) = renewals.first().map(|renewal| renewal.position) else {
         return Err(Failure::internal(&"a renewal has no answer"));
     };
@@ -269,25 +291,26 @@ pub async fn list(call: Call<LeasesQuery>) -> Reply<LeasePage> {
         .transpose()?;
     let (service, stale_by_ms) = service_for_read(app, options, query.consistency).await?;
     let shows_token = may_see_token_names(&call.caller);
-    super::build_listing(app, service, options.deadline(), move |table| {
-        let leases = table
-            .leases(after)
-            .map(|lease| view_lease(lease, table.clock(), shows_token));
-        let (leases, has_more) = fill_page(leases, size, |lease| {
-            let entries = lease.holds.len() + lease.waits.len();
-            (entries, lease.metadata.bytes())
-        });
-        let next_cursor = leases.last().filter(|_| has_more);
-        let position = table.last_position();
-        let page = LeasePage {
-            next_cursor: next_cursor.map(|lease| lease.lease_id.to_string()),
-            leases,
-            position,
-            stale_by_ms,
-        };
-        Json::at(position, &page)
-    })
-    .await
+    service
+        .build_listing(call.caller.principal(), options.deadline(), move |table| {
+            let leases = table
+                .leases(after)
+                .map(|lease| view_lease(lease, table.clock(), shows_token));
+            let (leases, has_more) = fill_page(leases, size, |lease| {
+                let entries = lease.holds.len() + lease.waits.len();
+                (entries, lease.metadata.bytes())
+            });
+            let next_cursor = leases.last().filter(|_| has_more);
+            let position = table.last_position();
+            let page = LeasePage {
+                next_cursor: next_cursor.map(|lease| lease.lease_id.to_string()),
+                leases,
+                position,
+                stale_by_ms,
+            };
+            Json::at(position, &page)
+        })
+        .await
 }
 
 pub async fn inspect(
@@ -299,7 +322,20 @@ pub async fn inspect(
     let id = lease_id("id", &id)?;
     let consistency = call.request.consistency;
     let (service, stale_by_ms) = service_for_read(&call.app, &call.options, consistency).await?;
-    let table = service.table();
+    let work = service.read(|table| table.work_of_lease(id));
+    let (principal, deadline) = (call.caller.principal(), call.options.deadline());
+    let build = move |table: &LockTable| show_lease(table, id, &call.caller, stale_by_ms);
+    service
+        .build_response(work, principal, deadline, build)
+        .await?
+}
+
+fn show_lease(
+    table: &LockTable,
+    id: LeaseId,
+    caller: &Caller,
+    stale_by_ms: Option<u64>,
+) -> Reply<LeaseResponse> {
     let position = table.last_position();
     let Some(lease) = table.lease(id) else {
         let mut problem = Problem::new(
@@ -309,9 +345,9 @@ pub async fn inspect(
         problem.position = Some(position);
         return Err(problem.into());
     };
-    check_lease(&call.caller, Role::Read, &lease)?;
+    check_lease(caller, Role::Read, &lease)?;
     let response = LeaseResponse {
-        lease: view_lease(lease, table.clock(), may_see_token_names(&call.caller)),
+        lease: view_lease(lease, table.clock(), may_see_token_names(caller)),
         position,
         stale_by_ms,
     };

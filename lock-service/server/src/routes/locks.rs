@@ -13,7 +13,7 @@ use super::audit::log_unless_done;
 use super::extract::Call;
 use super::leases::{PAGE_BYTES, end_by_id, fill_page, page_size};
 use super::schema::Locks;
-use super::{Reply, build_listing, service_for_read};
+use super::{Reply, service_for_read};
 use crate::auth::{Caller, Role};
 use crate::http::json::Json;
 use crate::http::problem::{self, invalid_field};
@@ -21,8 +21,6 @@ use crate::service::unexpected;
 
 /// How many holders, and how many waiters, are shown for a lock. Fewer holders are shown if their values are long.
 const MAX_SHOWN_ENTRIES: usize = 1_000;
-/// Up to this many holders and waiters, building the response is faster than passing the work to another thread.
-const MAX_INLINE_ENTRIES: usize = 16;
 
 /// `GET /v1/locks?name=` and `GET /v1/locks?prefix=`
 pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
@@ -45,8 +43,8 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
     let (service, stale_by_ms) = service_for_read(&app, &options, query.consistency).await?;
     // With a name: one lock. A free lock is shown without holders.
     if let Some(name) = query.name {
-        let table = service.table();
-        let has_few = table.holders_and_waiters(&name) <= MAX_INLINE_ENTRIES;
+        let work = service.read(|table| table.holders_and_waiters(&name)) as u64;
+        let principal = caller.principal();
         let build = move |table: &LockTable| {
             let position = table.last_position();
             let lock = table
@@ -70,32 +68,31 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
             };
             Json::at(position, &response).into_one_of()
         };
-        return if has_few {
-            Ok(build(&table))
-        } else {
-            build_listing(&app, service, options.deadline(), build).await
-        };
+        return service
+            .build_response(work, principal, options.deadline(), build)
+            .await;
     }
     // With a prefix: a page of locks. The page is shorter if the locks have many holders or long values.
-    build_listing(&app, service, options.deadline(), move |table| {
-        let locks = table
-            .locks(&prefix, after.as_ref(), MAX_SHOWN_ENTRIES)
-            .map(|lock| view_lock(lock, table, &caller));
-        let (locks, has_more) = fill_page(locks, size, |lock| {
-            let bytes = lock.holders.iter().map(value_bytes).sum();
-            (lock.holders.len() + lock.queue.len(), bytes)
-        });
-        let next_cursor = locks.last().filter(|_| has_more);
-        let position = table.last_position();
-        let page = LockPage {
-            next_cursor: next_cursor.map(|lock| lock.lock.as_str().to_owned()),
-            locks,
-            position,
-            stale_by_ms,
-        };
-        Json::at(position, &page).into_one_of()
-    })
-    .await
+    service
+        .build_listing(caller.principal(), options.deadline(), move |table| {
+            let locks = table
+                .locks(&prefix, after.as_ref(), MAX_SHOWN_ENTRIES)
+                .map(|lock| view_lock(lock, table, &caller));
+            let (locks, has_more) = fill_page(locks, size, |lock| {
+                let bytes = lock.holders.iter().map(value_bytes).sum();
+                (lock.holders.len() + lock.queue.len(), bytes)
+            });
+            let next_cursor = locks.last().filter(|_| has_more);
+            let position = table.last_position();
+            let page = LockPage {
+                next_cursor: next_cursor.map(|lock| lock.lock.as_str().to_owned()),
+                locks,
+                position,
+                stale_by_ms,
+            };
+            Json::at(position, &page).into_one_of()
+        })
+        .await
 }
 
 pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLeaseResponse> {

@@ -40,9 +40,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use lock_api::*;
 use lock_model::LockTable;
-use raft_core::simulated_host::spawn_blocking;
-use tokio::sync::Mutex;
-use tokio::time::timeout_at;
 use tracing::{Instrument, Span};
 
 use self::api::Api;
@@ -67,8 +64,6 @@ pub struct Shared {
     service: OnceLock<Arc<Service>>,
     /// Measurements of this node from the last hour, for the console.
     pub last_hour: LastHour,
-    /// Locked while [`build_listing`] builds a response.
-    listing: Arc<Mutex<()>>,
     commit_check: CommitCheck,
     exposition: Exposition,
     oldest_lock: OldestLock,
@@ -80,7 +75,6 @@ impl Shared {
     pub fn new(exposition: Exposition, auth: Arc<Auth>, details: NodeDetails) -> Self {
         Self {
             service: OnceLock::new(),
-            listing: Arc::default(),
             commit_check: CommitCheck::default(),
             exposition,
             oldest_lock: OldestLock::default(),
@@ -104,28 +98,6 @@ impl Shared {
             )
         })
     }
-}
-
-/// Builds a response that can be large, such as a list of locks, from a copy of the lock table. `build` runs on another
-/// thread and for one request at a time, so that listings do not take CPU time from acquires and releases.
-async fn build_listing<R: Send + 'static>(
-    app: &App,
-    service: &Service,
-    deadline: Instant,
-    build: impl FnOnce(&LockTable) -> R + Send + 'static,
-) -> Result<R, Failure> {
-    let turn = timeout_at(deadline.into(), app.listing.clone().lock_owned())
-        .await
-        .map_err(|_| {
-            let detail = "too many lists are requested at the same time; retry later";
-            unavailable(ErrorCode::Overloaded, detail)
-        })?;
-    let table = service.table();
-    let built = spawn_blocking(move || {
-        let _turn = turn;
-        build(&table)
-    });
-    built.await.map_err(|error| Failure::internal(&error))
 }
 
 /// Waits until this node's state is as fresh as `consistency` and `options` require. Returns the service. For a stale

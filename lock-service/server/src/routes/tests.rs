@@ -17,9 +17,9 @@ use super::*;
 use crate::connections::presence::tests::patient_client;
 use crate::service::Asker;
 use crate::service::tests::{PATIENCE, cluster};
+use crate::throttle::{Throttle, Turn};
 
 struct Served {
-    app: App,
     router: Router,
     service: Arc<Service>,
 }
@@ -36,8 +36,7 @@ async fn serve_with(folder: &Path, model_version: ModelVersion) -> Served {
     let app = Arc::new(app);
     app.serve(service.clone());
     Served {
-        router: router(app.clone(), None),
-        app,
+        router: router(app, None),
         service,
     }
 }
@@ -116,22 +115,122 @@ impl Served {
     }
 }
 
+async fn block(throttle: &Throttle) -> Turn {
+    let turn = throttle.wait_for_turn(None, u64::MAX, Instant::now() + PATIENCE);
+    turn.await.unwrap()
+}
+
+fn many_locks(prefix: &str, count: usize) -> Value {
+    let locks = (0..count).map(|number| json!({"name": format!("{prefix}{number}")}));
+    json!({"locks": Vec::from_iter(locks), "request_id": "r", "ttl_ms": 600_000})
+}
+
 #[tokio::test]
-async fn lock_with_many_holders_waits_for_its_turn() {
+async fn only_heavy_reads_wait_for_their_turn() {
     let folder = tempfile::tempdir().unwrap();
     let served = serve(folder.path()).await;
     for _ in 0..17 {
         served.share("many", None).await;
+        let started = served.post(path::START, &json!({"lock": "job"})).await;
+        let release = json!({"lease": started["lease"], "token": started["token"]});
+        served.post(path::RELEASE, &release).await;
     }
-    served.share("few", None).await;
-    let turn = served.app.listing.lock().await;
-    let (status, problem) = served.get("/v1/locks?name=many", 100).await;
-    assert_eq!((status, &problem["code"]), (503, &"overloaded".into()));
-    let (_, few) = served.get("/v1/locks?name=few", 30_000).await;
-    assert_eq!(few["holder_count"], 1);
+    let lease = async |prefix, count| {
+        let granted = served.acquire(&many_locks(prefix, count)).await;
+        format!("/v1/leases/{}", granted["lease_id"].as_str().unwrap())
+    };
+    let (small, large) = (lease("a", 16).await, lease("b", 17).await);
+    let heavy = [
+        "/v1/locks?name=many",
+        "/v1/history?lock=job",
+        "/v1/locks",
+        &large,
+    ];
+    let turn = block(&served.service.throttles.reads).await;
+    for path in heavy {
+        let (status, problem) = served.get(path, 200).await;
+        assert_eq!(
+            (status, &problem["code"]),
+            (503, &json!("overloaded")),
+            "{path}"
+        );
+    }
+    for path in ["/v1/locks?name=a1", "/v1/history?lock=a1", &small] {
+        assert_eq!(served.get(path, 30_000).await.0, 200, "{path}");
+    }
     drop(turn);
-    let (_, many) = served.get("/v1/locks?name=many", 30_000).await;
-    assert_eq!(many["holders"].as_array().unwrap().len(), 17);
+    for path in heavy {
+        assert_eq!(served.get(path, 30_000).await.0, 200, "{path}");
+    }
+    served.service.node().stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn heavy_changes_that_wait_delay_no_renewal_and_no_light_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    let held = served.acquire(&many_locks("a", 17)).await;
+    let lease = json!({"lease": held["lease"]});
+    let tokens = held["locks"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| &it["token"]);
+    let heavy = [
+        (path::ACQUIRE, many_locks("b", 17)),
+        (
+            path::RELEASE,
+            json!({"lease": held["lease"], "tokens": Vec::from_iter(tokens)}),
+        ),
+        (
+            path::CANCEL,
+            json!({"lease": held["lease"], "request_id": "r"}),
+        ),
+        (path::REVOKE_LEASE, lease.clone()),
+    ];
+    let throttles = &served.service.throttles;
+    let turn = (
+        block(&throttles.changes).await,
+        block(&throttles.releases).await,
+    );
+    for (path, body) in &heavy {
+        let request = Request::post(*path)
+            .header(CONTENT_TYPE, JSON_CONTENT_TYPE)
+            .header(TIMEOUT_HEADER, 200)
+            .body(Body::from(body.to_string()));
+        let (status, problem) = served.exchange(request.unwrap()).await;
+        assert_eq!(
+            (status, &problem["outcome"]),
+            (503, &json!("not_applied")),
+            "{path}"
+        );
+    }
+    let renewed = served.post(path::RENEW, &lease).await;
+    assert_eq!(renewed["holds"], held["locks"]);
+    assert_eq!(served.acquire(&many_locks("b", 16)).await["granted"], true);
+    drop(turn);
+    assert_eq!(
+        served.post(path::REVOKE_LEASE, &lease).await["was_live"],
+        true
+    );
+    served.service.node().stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn renewal_of_large_leases_takes_several_entries() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    let mut held = Vec::new();
+    for prefix in ["a", "b", "c"] {
+        held.push(served.acquire(&many_locks(prefix, 1_000)).await);
+    }
+    let index = || served.service.read(LockTable::last_position).index;
+    let (before, leases) = (index(), Vec::from_iter(held.iter().map(|it| &it["lease"])));
+    let renewed = served.post(path::RENEW, &json!({"leases": leases})).await;
+    assert_eq!(index() - before, 3);
+    for (number, held) in held.iter().enumerate() {
+        assert_eq!(renewed["leases"][number]["holds"], held["locks"]);
+    }
     served.service.node().stop().await.unwrap();
 }
 

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::audit::log_if_abandoned;
 use super::extract::{Call, RequestOptions};
-use super::{App, Reply, build_listing, service_for_read};
+use super::{App, Reply, service_for_read};
+use crate::auth::Caller;
 use crate::auth::{Key, KeySet, MAX_CLAIM_BYTES, discovery_address};
 use crate::http::bodies;
 use crate::http::json::Json;
@@ -31,15 +32,20 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 const MIN_EXPIRY_UNIX_MS: u64 = 1_000_000_000_000;
 const MAX_EXPIRY_UNIX_MS: u64 = 253_370_764_800_000;
 
-pub async fn tokens(State(app): State<App>, options: RequestOptions) -> Reply<TokensResponse> {
+pub async fn tokens(
+    State(app): State<App>,
+    caller: Caller,
+    options: RequestOptions,
+) -> Reply<TokensResponse> {
     let (service, _) = service_for_read(&app, &options, None).await?;
     let required = app.auth.requires_token() == Some(true);
     let auth = app.auth.clone();
-    build_listing(&app, service, options.deadline(), move |table| {
-        let body = bodies::tokens(table, required, |workload| auth.key_status(workload));
-        Json::at(body.position, &body)
-    })
-    .await
+    service
+        .build_listing(caller.principal(), options.deadline(), move |table| {
+            let body = bodies::tokens(table, required, |workload| auth.key_status(workload));
+            Json::at(body.position, &body)
+        })
+        .await
 }
 
 pub async fn add(call: Call<NewTokenRequest>) -> Reply<TokensChangedResponse> {

@@ -26,7 +26,6 @@ use crate::replica::waiters::WaitOutcome;
 
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);
-const RENEWALS_PER_COMMAND: usize = 1_000;
 /// Clients give a waiting request a long timeout. If this node has no leader, they should soon try another node.
 const PROPOSE_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 /// How long this node tries to withdraw a waiting request when the node stops.
@@ -82,6 +81,15 @@ fn must_wait_elsewhere() -> Failure {
         ..Problem::new(ErrorCode::NoLeader, detail)
     }
     .into()
+}
+
+/// If the request was in the queue earlier, this node does not know its outcome.
+fn unless_queued(failure: Failure, was_queued: bool) -> Failure {
+    if was_queued && failure.is_temporary() {
+        raft_core::ProposeError::Unknown.into()
+    } else {
+        failure
+    }
 }
 
 impl Service {
@@ -189,26 +197,24 @@ impl Service {
         let can_wait = command.acquire().is_some_and(|acquire| acquire.wait_ms > 0);
         let mut was_queued = false;
         loop {
+            let deadline = Instant::now() + asker.propose_timeout;
+            let turn = self.wait_to_propose(command, asker.principal.as_ref(), deadline);
+            let turn = turn
+                .await
+                .map_err(|failure| unless_queued(failure, was_queued))?;
             // Register before the proposal, so that no grant is missed.
             let waiter = can_wait.then(|| self.waiters.register(ids.lease_id, ids.request_id));
             let mut proposal = self.prepare(asker.client, |_| Ok(with_current_date(command)))?;
             if asker.may_only_repeat {
                 proposal = Arc::new(Command::IfRepeated { command: proposal });
             }
-            let proposed = attempt
-                .propose(proposal, Instant::now() + asker.propose_timeout)
-                .await;
+            let proposed = attempt.propose(proposal, deadline, turn).await;
             if proposed.as_ref().is_ok_and(is_outdated) && Instant::now() < asker.wait_until {
                 continue;
             }
-            let outcome = proposed.and_then(fail_if_refused).map_err(|failure| {
-                if was_queued && failure.is_temporary() {
-                    // The request was in the queue earlier, and this node does not know its outcome.
-                    raft_core::ProposeError::Unknown.into()
-                } else {
-                    failure
-                }
-            })?;
+            let outcome = proposed
+                .and_then(fail_if_refused)
+                .map_err(|failure| unless_queued(failure, was_queued))?;
             let (mut waiter, queued_position) = match (outcome.response, waiter) {
                 (Response::Granted(granted), _) => {
                     return Ok(Answer::Granted(granted, outcome.position));
@@ -261,7 +267,9 @@ impl Service {
             let mut leases: Vec<_> = self.waiters.leases().into_iter().collect();
             leases.retain(|lease| table.only_waits(*lease));
             drop(table);
-            for leases in leases.chunks(RENEWALS_PER_COMMAND) {
+            // Heavy leases take many commands, so they come last.
+            leases.sort_by_cached_key(|lease| self.is_lease_heavy(*lease));
+            for leases in self.split_by_work(&leases, |lease| *lease) {
                 let leases = leases.to_vec();
                 let deadline = Instant::now() + RENEWAL_INTERVAL;
                 // If this fails or times out, the next round is still in time to renew these leases.

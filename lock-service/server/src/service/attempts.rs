@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_model::{Attempt, AttemptState, Command, LockTable};
+use futures::future::join_all;
+use lock_model::{Attempt, AttemptState, Command, LeaseId, LockTable};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -17,7 +18,6 @@ use super::Service;
 /// How long a client has to repeat its request. After `still_waiting`, a client that takes longer counts as away. After
 /// a grant that did not reach the client, a client that takes longer loses the locks.
 pub(super) const TIME_TO_RETURN: Duration = Duration::from_millis(1_500);
-pub(super) const ATTEMPTS_PER_COMMAND: usize = 1_000;
 /// How long this node tries to report attempts. After this time, the leases of clients that are away have ended anyway.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -47,15 +47,26 @@ impl EndedAttempts {
 impl Service {
     /// Reports the attempts that end on this node. Never returns.
     pub async fn report_ended_attempts(self: Arc<Self>) {
+        let queues = [&self.ended_attempts, &self.heavy_ended_attempts];
+        join_all(queues.map(|queue| self.report_queue(queue))).await;
+    }
+
+    pub(super) fn ended_attempts_of(&self, lease: LeaseId) -> &EndedAttempts {
+        if self.is_lease_heavy(lease) {
+            &self.heavy_ended_attempts
+        } else {
+            &self.ended_attempts
+        }
+    }
+
+    async fn report_queue(self: &Arc<Self>, queue: &EndedAttempts) {
         loop {
-            self.ended_attempts.added.notified().await;
-            let withdrawn = std::mem::take(&mut *self.ended_attempts.withdrawn.lock());
-            for attempts in withdrawn.chunks(ATTEMPTS_PER_COMMAND) {
-                self.report_attempts(attempts, AttemptState::Withdrawn)
-                    .await;
-            }
-            let attempts = std::mem::take(&mut *self.ended_attempts.ended.lock());
-            for attempts in attempts.chunks(ATTEMPTS_PER_COMMAND) {
+            queue.added.notified().await;
+            let withdrawn = std::mem::take(&mut *queue.withdrawn.lock());
+            self.report_attempts(&withdrawn, AttemptState::Withdrawn)
+                .await;
+            let attempts = std::mem::take(&mut *queue.ended.lock());
+            for attempts in self.split_by_work(&attempts, |it| it.lease) {
                 self.report_attempts(attempts, AttemptState::Ended).await;
                 // The report has ended the attempts of waiting requests. An attempt that is still open has a grant.
                 let table = self.table();
@@ -82,7 +93,15 @@ impl Service {
         if !self.read(LockTable::rules).tracks_attempts() {
             return;
         }
-        let attempts = attempts.to_vec();
+        for attempts in self.split_by_work(attempts, |it| it.lease) {
+            if attempts.iter().any(|it| self.is_lease_heavy(it.lease)) {
+                self.throttles.changes.pause().await;
+            }
+            self.propose_report(attempts.to_vec(), state).await;
+        }
+    }
+
+    async fn propose_report(&self, attempts: Vec<Attempt>, state: AttemptState) {
         let command = Command::ReportAttempts { attempts, state };
         let deadline = Instant::now() + REPORT_TIMEOUT;
         // A retry is safe: applying this command twice has the same effect as applying it once.

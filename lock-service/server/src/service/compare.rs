@@ -65,24 +65,21 @@ impl<T> Decision<T> {
 
 impl SeenLock {
     pub fn read(table: &LockTable, name: &LockName) -> Self {
-        let view = table.lock(name, 1);
-        let is_unavailable = view.as_ref().is_some_and(|view| view.holders.is_empty())
-            && table.obstacle([(name, Mode::Exclusive)]).is_some();
-        let holder = view
-            .and_then(|view| view.holders.into_iter().next())
-            .map(|holder| Holder {
-                lease: holder.lease,
-                seen: SeenHolder {
-                    token: holder.token,
-                    deadline: holder.deadline,
-                },
-                remaining_ms: table.clock().ms_until(holder.deadline),
-                has_secret: holder.mode != Mode::Exclusive
-                    || table
-                        .lease(holder.lease)
-                        .is_none_or(|lease| lease.origin != Origin::Compared),
-                value: holder.value,
-            });
+        let holder = table.first_holder(name);
+        let is_unavailable = holder.is_none()
+            && table.obstacle([(name, Mode::Exclusive)]).is_some()
+            && table.lock(name, 1).is_some();
+        let holder = holder.map(|holder| Holder {
+            lease: holder.lease,
+            seen: SeenHolder {
+                token: holder.token,
+                deadline: holder.deadline,
+            },
+            remaining_ms: table.clock().ms_until(holder.deadline),
+            has_secret: holder.mode != Mode::Exclusive
+                || table.origin_of(holder.lease) != Some(Origin::Compared),
+            value: holder.value,
+        });
         Self {
             lock: name.clone(),
             holder,
@@ -159,6 +156,8 @@ impl Service {
                 locks: compared.collect(),
             };
             let command = proposal(since, command.into());
+            let principal = taker.principal.as_ref();
+            let _turn = self.wait_to_propose(&command, principal, deadline).await?;
             let _reserved = self.reserve_memory(&command, deadline).await?;
             let outcome = self.node.propose(&command, deadline).await?.response;
             match outcome.response {

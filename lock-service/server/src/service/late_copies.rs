@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lock_api::ErrorCode;
-use lock_model::{Command, EntryOutcome, LockTable, Refusal, Response};
+use lock_model::{Command, EntryOutcome, LockTable, Principal, Refusal, Response};
 
 use super::{Service, fail_if_refused};
 use crate::connections::presence::Presence;
@@ -52,11 +52,13 @@ impl Service {
     pub async fn propose_for(
         &self,
         client: &Presence,
+        principal: Option<&Principal>,
         deadline: Instant,
         mut make: impl FnMut(&LockTable) -> Result<Arc<Command>, Failure>,
     ) -> Result<EntryOutcome, Failure> {
         loop {
             let proposal = self.prepare(client, &mut make)?;
+            let _turn = self.wait_to_propose(&proposal, principal, deadline).await?;
             let outcome = self.commit(&proposal, deadline).await?;
             // This node has applied a refusal, so it has the state that caused it.
             if !is_outdated(&outcome) || Instant::now() >= deadline {

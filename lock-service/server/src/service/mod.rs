@@ -9,6 +9,7 @@ mod acquire;
 mod attempts;
 mod authenticate;
 mod compare;
+mod heavy;
 mod late_copies;
 mod lost_attempts;
 mod memory_limit;
@@ -39,6 +40,7 @@ use crate::http::problem::{Failure, refused};
 use crate::replica::machine::LockMachine;
 use crate::replica::waiters::Waiters;
 use crate::telemetry::traces::current_context;
+use crate::throttle::Throttles;
 
 /// How many backups a node can write at the same time. Each backup keeps a frozen state in memory.
 const MAX_BACKUPS: usize = 2;
@@ -62,6 +64,9 @@ pub struct Service {
     /// HTTP requests that wait on this node for their grant.
     pub waiters: Waiters,
     ended_attempts: EndedAttempts,
+    /// Those of leases with many locks. Their reports are slow, and must not delay the others.
+    heavy_ended_attempts: EndedAttempts,
+    pub throttles: Arc<Throttles>,
     pub events: EventBroadcaster,
     /// The time at which the last successful linearizable read began.
     confirmed_at: Mutex<Option<Instant>>,
@@ -82,12 +87,15 @@ impl Service {
         waiters: Waiters,
         events: EventBroadcaster,
         memory_limit: MemoryLimit,
+        throttles: Arc<Throttles>,
         stopping: CancellationToken,
     ) -> Self {
         Self {
             node,
             waiters,
             ended_attempts: EndedAttempts::default(),
+            heavy_ended_attempts: EndedAttempts::default(),
+            throttles,
             events,
             confirmed_at: Mutex::new(None),
             ticked_at: tokio::sync::Mutex::new(None),
@@ -255,7 +263,14 @@ pub mod tests {
         let events = EventBroadcaster::new(context.new_events, context.event_dates, "");
         let (node, stopping) = (Arc::new(node), CancellationToken::new());
         let (waiters, no_limit) = (context.waiters, MemoryLimit::new(0));
-        Arc::new(Service::new(node, waiters, events, no_limit, stopping))
+        Arc::new(Service::new(
+            node,
+            waiters,
+            events,
+            no_limit,
+            context.throttles,
+            stopping,
+        ))
     }
 
     /// Creates a lease that can exist without locks.

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::Service;
 use super::attempts::{REPORT_TIMEOUT, TIME_TO_RETURN};
+use super::heavy::CommandTurn;
 use crate::http::problem::Failure;
 
 /// What happens to a request whose attempt ends without a final answer.
@@ -59,9 +60,13 @@ impl OpenAttempt {
         &mut self,
         command: Arc<Command>,
         deadline: Instant,
+        turn: Option<CommandTurn>,
     ) -> Result<EntryOutcome, Failure> {
         let service = self.service.clone();
-        let proposal = Box::pin(async move { service.commit(&command, deadline).await });
+        let proposal = Box::pin(async move {
+            let _turn = turn;
+            service.commit(&command, deadline).await
+        });
         let outcome = self.proposal.insert(proposal).await;
         self.proposal = None;
         if let Ok(outcome) = &outcome
@@ -131,8 +136,8 @@ impl Drop for OpenAttempt {
             }
             let attempts = to_attempts(lease, request, positions);
             match ending {
-                Ending::AwaitRepeat => service.ended_attempts.add_ended(attempts),
-                Ending::Withdraw => service.ended_attempts.add_withdrawn(attempts),
+                Ending::AwaitRepeat => service.ended_attempts_of(lease).add_ended(attempts),
+                Ending::Withdraw => service.ended_attempts_of(lease).add_withdrawn(attempts),
                 Ending::Cancel(cancel) => cancel_request(&service, &cancel).await,
             }
         });

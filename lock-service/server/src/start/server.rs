@@ -320,6 +320,7 @@ impl Serving {
             waiters,
             events.clone(),
             memory_limit,
+            context.throttles,
             stop,
         ));
         background.spawn(events.run(node.clone()));

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use lock_api::{Consistency, ErrorCode};
-use lock_model::Owner;
+use lock_model::{LockTable, Owner};
 
 use super::admission::{all_commands, is_about_channels};
 use super::{Answer, Session, not_authenticated};
@@ -123,7 +123,11 @@ impl Session {
     pub(super) async fn scan(&self, caller: &Caller, cursor: &[u8], options: &[Vec<u8>]) -> Answer {
         let scan = Scan::parse(cursor, options)?;
         self.catch_up(self.deadline()).await?;
-        Ok(scan.run(&self.shared.service.table(), self.database, caller))
+        let (service, database, owned) = (&self.shared.service, self.database, caller.clone());
+        let run = move |table: &LockTable| scan.run(table, database, &owned);
+        Ok(service
+            .build_listing(caller.principal(), self.deadline(), run)
+            .await?)
     }
 
     /// Waits until this node has applied every change that was acknowledged before this call.

@@ -5,6 +5,7 @@ mod dead_clients;
 mod failover;
 mod failover_table;
 mod health;
+mod heavy_requests;
 mod jobs;
 mod late_copies;
 mod late_messages;

@@ -1,0 +1,100 @@
+//! Lets heavy commands and reads wait for their [turn](crate::throttle), and splits the commands that can be split.
+
+use std::time::{Duration, Instant};
+
+use lock_model::{Command, LeaseId, LockTable, Principal};
+use raft_core::simulated_host::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Service;
+use crate::http::problem::Failure;
+use crate::throttle::{MAX_WORK_AT_ONCE, is_heavy};
+
+/// If a command takes longer, the next one need not wait for it. Otherwise distant nodes would get little done.
+const MAX_TURN: Duration = Duration::from_millis(25);
+
+/// The turn of a command. It ends when this is dropped, or after [`MAX_TURN`].
+pub(super) type CommandTurn = AbortOnDropHandle<()>;
+
+impl Service {
+    /// Returns at once if the command is light. Keep the result until the command is applied.
+    pub(super) async fn wait_to_propose(
+        &self,
+        command: &Command,
+        principal: Option<&Principal>,
+        deadline: Instant,
+    ) -> Result<Option<CommandTurn>, Failure> {
+        let work = self.read(|table| table.work_of(command));
+        if !is_heavy(work) {
+            return Ok(None);
+        }
+        let throttle = self.throttles.of(command);
+        // The box keeps the futures of light requests small.
+        let turn = Box::pin(throttle.wait_for_turn(principal, work, deadline)).await?;
+        Ok(Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            sleep(MAX_TURN).await;
+            drop(turn);
+        }))))
+    }
+
+    /// Calls `build` with a copy of the lock table. If `work` is heavy, `build` runs on another thread, and for one
+    /// request at a time.
+    pub async fn build_response<R: Send + 'static>(
+        &self,
+        work: u64,
+        principal: Option<Principal>,
+        deadline: Instant,
+        build: impl FnOnce(&LockTable) -> R + Send + 'static,
+    ) -> Result<R, Failure> {
+        if !is_heavy(work) {
+            return Ok(build(&self.table()));
+        }
+        let throttles = self.throttles.clone();
+        let turn = throttles
+            .reads
+            .wait_for_turn(principal.as_ref(), work, deadline);
+        let (turn, table) = (turn.await?, self.table());
+        let built = spawn_blocking(move || {
+            let _turn = turn;
+            throttles.reads.measure(move || build(&table))
+        });
+        built.await.map_err(|error| Failure::internal(&error))
+    }
+
+    /// Like [`Self::build_response`], for a page or a search whose work is not known before.
+    pub async fn build_listing<R: Send + 'static>(
+        &self,
+        principal: Option<Principal>,
+        deadline: Instant,
+        build: impl FnOnce(&LockTable) -> R + Send + 'static,
+    ) -> Result<R, Failure> {
+        self.build_response(u64::MAX, principal, deadline, build)
+            .await
+    }
+
+    /// Splits what one command would name. A command ends the overdue leases that it names, however large they are.
+    pub(super) fn split_by_work<'a, T>(
+        &self,
+        items: &'a [T],
+        lease_of: impl Fn(&T) -> LeaseId,
+    ) -> Vec<&'a [T]> {
+        let (mut parts, mut start, mut sum) = (Vec::new(), 0, 0);
+        self.read(|table| {
+            for (index, item) in items.iter().enumerate() {
+                let work = table.work_of_lease(lease_of(item));
+                if sum > 0 && sum + work > MAX_WORK_AT_ONCE {
+                    parts.push(&items[start..index]);
+                    (start, sum) = (index, 0);
+                }
+                sum += work;
+            }
+        });
+        parts.extend((sum > 0).then(|| &items[start..]));
+        parts
+    }
+
+    pub(super) fn is_lease_heavy(&self, lease: LeaseId) -> bool {
+        is_heavy(self.read(|table| table.work_of_lease(lease)))
+    }
+}
