@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lock_api::{TokenHash, path};
 use lock_client::Client;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde_json::{Value, json};
 use tests::raw::{RawConnection, get, post};
 use tests::{Authority, Cluster, eventually, make_token, new_secret};
@@ -19,13 +20,15 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::heavy;
+
 /// The prefix of the locks that the other healthy clients acquire.
 pub const PREFIX: &str = "others/";
 /// A connection that the node has closed is opened again after this time.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// Connections that are opened at the same time.
-const OPENED_AT_ONCE: usize = 64;
-const WAIT_MS: u64 = 3_600_000;
+pub const OPENED_AT_ONCE: usize = 64;
+pub const WAIT_MS: u64 = 3_600_000;
 
 type Begun = Pin<Box<dyn Future<Output = JoinSet<()>>>>;
 
@@ -98,7 +101,32 @@ pub const ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "8 clients list 1,000 locks with 1,000 waiters each",
-        begin: |target| Box::pin(list_long_queues(target, 8)),
+        begin: |target| Box::pin(heavy::list_long_queues(target, 8)),
+        ..DEFAULTS
+    },
+    Attack {
+        name: "64 clients acquire and free 1,000 locks at once",
+        begin: |target| Box::pin(heavy::cycle_many_locks(target, 64)),
+        ..DEFAULTS
+    },
+    Attack {
+        name: "one release grants 1,000 locks to each of 500 readers, which then expire together",
+        begin: |target| Box::pin(heavy::grant_and_expire_together(target)),
+        ..DEFAULTS
+    },
+    Attack {
+        name: "64 clients renew 1,000 leases at once",
+        begin: |target| Box::pin(heavy::renew_many_leases(target, 64)),
+        ..DEFAULTS
+    },
+    Attack {
+        name: "64 clients run new jobs, each of which leaves a history",
+        begin: |target| Box::pin(heavy::create_histories(target, 64)),
+        ..DEFAULTS
+    },
+    Attack {
+        name: "12 clients list 100,000 jobs",
+        begin: |target| Box::pin(heavy::list_jobs(target, 12, 100_000)),
         ..DEFAULTS
     },
     Attack {
@@ -139,12 +167,12 @@ pub struct Target {
     /// The `authorization` header of the attackers.
     authorization: String,
     /// Divides the numbers of connections, watchers and waiters.
-    divisor: usize,
+    pub divisor: usize,
 }
 
 impl Target {
     /// Starts a cluster and waits until it grants locks.
-    pub async fn start(attack: &Attack, divisor: usize) -> (Cluster, Self) {
+    pub async fn start(attack: &Attack, divisor: usize, one_core: bool) -> (Cluster, Self) {
         let authority = Authority::create();
         let mut builder = Cluster::builder(3).unchecked().default_timeouts();
         if let Some(files) = attack.open_files {
@@ -172,7 +200,13 @@ impl Target {
             administrator = Some(token);
         }
         let mut cluster = builder.prepare();
+        // The nodes inherit the cores of this thread.
+        let (all_cores, mut first_core) = (sched_getaffinity(None).expect("cores"), CpuSet::new());
+        first_core.set(0);
+        let use_cores = |cores| sched_setaffinity(None, cores).expect("the cores may be used");
+        use_cores(if one_core { &first_core } else { &all_cores });
         cluster.restart_all();
+        use_cores(&all_cores);
         let endpoints = cluster.endpoints().into_iter();
         let scheme = if attack.https { "https" } else { "http" };
         let endpoints = endpoints.map(|endpoint| endpoint.replacen("http", scheme, 1));
@@ -202,7 +236,7 @@ impl Target {
     }
 
     /// Returns the address of a node. Consecutive numbers cycle through the nodes.
-    fn node(&self, number: usize) -> SocketAddr {
+    pub fn node(&self, number: usize) -> SocketAddr {
         self.nodes[number % self.nodes.len()]
     }
 }
@@ -286,31 +320,9 @@ async fn open_stream(node: SocketAddr, prefix: &str) -> io::Result<TcpStream> {
 }
 
 /// Builds an acquire request that is answered after 100 ms, and then stays in the queue.
-fn queue_up(body: &Value) -> Vec<u8> {
+pub fn queue_up(body: &Value) -> Vec<u8> {
     let headers = "content-type: application/json\r\npalisade-timeout-ms: 100\r\n";
     post(path::ACQUIRE, headers, body.to_string().as_bytes())
-}
-
-/// Queues 1,000 requests for the same 1,000 locks, and then lists these locks repeatedly.
-async fn list_long_queues(target: Target, clients: usize) -> JoinSet<()> {
-    const LOCKS: usize = 1_000;
-    const WAITERS: usize = 1_000;
-    let locks: Vec<_> = (0..LOCKS)
-        .map(|lock| json!({"name": format!("listed/{lock}")}))
-        .collect();
-    let mut queueing = JoinSet::new();
-    for client in 0..OPENED_AT_ONCE {
-        let (node, locks) = (target.node(client), locks.clone());
-        let requests = (client..=WAITERS / target.divisor).step_by(OPENED_AT_ONCE);
-        let body = move |_| json!({"locks": locks, "lease": new_secret(), "request_id": "r", "wait_ms": WAIT_MS, "ttl_ms": WAIT_MS});
-        queueing.spawn(async move { ask_all(node, requests.map(body)).await });
-    }
-    for queued in queueing.join_all().await {
-        queued.expect("an answer");
-    }
-    let list = get(&format!("{}?prefix=listed/", path::LOCKS), "");
-    let lister = |number| ask_forever(target.node(number), list.clone());
-    (0..clients).map(lister).collect()
 }
 
 /// Queues many requests for one lock, and repeats the requests.
@@ -384,7 +396,7 @@ async fn forge_tokens(target: Target, clients: usize) -> JoinSet<()> {
 
 /// Acquires a lock with each of many leases, and returns shortly before they expire together.
 async fn let_leases_expire(target: Target, count: usize) -> JoinSet<()> {
-    let expired = Instant::now() + Duration::from_secs(100);
+    let expired = Instant::now() + Duration::from_secs(40);
     let mut taking = JoinSet::new();
     for client in 0..OPENED_AT_ONCE {
         let node = target.node(client);
@@ -405,7 +417,7 @@ async fn let_leases_expire(target: Target, count: usize) -> JoinSet<()> {
 }
 
 /// Repeats a request as fast as it is answered.
-async fn ask_forever(node: SocketAddr, request: Vec<u8>) {
+pub async fn ask_forever(node: SocketAddr, request: Vec<u8>) {
     loop {
         if let Ok(mut connection) = RawConnection::open(node).await {
             while connection.call(&request).await.is_ok() {}

@@ -11,6 +11,7 @@
 
 mod attacks;
 mod healthy;
+mod heavy;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,7 +33,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Attacks clusters of Palisade on this machine, with a healthy client beside each attack
 #[derive(Parser)]
 struct Arguments {
-    /// How long to measure before each attack, and how long an attack lasts once it has begun
+    /// How long an attack lasts once it has begun. A third of this is measured before it
     #[arg(long, default_value_t = 15)]
     seconds: u64,
 
@@ -43,6 +44,10 @@ struct Arguments {
     /// Divide the numbers of connections, watchers and waiters by this, for slow machines
     #[arg(long, default_value_t = 1)]
     divide_by: usize,
+
+    /// Run all three nodes on the same core
+    #[arg(long)]
+    one_core: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -79,7 +84,7 @@ struct Row {
 
 async fn run(attack: &Attack, arguments: &Arguments) -> Row {
     let duration = Duration::from_secs(arguments.seconds);
-    let (cluster, target) = Target::start(attack, arguments.divide_by).await;
+    let (cluster, target) = Target::start(attack, arguments.divide_by, arguments.one_core).await;
     let first_term = term(&target.client).await;
     let healthy = Healthy::start(&target.client, attack.others).await;
     let used = || -> Duration {
@@ -90,7 +95,7 @@ async fn run(attack: &Attack, arguments: &Arguments) -> Row {
             .sum()
     };
     let used_at_start = used();
-    sleep(duration).await;
+    sleep(duration / 3).await;
     let before = healthy.take();
     let used_before = used() - used_at_start;
 
