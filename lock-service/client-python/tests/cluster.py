@@ -109,8 +109,9 @@ class Cluster:
         apart: bool = False,
         real_time: bool = False,
         link: Callable[[str], str] | None = None,
+        parent: Path | None = None,
     ) -> None:
-        self.folder = Path(tempfile.mkdtemp(prefix="palisade-python-"))
+        self.folder = Path(tempfile.mkdtemp(prefix="palisade-python-", dir=parent))
         ports = free_ports(3) * nodes if hosts else free_ports(3 * nodes)
         self.hosts = list(hosts) or [f"10.9.0.{node + 1}" if apart else "127.0.0.1" for node in range(nodes)]
         self.redis_ports = ports[2::3]

@@ -12,7 +12,7 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -25,6 +25,8 @@ from users import measure_cycles, measure_failovers, measure_hand_offs
 TEMPLATE = Path(__file__).with_name("page.md")
 # Failovers come last, because they disturb the clusters.
 PARTS = ("server", "cycles", "hand-offs", "failovers")
+# The text for each placeholder of the page.
+Figures = dict[str, str]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -50,23 +52,35 @@ def main() -> None:
     # The user's own settings must not lead a client to another cluster.
     for name in [name for name in os.environ if name.startswith(("PALISADE_", "ETCD", "PG"))]:
         del os.environ[name]
-    with contextlib.ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="palisade-peers-")))
-        programs, clients = arguments.programs.resolve(), dict(text.split("=", 1) for text in arguments.clients)
-        systems = Systems(stack, folder, programs, clients, arguments.rounds, arguments.seconds)
-        figures = {} if arguments.only else describe_machine(programs, folder)
-        measurements: list[Callable[[Systems], dict[str, str]]] = [
-            partial(measure_server, beside=arguments.beside),
-            measure_cycles,
-            measure_hand_offs,
-            measure_failovers,
-        ]
-        for part, measure in zip(PARTS, measurements, strict=True):
-            if part in (arguments.only or PARTS):
-                print(f"{part}:", flush=True)
-                figures |= measure(systems)
+    programs, clients = arguments.programs.resolve(), dict(text.split("=", 1) for text in arguments.clients)
+    measurements: dict[str, Callable[[Systems], Figures]] = {
+        "server": partial(measure_server, beside=arguments.beside),
+        "cycles": measure_cycles,
+        "hand-offs": measure_hand_offs,
+        "failovers": measure_failovers,
+    }
+
+    def measure(folder: Path, parent: Path, parts: Sequence[str]) -> Figures:
+        figures: Figures = {}
+        with contextlib.ExitStack() as stack:
+            systems = Systems(stack, folder, parent, programs, clients, arguments.rounds, arguments.seconds)
+            for part in parts:
+                if part in (arguments.only or PARTS):
+                    print(f"{part}, with the data in {parent}:", flush=True)
+                    figures |= measurements[part](systems)
+        return figures
+
+    with tempfile.TemporaryDirectory(prefix="palisade-peers-") as name:
+        folder = Path(name)
+        machine = {} if arguments.only else describe_machine(programs, folder)
+        on_disk = measure(folder, folder.parent, PARTS)
+        in_memory = measure(folder, Path("/dev/shm"), ("server", "cycles"))
     if not arguments.only:
-        page = TEMPLATE.read_text().format(**figures, rounds=arguments.rounds, seconds=arguments.seconds)
+        # The last column of these tables is the ratio. Add the one without a disk.
+        for table in ("server_rows", "cycle_rows"):
+            pairs = zip(on_disk[table].splitlines(), in_memory[table].splitlines(), strict=True)
+            on_disk[table] = "\n".join(f"{row} {other.split(' | ')[-1]}" for row, other in pairs)
+        page = TEMPLATE.read_text().format(**machine, **on_disk, rounds=arguments.rounds, seconds=arguments.seconds)
         arguments.page.write_text(page)
 
 

@@ -22,10 +22,10 @@ AS_OWNER = ["setpriv", "--pdeathsig=QUIT", *(["--reuid=postgres", "--regid=postg
 
 
 @contextlib.contextmanager
-def table_of_leases() -> Iterator[str]:
+def table_of_leases(parent: Path) -> Iterator[str]:
     """Yields the URL of the primary."""
     with contextlib.ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="palisade-postgres-")))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="palisade-postgres-", dir=parent)))
         if IS_ROOT:
             shutil.chown(folder, "postgres")
         ports = free_ports(3)

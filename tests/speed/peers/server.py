@@ -76,7 +76,7 @@ def measure_server(systems: Systems, beside: Path | None) -> dict[str, str]:
 def compare(ours: list[Sample], theirs: list[Sample]) -> list[str]:
     rates = [[it.per_second for it in samples] for samples in (ours, theirs)]
     p99s = [f"{median(it.p99_ms for it in samples)} ms" for samples in (ours, theirs)]
-    return [*(f"{median(it, 3)}/s" for it in rates), ratio(*rates), *p99s]
+    return [*(f"{median(it, 3)}/s" for it in rates), " and ".join(p99s), ratio(*rates)]
 
 
 def run_bench(programs: Path, cluster: Cluster, place: str, clients: int, seconds: float) -> Sample:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,6 +25,8 @@ class Systems:
 
     stack: contextlib.ExitStack
     folder: Path
+    # The servers make their data folders in this one.
+    parent: Path
     programs: Path
     # The command of the program for each of Palisade's clients.
     clients: dict[str, str]
@@ -32,7 +35,8 @@ class Systems:
 
     def start_palisade(self, programs: Path) -> Cluster:
         # A paused node would not notice that its input has ended.
-        cluster = Cluster(real_time=True, program=["setpriv", "--pdeathsig=KILL", programs / "palisaded"])
+        program: list[str | Path] = ["setpriv", "--pdeathsig=KILL", programs / "palisaded"]
+        cluster = Cluster(real_time=True, program=program, parent=self.parent)
         return self.stack.enter_context(contextlib.closing(cluster))
 
     @functools.cached_property
@@ -41,11 +45,12 @@ class Systems:
 
     @functools.cached_property
     def etcd(self) -> EtcdCluster:
-        return self.stack.enter_context(contextlib.closing(EtcdCluster(self.folder)))
+        data = self.stack.enter_context(tempfile.TemporaryDirectory(prefix="palisade-etcd-", dir=self.parent))
+        return self.stack.enter_context(contextlib.closing(EtcdCluster(Path(data))))
 
     @functools.cached_property
     def postgres(self) -> str:
-        return self.stack.enter_context(table_of_leases())
+        return self.stack.enter_context(table_of_leases(self.parent))
 
     @functools.cached_property
     def etcd_client(self) -> str:
