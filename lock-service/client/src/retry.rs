@@ -535,6 +535,11 @@ impl<'a> Call<'a> {
             began = self.transport.nodes.lock().served_at.clamp(began, latest);
         }
         let mut end = began + self.delayed + self.wait() + self.timeout;
+        // The next renewal would begin with short attempts again. So if a silent node has used up a part of each call,
+        // no attempt would ever be long enough.
+        if self.effect == Effect::Renewal && self.slow_answers >= SLOW_ANSWERS {
+            end = end + SLOW_ATTEMPT;
+        }
         // Until a node has answered, the wait in the queue does not extend the deadline.
         if !self.contacted {
             let may_be_busy = self.waits() && self.uncertain_since.is_some();

@@ -229,7 +229,7 @@ async fn renewal_of_large_leases_takes_several_entries() {
     let renewed = served.post(path::RENEW, &json!({"leases": leases})).await;
     assert_eq!(index() - before, 3);
     for (number, held) in held.iter().enumerate() {
-        assert_eq!(renewed["leases"][number]["holds"], held["locks"]);
+        assert_eq!(renewed["leases"][number]["renewal"]["holds"], held["locks"]);
     }
     served.service.node().stop().await.unwrap();
 }
