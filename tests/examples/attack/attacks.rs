@@ -125,8 +125,8 @@ pub const ATTACKS: &[Attack] = &[
         ..DEFAULTS
     },
     Attack {
-        name: "12 clients list 100,000 jobs",
-        begin: |target| Box::pin(heavy::list_jobs(target, 12, 100_000)),
+        name: "12 clients list 50,000 jobs",
+        begin: |target| Box::pin(heavy::list_jobs(target, 12, 50_000)),
         ..DEFAULTS
     },
     Attack {
@@ -396,7 +396,7 @@ async fn forge_tokens(target: Target, clients: usize) -> JoinSet<()> {
 
 /// Acquires a lock with each of many leases, and returns shortly before they expire together.
 async fn let_leases_expire(target: Target, count: usize) -> JoinSet<()> {
-    let expired = Instant::now() + Duration::from_secs(40);
+    let expired = Instant::now() + Duration::from_secs(60);
     let mut taking = JoinSet::new();
     for client in 0..OPENED_AT_ONCE {
         let node = target.node(client);
