@@ -373,12 +373,11 @@ impl<'a> Call<'a> {
     /// answered. For `accepted`, see [`Call::next_answer`]. For `belongs`, see [`Call::decode`].
     pub(crate) async fn finish<T: ResponseBody>(
         mut self,
-        attempt_timeout: Duration,
+        limit: AttemptLimit,
         accepted: &[u16],
         belongs: impl Fn(&T) -> bool,
     ) -> Result<(T, BootTime), Error> {
         loop {
-            let limit = AttemptLimit::for_quick_call(attempt_timeout);
             let answer = self.next_answer(limit, accepted).await?;
             if let Some(body) = self.decode(&answer, &belongs).await? {
                 return Ok((body, answer.sent));
@@ -535,11 +534,6 @@ impl<'a> Call<'a> {
             began = self.transport.nodes.lock().served_at.clamp(began, latest);
         }
         let mut end = began + self.delayed + self.wait() + self.timeout;
-        // The next renewal would begin with short attempts again. So if a silent node has used up a part of each call,
-        // no attempt would ever be long enough.
-        if self.effect == Effect::Renewal && self.slow_answers >= SLOW_ANSWERS {
-            end = end + SLOW_ATTEMPT;
-        }
         // Until a node has answered, the wait in the queue does not extend the deadline.
         if !self.contacted {
             let may_be_busy = self.waits() && self.uncertain_since.is_some();

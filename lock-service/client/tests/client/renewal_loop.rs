@@ -74,6 +74,32 @@ async fn abandoned_lock_is_left_out_of_later_renewals() {
     assert!(!requests.is_empty() && requests.iter().all(|it| count_leases(it) == 2));
 }
 
+#[tokio::test(start_paused = true)]
+async fn attempts_of_a_renewal_grow_until_the_lock_is_lost() {
+    let server = cluster(|_| Reaction::Hang);
+    let guards = take(&client(&[&server]), 1).await;
+    let loss = guards[0].lost().await.to_string();
+    assert!(loss.contains(&server.endpoint), "{loss}");
+    let requests = server.requests("/v1/renew");
+    let seconds = |pair: &[Request]| (pair[1].at - pair[0].at).as_secs();
+    let attempts: Vec<_> = requests.windows(2).map(seconds).collect();
+    assert_eq!(attempts, [1, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_is_retried_only_while_one_of_its_locks_is_held() {
+    let server = cluster(|_| problem("no_leader"));
+    let mut guards = take(&client(&[&server]), 2).await;
+    sleep(TTL / 3).await;
+    for is_retried in [true, false] {
+        sleep(Duration::from_millis(10)).await;
+        guards.pop().unwrap().abandon();
+        let before = server.requests("/v1/renew").len();
+        sleep(TTL / 5).await;
+        assert_eq!(server.requests("/v1/renew").len() > before, is_retried);
+    }
+}
+
 #[test]
 fn client_renews_after_the_runtime_of_an_earlier_lock_has_ended() {
     let start = || -> Runtime { Builder::new_current_thread().enable_all().build().unwrap() };
