@@ -366,6 +366,11 @@ impl Auth {
         (tokens.has_lock_table || tokens.are_required()).then(|| tokens.are_required())
     }
 
+    /// Without the lock table, this node knows only the access tokens of its file.
+    pub fn has_lock_table(&self) -> bool {
+        self.tokens.borrow().has_lock_table
+    }
+
     /// Waits until [`Self::requires_token`] knows its answer.
     pub async fn wait_until_known(&self) {
         let mut tokens = self.tokens.subscribe();

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::{App, Shared};
 use crate::auth::{Caller, Rejection, Role};
 use crate::connections::client_connections::Activity;
-use crate::http::problem::{Failure, refused, unavailable};
+use crate::http::problem::{Failure, refused};
 use crate::service::invalid_token;
 
 impl Shared {
@@ -23,26 +23,22 @@ impl Shared {
         if let Some(caller) = self.auth.caller(token) {
             return Ok(caller);
         }
-        let found = match (self.auth.requires_token(), token, self.service.get()) {
+        match (self.auth.requires_token(), token, self.service.get()) {
             (Some(true), None, _) => return Err(no_token()),
             // There is no lock table yet. The handlers reject all requests that need the table.
             (None, _, None) => return Ok(Caller::Anyone),
-            // This node may not have received the access token yet, or not even the lock table.
-            _ => {
-                self.service()?
-                    .authenticate(&self.auth, token.unwrap_or_default())
-                    .await
-            }
-        };
-        match found {
-            Err(Failure(problem)) if problem.code == ErrorCode::Unauthenticated => {
-                match self.auth.requires_token() {
-                    Some(_) => Err(token.map_or_else(no_token, |_| Failure(problem))),
-                    None => Err(unavailable(
-                        ErrorCode::NoLeader,
-                        "this node has not received the lock table yet; retry in a moment, or ask another node",
-                    )),
-                }
+            _ => {}
+        }
+        // This node may not have received the access token yet, or not even the lock table.
+        let service = self.service()?;
+        match service
+            .authenticate(&self.auth, token.unwrap_or_default())
+            .await
+        {
+            Err(Failure(problem))
+                if problem.code == ErrorCode::Unauthenticated && token.is_none() =>
+            {
+                Err(no_token())
             }
             found => found,
         }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use lock_api::{
     AcquireRequest, GrantedResponse, JSON_CONTENT_TYPE, LockName, LockValue, TIMEOUT_HEADER,
+    TokenHash,
 };
 use lock_model::{ClusterId, Command, ModelVersion, Token};
 use serde_json::{Value, json};
@@ -32,6 +33,10 @@ async fn serve_with(folder: &Path, model_version: ModelVersion) -> Served {
     let service = cluster(folder, model_version).await;
     let auth = Arc::<Auth>::default();
     service.read(|table| auth.update_from(table));
+    serve_with_auth(service, auth)
+}
+
+fn serve_with_auth(service: Arc<Service>, auth: Arc<Auth>) -> Served {
     let app = Shared::new(Exposition::new().unwrap().0, auth, NodeDetails::default());
     let app = Arc::new(app);
     app.serve(service.clone());
@@ -361,5 +366,22 @@ async fn acquire_without_ids_is_cancelled_under_model_version_7() {
         () = wait_until_queued(1) => {}
     }
     wait_until_queued(0).await;
+    served.service.node().stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn first_administrator_is_told_to_retry_until_the_lock_table_exists() {
+    let folder = tempfile::tempdir().unwrap();
+    let service = cluster(folder.path(), ModelVersion::LATEST).await;
+    let auth = Arc::new(Auth::open(None, Some(TokenHash::of("first"))).unwrap());
+    let served = serve_with_auth(service, auth.clone());
+    let ask = async |token: &str| {
+        let request = Request::get(path::SETTINGS).header(AUTHORIZATION, format!("Bearer {token}"));
+        served.exchange(request.body(Body::empty()).unwrap()).await
+    };
+    assert_eq!(ask("first").await.1["code"], "no_leader");
+    served.service.read(|table| auth.update_from(table));
+    assert_eq!(ask("first").await.0, 200);
+    assert_eq!(ask("other").await.1["code"], "unauthenticated");
     served.service.node().stop().await.unwrap();
 }

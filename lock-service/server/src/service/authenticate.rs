@@ -41,6 +41,13 @@ impl Service {
         let mut verified = auth.verify(token, false).await;
         if verified.is_err() {
             self.catch_up_before_refusing().await?;
+            // A new cluster serves reads a moment before its first leader has created the lock table.
+            if !auth.has_lock_table() {
+                return Err(unavailable(
+                    ErrorCode::NoLeader,
+                    "this node has not received the lock table yet; retry in a moment, or ask another node",
+                ));
+            }
             if let Some(caller) = auth.caller(Some(token)) {
                 return Ok(caller);
             }
