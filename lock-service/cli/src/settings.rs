@@ -11,6 +11,13 @@ use crate::output::{Output, time};
 
 /// A setting whose name has this suffix is a duration in milliseconds.
 const MILLISECONDS: &str = "_ms";
+/// These are shown last, under their own heading.
+const RARE: [&str; 4] = [
+    "decided_max",
+    "expiry_cap",
+    "tombstone_ttl_ms",
+    "tombstones_max",
+];
 
 pub(crate) async fn run(client: &Client, changes: &[String], output: Output) -> Outcome {
     let settings = if changes.is_empty() {
@@ -22,7 +29,12 @@ pub(crate) async fn run(client: &Client, changes: &[String], output: Output) -> 
     let shown = serde_json::to_value(&settings.settings).unwrap_or_default();
     output.show(&settings, |_| {
         let fields = shown.as_object().into_iter().flatten();
-        output.table("SETTING  VALUE  ", fields.map(row))
+        let (rare, usual): (Vec<_>, Vec<_>) = fields
+            .map(row)
+            .partition(|[name, ..]| RARE.contains(&name.as_str()));
+        output.table("SETTING  VALUE  ", usual)
+            + "\n"
+            + &output.table("RARELY NEEDED  VALUE  ", rare)
     })
 }
 

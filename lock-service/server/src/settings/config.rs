@@ -21,6 +21,8 @@ use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
 /// An idle node needs about this much.
 const MIN_MEMORY_BYTES: u64 = 64 << 20;
+/// The last heading of the help.
+const RARE: &str = "Rarely needed";
 
 /// Flags of `palisaded serve`. The same names, with underscores, are keys of the TOML file.
 #[derive(Args, Clone, Debug, Default)]
@@ -171,33 +173,6 @@ pub struct ServeArgs {
     )]
     pub insecure: Option<bool>,
 
-    /// Take a snapshot after this many log entries [default: 50000]
-    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_ENTRIES", value_name = "N", value_parser = values::whole_number::<u64>)]
-    pub snapshot_after_entries: Option<u64>,
-
-    /// Also take a snapshot after this many bytes of log entries [default: 268435456]
-    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_BYTES", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
-    pub snapshot_after_bytes: Option<u64>,
-
-    /// On fast machines, a leader that hangs is replaced after three to four times this value. The nodes wait longer by
-    /// themselves while disks or networks are slow. Increase the value only if `palisade status` says so, and lower it
-    /// again afterwards. Allowed values are 50 to 60000. Use the same value on every node [default: 200]
-    #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", value_name = "MS", value_parser = values::whole_number::<u64>)]
-    pub election_timeout_ms: Option<u64>,
-
-    /// Number of log entries that the node keeps although a snapshot already contains them [default: 10000]
-    #[arg(long, env = "PALISADE_KEEP_ENTRIES", value_name = "N", value_parser = values::whole_number::<u64>)]
-    pub keep_entries: Option<u64>,
-
-    /// Maximum number of write requests in progress on this node. Further requests fail with 503 `overloaded`. Acquires
-    /// may use only 75% of this limit, so that renewals and releases still work under overload [default: 4096]
-    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_PROPOSALS", value_name = "N", value_parser = values::whole_number::<usize>)]
-    pub max_in_flight_proposals: Option<usize>,
-
-    /// Maximum total size of the encoded write requests in progress, in bytes [default: 16777216]
-    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_BYTES", value_name = "BYTES", value_parser = values::whole_number::<usize>)]
-    pub max_in_flight_bytes: Option<usize>,
-
     /// Minimum free disk space, in bytes. A leader with less space hands over to a voter that has enough. If there is
     /// no such voter, the leader rejects requests for new locks. 0 disables the check [default: 268435456]
     #[arg(long, env = "PALISADE_FREE_SPACE_FLOOR", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
@@ -221,6 +196,33 @@ pub struct ServeArgs {
     /// `traceparent` header. If a request has this header, the header decides [default: 1]
     #[arg(long, env = "PALISADE_TRACE_RATIO", value_name = "RATIO", value_parser = values::ratio)]
     pub trace_ratio: Option<f64>,
+
+    /// On fast machines, a leader that hangs is replaced after three to four times this value. The nodes wait longer by
+    /// themselves while disks or networks are slow. Increase the value only if `palisade status` says so, and lower it
+    /// again afterwards. Allowed values are 50 to 60000. Use the same value on every node [default: 200]
+    #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", help_heading = RARE, value_name = "MS", value_parser = values::whole_number::<u64>)]
+    pub election_timeout_ms: Option<u64>,
+
+    /// Take a snapshot after this many log entries [default: 50000]
+    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_ENTRIES", help_heading = RARE, value_name = "N", value_parser = values::whole_number::<u64>)]
+    pub snapshot_after_entries: Option<u64>,
+
+    /// Also take a snapshot after this many bytes of log entries [default: 268435456]
+    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_BYTES", help_heading = RARE, value_name = "BYTES", value_parser = values::whole_number::<u64>)]
+    pub snapshot_after_bytes: Option<u64>,
+
+    /// Number of log entries that the node keeps although a snapshot already contains them [default: 10000]
+    #[arg(long, env = "PALISADE_KEEP_ENTRIES", help_heading = RARE, value_name = "N", value_parser = values::whole_number::<u64>)]
+    pub keep_entries: Option<u64>,
+
+    /// Maximum number of write requests in progress on this node. Further requests fail with 503 `overloaded`. Acquires
+    /// may use only 75% of this limit, so that renewals and releases still work under overload [default: 4096]
+    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_PROPOSALS", help_heading = RARE, value_name = "N", value_parser = values::whole_number::<usize>)]
+    pub max_in_flight_proposals: Option<usize>,
+
+    /// Maximum total size of the encoded write requests in progress, in bytes [default: 16777216]
+    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_BYTES", help_heading = RARE, value_name = "BYTES", value_parser = values::whole_number::<usize>)]
+    pub max_in_flight_bytes: Option<usize>,
 
     /// Check the lock table's invariants after every entry, and stop if one is broken (slow; for tests)
     #[arg(
@@ -726,13 +728,14 @@ mod tests {
         }
     }
 
-    /// The settings in `palisaded serve --help`, as a table. References to flags become names of settings.
-    fn settings_table() -> String {
+    /// The settings under a heading of `palisaded serve --help`, as a table. Flags become names of settings.
+    fn settings_table(heading: Option<&str>) -> String {
         let command = ServeArgs::augment_args(clap::Command::new("palisaded"));
         let is_setting = |arg: &&clap::Arg| {
             !arg.is_hide_set() && arg.get_env().is_some() && arg.get_id() != "config"
         };
         let settings = command.get_arguments().filter(is_setting);
+        let settings = settings.filter(|arg| arg.get_help_heading() == heading);
         let rows = settings.map(|arg| {
             let name = arg.get_id().as_str();
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
@@ -759,11 +762,14 @@ mod tests {
     #[test]
     fn handbook_lists_all_settings_as_help_does() {
         let page = include_str!("../../../../docs/reference/configuration.md");
-        let table = settings_table();
-        assert!(
-            page.contains(&table),
-            "docs/reference/configuration.md must have this table:\n{table}"
-        );
+        let (usual, rare) = page.split_once(&format!("\n## {RARE}\n")).unwrap();
+        for (part, heading) in [(usual, None), (rare, Some(RARE))] {
+            let table = settings_table(heading);
+            assert!(
+                part.contains(&table),
+                "docs/reference/configuration.md must have this table:\n{table}"
+            );
+        }
     }
 
     #[test]
