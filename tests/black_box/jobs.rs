@@ -194,7 +194,7 @@ async fn history_says_why_an_attempt_has_no_result() {
 }
 
 #[tokio::test]
-async fn quiet_hides_no_wait_in_vain() {
+async fn quiet_does_not_hide_a_timeout() {
     let cluster = Cluster::pooled().await;
     print(&cluster, "acquire job", 0).await;
     for (options, is_silent) in [

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn describe_names_missed_states_and_does_not_count() {
+    fn missed_states_are_listed_but_do_not_affect_the_verdict() {
         let check = describe(&BTreeMap::from([("a".to_owned(), 3), ("b".to_owned(), 0)]));
         assert_eq!(check.explanation, "1 of 2 reached: 3 a; never b");
         assert_eq!((check.verdict, check.counts), (RunVerdict::Unknown, false));

@@ -72,7 +72,7 @@ class Attempt:
         if self.content is not None:
             self.headers["content-type"] = "application/json"
         if self.is_long:
-            # On a connection that died while it was idle, a long request would wait in vain.
+            # On a connection that died while it was idle, a long request would get no answer.
             self.headers["connection"] = "close"
         # What the response says about the leader: `self`, the id of another node, or nothing.
         self.leader: str | None = None

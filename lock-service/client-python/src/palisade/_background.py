@@ -36,7 +36,7 @@ _warning_slots = deque(range(100))
 unfinished: set[object] = set()
 # The threads that `start` has started. The value says whether the thread will take long.
 _threads: dict[int, Callable[[], object]] = {}
-# The threads for which a fork has waited in vain.
+# The threads that did not end while a fork waited.
 _overdue: set[int] = set()
 # The ids that the operating system had for the threads that have ended last.
 _ended: deque[int] = deque(maxlen=16)

@@ -17,7 +17,7 @@ impl LockTable {
 
     /// Whether the lease holds a lock with each of these fencing tokens, and can never get one of them again. A lease that
     /// joins a shared lock again can get the same fencing token.
-    pub fn names_holds_for_ever(&self, id: LeaseId, tokens: &[Token]) -> bool {
+    pub fn is_release_safe_to_replay(&self, id: LeaseId, tokens: &[Token]) -> bool {
         let holds = self.holds_with(id, tokens);
         holds.filter(|hold| hold.mode != Mode::Shared).count() == tokens.len()
     }
@@ -90,7 +90,7 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// Records what a command has changed. A change that was already in effect counts too: it is the newest wish.
+    /// Records what a command has changed. A write that changes nothing still counts as the latest write.
     pub(super) fn record_changes(&mut self, command: &Command, response: &Response) {
         let rules = self.table.rules();
         match (command, response) {

@@ -19,11 +19,11 @@ pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
     matches!(outcome.response, Response::Refused(Refusal::Outdated))
 }
 
-/// Whether the command only gives up a request or hold that it names for all time. A client need not wait for that.
-fn is_safe_at_any_time(command: &Command, table: &LockTable) -> bool {
+/// Whether the command can end only its own request or hold, however late it arrives. Its client may then be gone.
+fn is_safe_to_replay(command: &Command, table: &LockTable) -> bool {
     match command {
         Command::Cancel { .. } | Command::CancelFor { .. } | Command::Finish { .. } => true,
-        Command::Release { lease, tokens } => table.names_holds_for_ever(*lease, tokens),
+        Command::Release { lease, tokens } => table.is_release_safe_to_replay(*lease, tokens),
         _ => false,
     }
 }
@@ -37,7 +37,7 @@ impl Service {
     ) -> Result<Arc<Command>, Failure> {
         let (command, since, is_safe) = self.read(|table| {
             let command = make(table)?;
-            let is_safe = is_safe_at_any_time(&command, table);
+            let is_safe = is_safe_to_replay(&command, table);
             Ok::<_, Failure>((command, table.moment(), is_safe))
         })?;
         if !is_safe && !client.is_there() {
