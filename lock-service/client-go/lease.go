@@ -221,7 +221,7 @@ func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(erro
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	// Count only from the grant's own reply. The renewals during the wait may have reached another lease with the same
-	// secret: a late copy of the request creates one, after the lease that got the grant has expired.
+	// secret: a delayed duplicate request creates one, after the lease that got the grant has expired.
 	l.granted = tokensOf(grant.Locks)
 	l.leaveRenewal()
 	l.confirm(grant)

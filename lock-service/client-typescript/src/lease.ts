@@ -147,7 +147,7 @@ export class Lease {
   /** Marks the locks as held. `grant` is the reply to a request that was sent at `sent`. Throws if it may have ended. */
   async hold(sent: number, grant: Json): Promise<void> {
     // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the same
-    // secret: a late copy of the request creates one, after the lease that got the grant has expired.
+    // secret: a delayed duplicate request creates one, after the lease that got the grant has expired.
     this.granted = tokensOf(grant["locks"]);
     this.renewal?.leave(this);
     this.confirm(sent, grant);

@@ -394,7 +394,7 @@ impl LockGuard {
     fn begin_release(&self) -> impl Future<Output = Result<ReleaseResponse, Error>> + use<> {
         let (client, lease) = self.keep_alive.clean_up_client();
         let (tokens, request_id) = (self.tokens.clone(), self.request_id);
-        // A session can get a shared lock again with the same fencing token, and a late copy of a release would end that
+        // A session can get a shared lock again with the same fencing token, and a delayed release would end that
         // grant. A cancel names the request, so it can end only this grant.
         let tokens_can_repeat =
             !self.owns_lease && self.holds.iter().any(|hold| hold.mode == LockMode::Shared);

@@ -243,7 +243,7 @@ class Lease:
     def record_grant(self, sent: float, reply: Json) -> Ticket | None:
         """Returns a ticket if the reply may be old, so that only a renewal shows whether the locks are still held."""
         # Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
-        # same secret: a late copy of the request creates one, after the lease that got the grant has expired.
+        # same secret: a delayed duplicate request creates one, after the lease that got the grant has expired.
         self._position, self._granted = position_of(reply), _tokens(reply["locks"])
         self.attempt, self.previous_attempt = reply.get("attempt"), reply.get("previous_attempt")
         self.deadline, renew_at = self._times(sent, reply)

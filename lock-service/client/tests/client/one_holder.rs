@@ -192,7 +192,7 @@ async fn release_of_a_sessions_shared_lock_names_the_request() {
     let (_, session) = open(&server, 180_000).await;
     let guard = session.lock("a").shared().acquire().await.unwrap();
     guard.release().await.unwrap();
-    // A late copy of a release would also end the session's next grant, which has the same fencing token.
+    // A delayed duplicate of a release would also end the session's next grant, which has the same fencing token.
     assert!(server.requests("/v1/release").is_empty());
     assert_eq!(
         server.requests("/v1/cancel")[0].body["request_id"],

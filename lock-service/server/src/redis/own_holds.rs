@@ -1,5 +1,5 @@
 //! The holds that one connection has acquired or extended. While such a hold is unchanged, the client may release it and
-//! close the connection without waiting for the reply. This is the Redis port's exception from the rule for late copies.
+//! close the connection without waiting for the reply. This is an exception from the rule for delayed requests.
 
 use std::collections::VecDeque;
 

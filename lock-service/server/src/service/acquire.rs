@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::{Instrument, info_span};
 
-use super::late_copies::is_outdated;
+use super::delayed_requests::is_outdated;
 use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, fail_if_refused, ttl_warning, unexpected};
 use crate::cluster_clock::unix_ms;

@@ -107,7 +107,7 @@ impl Service {
     /// Calls `decide` with the locks that `see` reads, and makes the changes that `decide` returns, one for each lock.
     /// If another client changes a lock first, both are called again. The answer is linearizable.
     ///
-    /// `decide` must find its client still there: see `late_copies`.
+    /// `decide` must find its client still there: see `delayed_requests`.
     pub async fn change_locks<Seen: AsRef<[SeenLock]>, T>(
         &self,
         see: impl Fn(&LockTable) -> Seen,

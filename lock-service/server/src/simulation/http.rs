@@ -27,7 +27,7 @@ pub const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
 
 /// Whether a node can still take the unanswered request of this connection for that of a client that is there. This is
-/// the case that the guarantee about late copies leaves out.
+/// the case that the guarantee about delayed requests leaves out.
 pub fn may_run_late(connection: &SocketState) -> bool {
     let looks_open = connection.is_open_at_peer() || connection.age() < HALF_CLOSE_TIME;
     looks_open && !connection.has_lost_data()
@@ -170,7 +170,7 @@ impl HttpClient {
         }
     }
 
-    /// Like [`Self::send_until_answered`], but no copy of the request can take effect after the answer. After packet
+    /// Like [`Self::send_until_answered`], but no duplicate request can take effect after the answer. After packet
     /// loss, it goes on at once, and relies on the reset.
     pub async fn send_in_order(&mut self, path: &str, body: &Value) -> Response {
         loop {

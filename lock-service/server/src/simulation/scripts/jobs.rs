@@ -118,8 +118,8 @@ fn late_forget_deletes_no_later_success() {
         sleep(seconds(1)).await;
         let held_back = cluster.disturb_from(slow, Disturbance::HoldsBackRequests);
         let forget = json!({"lock": LOCK, "run": "v2"});
-        let copy = timeout(seconds(1), at_slow.send(path::FORGET, &forget));
-        assert!(copy.await.is_err());
+        let delayed = timeout(seconds(1), at_slow.send(path::FORGET, &forget));
+        assert!(delayed.await.is_err());
         client.post(path::FORGET, &forget).await.expect(200);
         succeed(&client, "v2").await;
         drop(held_back);

@@ -126,18 +126,18 @@ fn lost_node_costs_no_place_at_another_node() {
 }
 
 #[test]
-fn late_copy_of_a_request_costs_no_place() {
+fn delayed_duplicate_of_a_request_costs_no_place() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;
         let ([healthy, late], client) = (others(leader), cluster.at(leader));
         let writer = queue_writer_and_reader(cluster, healthy).await;
-        // The copy has a short timeout, and nobody repeats it.
-        let copy = cluster
+        // The duplicate has a short timeout, and nobody repeats it.
+        let duplicate = cluster
             .at(late)
             .with_timeout(millis(500))
             .acquire(&writer)
             .await;
-        assert_eq!(copy.text("outcome"), "unknown", "{}", copy.body);
+        assert_eq!(duplicate.text("outcome"), "unknown", "{}", duplicate.body);
         sleep(REPORT_TIME).await;
         let lock = client.lock("job").await;
         assert_eq!(lock["holder_count"], 1, "{lock}");

@@ -2,12 +2,12 @@
 
 mod availability;
 mod dead_clients;
+mod delayed_requests;
 mod failover;
 mod failover_table;
 mod health;
 mod heavy_requests;
 mod jobs;
-mod late_copies;
 mod late_messages;
 mod leadership;
 mod membership;

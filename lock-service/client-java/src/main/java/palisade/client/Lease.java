@@ -160,7 +160,7 @@ class Lease {
         Renewal.Entry overdue;
         synchronized (this) {
             // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
-            // same secret: a late copy of the request creates one, after the lease that got the grant has expired.
+            // same secret: a delayed duplicate request creates one, after the lease that got the grant has expired.
             granted = tokens;
             locks = locks.stream().filter(lock -> tokens.containsKey(lock.get("name"))).toList();
             confirm(sent, grant);

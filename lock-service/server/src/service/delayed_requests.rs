@@ -1,4 +1,4 @@
-//! The node's half of the rule for late copies, which `docs/internals/rules.md` states.
+//! The node's half of the rule for delayed requests, which `docs/internals/rules.md` states.
 //!
 //! A node reads the lock table, *then* finds the client still there, and proposes the command with the moment of that
 //! read. So all that the client does after it has given up comes after this moment, and the lock table can refuse the

@@ -11,7 +11,7 @@ const CLIENT_TIMEOUT: Duration = seconds(1);
 /// After this time, a node that works again has done all that it had been asked.
 const CATCH_UP_TIME: Duration = seconds(3);
 
-/// Where a copy is held up.
+/// Where a request is held up.
 #[derive(Clone, Copy, Debug)]
 enum Delay {
     /// The node reads the request when the client has closed the connection.
@@ -20,7 +20,7 @@ enum Delay {
     OnTheWayToLeader,
 }
 
-/// Runs a story once for each [`Delay`], with a follower to hold the copy up and a client of the leader.
+/// Runs a story once for each [`Delay`], with a follower to delay the request and a client of the leader.
 fn for_each_delay(story: impl AsyncFn(&Cluster, Delay, usize, &Client) + Send + 'static) {
     script(3, async move |cluster| {
         for delay in [Delay::AtPausedNode, Delay::OnTheWayToLeader] {
@@ -33,10 +33,10 @@ fn for_each_delay(story: impl AsyncFn(&Cluster, Delay, usize, &Client) + Send + 
     });
 }
 
-/// Lets `copy` time out at the node `slow`, which closes its connection. The copy goes on only after `meanwhile`.
+/// Lets `delayed` time out at the node `slow`, which closes its connection. The request goes on after `meanwhile`.
 async fn hold_up<T>(
     (cluster, delay, slow): (&Cluster, Delay, usize),
-    copy: impl Future,
+    delayed: impl Future,
     meanwhile: impl Future<Output = T>,
 ) -> T {
     // The follower learns of all earlier changes.
@@ -48,7 +48,7 @@ async fn hold_up<T>(
         }
         Delay::OnTheWayToLeader => Some(cluster.disturb_from(slow, Disturbance::HoldsBackRequests)),
     };
-    assert!(timeout(CLIENT_TIMEOUT, copy).await.is_err(), "{delay:?}");
+    assert!(timeout(CLIENT_TIMEOUT, delayed).await.is_err(), "{delay:?}");
     let result = meanwhile.await;
     drop(held_back);
     cluster.run([slow]).await;
@@ -110,8 +110,8 @@ fn late_redis_release_ends_no_hold_for_ever_that_was_obtained_again() {
         let mut first = cluster.redis(slow).await;
         let mut second = cluster.redis(cluster.leader().await).await;
         assert_eq!(first.call(&obtain).await.unwrap(), ":1");
-        let copy = last_command(first, &release);
-        let obtained = hold_up((cluster, delay, slow), copy, async {
+        let delayed = last_command(first, &release);
+        let obtained = hold_up((cluster, delay, slow), delayed, async {
             let obtained = second.call(&obtain).await;
             // The cluster no longer remembers this change when the paused node continues.
             sleep(seconds(20)).await;
@@ -149,9 +149,9 @@ fn redis_client_need_not_wait_for_the_release_of_its_own_hold() {
 fn late_redis_acquire_takes_no_lock_that_its_client_has_released() {
     for_each_delay(async |cluster, delay, slow, client| {
         let acquire = ["SET", "job", "alice", "NX"];
-        let copy = last_command(cluster.redis(slow).await, &acquire);
+        let delayed = last_command(cluster.redis(slow).await, &acquire);
         let mut elsewhere = cluster.redis(cluster.leader().await).await;
-        hold_up((cluster, delay, slow), copy, async {
+        hold_up((cluster, delay, slow), delayed, async {
             assert_eq!(elsewhere.call(&acquire).await.unwrap(), "+OK");
             assert_eq!(elsewhere.call(&["DEL", "job"]).await.unwrap(), ":1");
         })
@@ -207,7 +207,7 @@ fn redis_script_at_a_lagging_node_reads_the_newest_value() {
 }
 
 #[test]
-fn busy_lease_recognises_a_copy_whose_connection_stays_open() {
+fn busy_lease_recognises_a_duplicate_whose_connection_stays_open() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;
         let ([slow, _], client) = (others(leader), cluster.at(leader));
@@ -215,12 +215,12 @@ fn busy_lease_recognises_a_copy_whose_connection_stays_open() {
         let request = Acquire::new("job").with("lease", lease.clone());
         cluster.pause([slow]).await;
         let at_slow = cluster.at(slow);
-        let (copy, ()) = tokio::join!(at_slow.acquire(&request), async {
+        let (delayed, ()) = tokio::join!(at_slow.acquire(&request), async {
             cycle(&client, &request).await;
             make_many_requests(&client, &lease).await;
             cluster.run([slow]).await;
         });
-        copy.expect_problem(409, "grant_ended");
+        delayed.expect_problem(409, "grant_ended");
         assert!(client.is_free("job").await);
     });
 }
@@ -235,14 +235,14 @@ fn late_request_for_one_of_two_locks_takes_none_after_its_release() {
         let request = Acquire::waiting("gpu-0").or("gpu-1").with("lease", lease);
         cluster.pause([slow]).await;
         let at_slow = cluster.at(slow);
-        let (copy, ()) = tokio::join!(at_slow.acquire(&request), async {
+        let (delayed, ()) = tokio::join!(at_slow.acquire(&request), async {
             let waiting = client.queue_up(&request).await;
             client.release(&held[0]).await;
             client.release(&held[1]).await;
             client.release(&waiting.await.unwrap()).await;
             cluster.run([slow]).await;
         });
-        copy.expect_problem(409, "grant_ended");
+        delayed.expect_problem(409, "grant_ended");
         assert!(client.is_free("gpu-0").await && client.is_free("gpu-1").await);
     });
 }
@@ -292,10 +292,10 @@ fn late_update_replaces_no_newer_value() {
         let [old, new] = ["old", "new"]
             .map(|value| json!({"lease": held.lease, "token": held.token, "value": value}));
         let at_slow = cluster.at(slow);
-        let copy = at_slow.post(path::UPDATE, &old);
+        let delayed = at_slow.post(path::UPDATE, &old);
         hold_up(
             (cluster, delay, slow),
-            copy,
+            delayed,
             client.post(path::UPDATE, &new),
         )
         .await
@@ -318,8 +318,8 @@ fn update_whose_packet_was_lost_stays_dead_after_a_reset() {
         let [old, new] = ["old", "new"]
             .map(|value| json!({"lease": held.lease, "token": held.token, "value": value}));
         let lost = cluster.lose_requests_to(others(leader)[0]);
-        let copy = cut_off.post(path::UPDATE, &old);
-        assert!(timeout(CLIENT_TIMEOUT, copy).await.is_err());
+        let delayed = cut_off.post(path::UPDATE, &old);
+        assert!(timeout(CLIENT_TIMEOUT, delayed).await.is_err());
         client.post(path::UPDATE, &new).await.expect(200);
         drop(lost);
         sleep(CATCH_UP_TIME).await;
@@ -335,8 +335,8 @@ fn redis_acquire_whose_packet_was_lost_runs_after_an_ordinary_close() {
         let (acquire, [cut_off, _]) = (["SET", "job", "alice", "NX"], others(leader));
         let (first, mut second) = (cluster.redis(cut_off).await, cluster.redis(leader).await);
         let lost = cluster.lose_requests_to(cut_off);
-        let copy = last_command(first, &acquire);
-        assert!(timeout(CLIENT_TIMEOUT, copy).await.is_err());
+        let delayed = last_command(first, &acquire);
+        assert!(timeout(CLIENT_TIMEOUT, delayed).await.is_err());
         assert_eq!(second.call(&acquire).await.unwrap(), "+OK");
         assert_eq!(second.call(&["DEL", "job"]).await.unwrap(), ":1");
         sleep(seconds(1)).await;
@@ -347,7 +347,7 @@ fn redis_acquire_whose_packet_was_lost_runs_after_an_ordinary_close() {
 }
 
 #[test]
-fn late_copy_does_not_bring_a_removed_access_token_back() {
+fn delayed_request_does_not_bring_a_removed_access_token_back() {
     for_each_delay(async |cluster, delay, slow, client| {
         let add = json!({"name": "app", "sha256": TokenHash::of("app"), "role": "lock"});
         let at_slow = cluster.at(slow);
