@@ -22,7 +22,7 @@ type subject struct {
 	isOneOf          bool
 	// Whether a grant must have the number of an attempt.
 	isOnce bool
-	// The lock and the fencing token of a read, an update or the report of a result.
+	// The lock and the fencing token of a read, an update or a finish.
 	lock   string
 	token  int64
 	result RunState

@@ -23,11 +23,11 @@ type RunState string
 const (
 	// Running means that the attempt holds the lock.
 	Running RunState = "running"
-	// Succeeded means that the holder has reported a success.
+	// Succeeded means that the holder has recorded a success.
 	Succeeded RunState = "succeeded"
-	// AttemptFailed means that the holder has reported a failure.
+	// AttemptFailed means that the holder has recorded a failure.
 	AttemptFailed RunState = "failed"
-	// Unfinished means that the hold has ended without a report. The work may be done in part, or completely.
+	// Unfinished means that the hold has ended without a result. The work may be done in part, or completely.
 	Unfinished RunState = "unfinished"
 )
 
@@ -55,7 +55,7 @@ func (l *Lock) PreviousAttempt() RunState { return l.previousAttempt }
 //
 // If the work returns nil, the run has succeeded. If it returns an error, the run has failed, and the history shows the
 // error's text. After a loss of the lock, the end of ctx or a panic, the attempt is unfinished, and the next caller takes
-// over. Work that dies just before its report runs again, so it must be repeatable or use the fencing token.
+// over. Work that dies before its result is recorded runs again, so make it repeatable or use the fencing token.
 //
 // Once returns nil only if the cluster has confirmed that the run has succeeded. It returns ErrRunFailed if the run gets
 // no further attempt, and ErrLost or ErrUnavailable if the cluster does not confirm the success of the work.
@@ -101,7 +101,7 @@ func (o *order) checkJob() error {
 	return nil
 }
 
-// finish reports how the work has ended, which frees the lock. It reports nothing if the work may be incomplete. It
+// finish records how the work has ended, which frees the lock. It records nothing if the work may be incomplete. It
 // returns nil if the result is recorded, and never ErrRefused, which would say that the work has not run.
 func (l *Lock) finish(ctx context.Context, workErr error) error {
 	lease := l.handle.lease
@@ -111,7 +111,7 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	if err := ctx.Err(); err != nil {
 		return &Error{detail: l.first + ": the work may be incomplete, so its result is not recorded", cause: err}
 	}
-	lease.markReleased() // Otherwise, a renewal could take the effect of the report for a loss.
+	lease.markReleased() // Otherwise, a renewal could take the release for a loss.
 	about := subject{lease: lease.secret, token: l.tokens[asSent(l.first)], result: Succeeded}
 	body := map[string]any{"lock": l.first, "lease": about.lease, "token": about.token}
 	if workErr != nil {
@@ -119,8 +119,8 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	}
 	body["result"] = about.result
 	until := now() + maxTime(lease.order.ttl, shortestFinish)
-	report := request{path: "/v1/finish", body: body, about: about, until: until, isRelease: true}
-	_, err := lease.client.call(withoutCancel{ctx}, report)
+	finish := request{path: "/v1/finish", body: body, about: about, until: until, isRelease: true}
+	_, err := lease.client.call(withoutCancel{ctx}, finish)
 	var e *Error
 	if !errors.As(err, &e) {
 		return nil
@@ -171,7 +171,7 @@ type RecordedHold struct {
 	DurationMS  int64 `json:"duration_ms"`
 	// End says how the hold has ended, such as "release" or "lease_expired". It is empty while the lock is held.
 	End string
-	// Result is Succeeded, AttemptFailed, or empty if the holder has reported nothing.
+	// Result is Succeeded, AttemptFailed, or empty if the holder has recorded nothing.
 	Result  RunState
 	Message string
 }

@@ -23,7 +23,7 @@ func (c *Client) WithLock(ctx context.Context, name string, work Work, options .
 	return err
 }
 
-// run does the work, reports its result if it is a job, and releases the lock. isLost says whether this lock was lost.
+// run does the work, records its result if it is a job, and releases the lock. isLost says whether this lock was lost.
 // ErrLost alone does not show this, because the work may have acquired and lost another lock.
 func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
 	c, isJob := l.handle.lease.client, l.handle.lease.order.isJob
@@ -32,7 +32,7 @@ func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
 		if unlockErr := l.Unlock(ctx); unlockErr != nil && !errors.Is(unlockErr, ErrLost) {
 			// Only log the error. The work is done, and the caller must not repeat it because the release failed.
 			c.log(l.first, ": ", unlockErr)
-		} else if !isJob { // After a report, Unlock only ends the lease, and its ErrLost says nothing about the work.
+		} else if !isJob { // After finish, Unlock only ends the lease, and its ErrLost says nothing about the work.
 			endErr = unlockErr
 		}
 		var lost *Error

@@ -34,7 +34,7 @@ pub struct StartRequest {
     #[serde(default, deserialize_with = "optional")]
     #[schema(minimum = 1)]
     pub max_attempts: Option<u32>,
-    /// With `once`: whether to try again after an attempt that has reported a failure; `false` when absent.
+    /// With `once`: whether to try again after an attempt that has recorded a failure; `false` when absent.
     pub retry_failed: Option<bool>,
     /// If this hold succeeds, the job's next success is due by this date, in milliseconds since 1970. After that, the job
     /// is overdue. The date is only for people and alerts.
@@ -81,7 +81,7 @@ pub struct Once {
     pub run: RunName,
     /// The request is refused if the run has had this many attempts.
     pub max_attempts: u32,
-    /// Unless this is set, the request is refused if the last attempt has reported a failure.
+    /// Unless this is set, the request is refused if the last attempt has recorded a failure.
     pub retry_failed: bool,
 }
 
@@ -179,11 +179,11 @@ open_enum! {
     pub enum RunState {
         /// An attempt holds the lock.
         Running = "running",
-        /// The holder has reported a success.
+        /// The holder has recorded a success.
         Succeeded = "succeeded",
-        /// The holder has reported a failure.
+        /// The holder has recorded a failure.
         Failed = "failed",
-        /// The hold has ended without a report. The work may be done in part, or completely.
+        /// The hold has ended without a result. The work may be done in part, or completely.
         Unfinished = "unfinished",
     }
 }
@@ -201,7 +201,7 @@ pub struct StartedResponse {
     pub previous_attempt: Option<RunState>,
 }
 
-/// What a holder reports about its work.
+/// What a holder records about its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobResult {
@@ -275,7 +275,7 @@ pub struct RecordedHold {
     pub duration_ms: u64,
     /// How the hold has ended; absent while the lock is held.
     pub end: Option<EndReason>,
-    /// What the holder has reported, if anything.
+    /// What the holder has recorded, if anything.
     pub result: Option<JobResult>,
     /// The holder's words about its result.
     pub message: Option<ResultMessage>,
@@ -327,7 +327,7 @@ pub struct HistoryResponse {
     pub lock: LockName,
     /// The last 100 recorded holds, newest first.
     pub holds: Vec<RecordedHold>,
-    /// The last hold of the lock that has reported a success, even if it is no longer in `holds`.
+    /// The last hold of the lock that has recorded a success, even if it is no longer in `holds`.
     pub last_success: Option<RecordedHold>,
     /// The run of the query; absent if it has had no attempt, or is forgotten.
     pub run: Option<RunView>,

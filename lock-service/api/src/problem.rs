@@ -106,7 +106,7 @@ error_codes! {
     DeadlineExceeded = "deadline_exceeded", 504, "The outcome is unknown";
     /// `token` and `holder_owner` belong to the attempt that has succeeded.
     RunDone = "run_done", 409, "The run has already succeeded";
-    /// Its last attempt has reported a failure, or it has had all attempts that the request allows.
+    /// Its last attempt has recorded a failure, or it has had all attempts that the request allows.
     RunFailed = "run_failed", 409, "The run has failed";
     /// The lock was not acquired with `/v1/start`, or its history no longer has this hold.
     HoldNotFound = "hold_not_found", 404, "The history has no such hold";

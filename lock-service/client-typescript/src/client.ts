@@ -197,7 +197,7 @@ export class Client {
   /**
    * Like `withLock`, but calls `work` only if the run, such as a date or a version, has not succeeded yet. The cluster
    * records a success if `work` returns, and a failure if it throws. After a loss of the lock, the attempt is unfinished,
-   * and a process that waits takes over. So work that dies just before its report runs again.
+   * and a process that waits takes over. So work that dies before its result is recorded runs again.
    *
    * Throws `RunFailedError` if the run gets no further attempt. If `work` has returned but the cluster does not confirm
    * the success, throws `LockLostError` or `UnavailableError`.

@@ -31,7 +31,7 @@ export function dueField(nextDue: unknown): Json {
   return { next_due_unix_ms: nextDue.getTime() };
 }
 
-/** Reports the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */
+/** Records the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */
 export async function endJob(lock: Lock, signal: AbortSignal | undefined, failure: Failure | undefined): Promise<void> {
   // Work often returns when it is told to stop. But a timeout is often meant only for the wait.
   if (signal?.aborted && (failure || !isTimeout(signal.reason))) {

@@ -224,11 +224,11 @@ export class Lease {
   }
 
   /** Records the result of a job, which releases its lock. Ends the lease even if it throws. */
-  async finish(lock: string, token: number, report: Json): Promise<void> {
+  async finish(lock: string, token: number, result: Json): Promise<void> {
     this.markEnded();
     const until = now() + Math.max(this.options.ttl, MIN_FINISH_TIMEOUT);
     try {
-      await this.cluster.call("/v1/finish", { lock, token, lease: this.secret, ...report }, { until });
+      await this.cluster.call("/v1/finish", { lock, token, lease: this.secret, ...result }, { until });
     } catch (error) {
       if (hasHoldEnded(error)) this.markLost(`its result was not recorded (${error.message})`);
       await this.free(undefined);

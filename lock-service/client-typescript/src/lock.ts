@@ -152,8 +152,8 @@ export class Lock {
   }
 
   /** @internal Like `release`, and records the result of a job. Also throws if the program has released the lock. */
-  finish(report: Json): Promise<void> {
-    this.releasing = this.checkAndEndLease(report);
+  finish(result: Json): Promise<void> {
+    this.releasing = this.checkAndEndLease(result);
     return this.releasing;
   }
 
@@ -178,10 +178,10 @@ export class Lock {
     return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name, countsShared) : 0;
   }
 
-  private async checkAndEndLease(report?: Json): Promise<void> {
+  private async checkAndEndLease(result?: Json): Promise<void> {
     try {
       this.check();
-      if (report) await this.lease.finish(this.names[0] as string, this.firstToken, report);
+      if (result) await this.lease.finish(this.names[0] as string, this.firstToken, result);
     } finally {
       forgotten.unregister(this.lease);
       await this.lease.end();

@@ -54,7 +54,7 @@ export interface RecordedHold {
   readonly duration_ms: number;
   /** How the hold has ended, such as `release` or `lease_expired`. Absent while the lock is held. */
   readonly end?: string;
-  /** What the holder has reported, if anything. */
+  /** What the holder has recorded, if anything. */
   readonly result?: "succeeded" | "failed" | undefined;
   readonly message?: string | undefined;
   /** Why the hold has ended without a result, or the reason that a person gave. */
@@ -66,7 +66,7 @@ export interface History {
   readonly lock: string;
   /** The last 100 holds, newest first. */
   readonly holds: readonly RecordedHold[];
-  /** The last hold of any run that has reported a success, even if it is no longer in `holds`. */
+  /** The last hold of any run that has recorded a success, even if it is no longer in `holds`. */
   readonly last_success?: RecordedHold | undefined;
   /** The run that you asked for, with the fencing token of its last attempt. Absent if it has had no attempt. */
   readonly run?: { readonly state: RunState; readonly attempts: number; readonly token: number } | undefined;

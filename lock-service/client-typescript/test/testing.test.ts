@@ -166,7 +166,7 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   assert.equal((await client.record("early", () => [Promise.resolve(), "done"]))[1], "done");
 });
 
-onBoth("work that may be incomplete reports no result", async (cluster, client) => {
+onBoth("work that may be incomplete records no result", async (cluster, client) => {
   const [stopping, failing] = [new AbortController(), new AbortController()];
   const [reason, error] = [new Error("the program stops"), new Error("the work was stopped")];
   const options = { maxAttempts: 4 };

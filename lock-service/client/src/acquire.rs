@@ -257,7 +257,7 @@ impl<L> LockRequest<L> {
         self
     }
 
-    /// With [`Self::once`]: also takes over after an attempt that has reported a failure. Without this, the request only
+    /// With [`Self::once`]: also takes over after an attempt that has recorded a failure. Without this, the request only
     /// takes over after an attempt that did not finish.
     pub fn retry_failed(mut self) -> Self {
         self.job.get_or_insert_default().retry_failed = true;

@@ -328,7 +328,7 @@ impl LockGuard {
         match &finished {
             Ok(_) => self.lease_ender()(),
             Err(Error::Lost(_)) => {}
-            // A session would keep the lock for ever. A late report is then refused.
+            // A session would keep the lock for ever. A late result is then refused.
             Err(_) => client.clean_up("release the lock of a job", self.begin_release()),
         }
         finished

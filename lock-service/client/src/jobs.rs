@@ -1,4 +1,4 @@
-//! Jobs: the calls that report results, and that read and delete the histories of locks.
+//! Jobs: the calls that record results, and that read and delete the histories of locks.
 
 use lock_api::{
     FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse, ForgetRequest,

@@ -59,7 +59,7 @@ pub struct RunAttempt {
     pub run: RunName,
     /// From 1.
     pub number: u32,
-    /// Whether the attempt before it has reported a failure. Otherwise that attempt, if there is one, did not finish.
+    /// Whether the attempt before it has recorded a failure. Otherwise that attempt, if there is one, did not finish.
     pub follows_failure: bool,
 }
 

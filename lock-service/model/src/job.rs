@@ -54,7 +54,7 @@ impl Schedule {
     }
 }
 
-/// What a holder says about its work.
+/// The result that a holder records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub result: JobResult,

@@ -148,6 +148,7 @@ pub(crate) struct Lease {
     pub(crate) principal: Option<Principal>,
 }
 
+/// A granted lock, until its release or loss.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
     pub(crate) lock: LockName,

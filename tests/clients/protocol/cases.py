@@ -563,7 +563,7 @@ def new_value_waits_for_the_older_one(user: User) -> None:
 
 
 @case()
-def once_tells_the_attempt_and_reports_the_result(user: User) -> None:
+def once_tells_the_attempt_and_records_the_result(user: User) -> None:
     user.open(always(START, change(attempt=2, previous_attempt="unfinished")))
     answer = user.once(max_attempts=5, retry_failed=True)
     assert answer.get("ok") == {"ran": True, "attempt": 2, "previous": "unfinished"}, answer

@@ -9,8 +9,8 @@ use jepsen_checker::{CheckReport, History, Malformed, OperationId, Value};
 struct Run {
     /// The acquire of each attempt, by its fencing token.
     attempts: BTreeMap<u64, OperationId>,
-    /// The reports of a success: the fencing token, the operation, and whether the cluster has confirmed it.
-    reports: Vec<(u64, OperationId, bool)>,
+    /// Each success that was sent: the fencing token, the operation, and whether the cluster has confirmed it.
+    successes: Vec<(u64, OperationId, bool)>,
     /// An acquire that was answered with `run_done`.
     done: Option<OperationId>,
 }
@@ -45,10 +45,10 @@ pub(super) fn check(history: &History) -> Result<CheckReport, Malformed> {
                 report.find([read.id], format!("{name} was given up"));
             }
             (_, LockAnswer::Ok { .. }, Some(token)) if is_success => {
-                run.reports.push((token, read.id, true));
+                run.successes.push((token, read.id, true));
             }
             (_, LockAnswer::Unknown, Some(token)) if is_success => {
-                run.reports.push((token, read.id, false));
+                run.successes.push((token, read.id, false));
             }
             _ => {}
         }
@@ -61,7 +61,11 @@ pub(super) fn check(history: &History) -> Result<CheckReport, Malformed> {
 
 fn check_run(name: &str, run: &Run, report: &mut CheckReport) {
     let last = run.attempts.last_key_value();
-    if let Some((token, success, _)) = run.reports.iter().find(|(.., is_confirmed)| *is_confirmed) {
+    if let Some((token, success, _)) = run
+        .successes
+        .iter()
+        .find(|(.., is_confirmed)| *is_confirmed)
+    {
         report.examined += 1;
         if let Some((_, later)) = last.filter(|(last, _)| *last > token) {
             let words = format!("{name} had another attempt after its success");
@@ -70,7 +74,7 @@ fn check_run(name: &str, run: &Run, report: &mut CheckReport) {
     }
     let is_of_last_attempt = |token| last.is_some_and(|(last, _)| last == token);
     if let Some(done) = run.done
-        && !run.reports.iter().any(|it| is_of_last_attempt(&it.0))
+        && !run.successes.iter().any(|it| is_of_last_attempt(&it.0))
     {
         let words = format!("{name} is done, but its last attempt has reported no success");
         report.find([done], words);

@@ -1,6 +1,6 @@
-//! The workload `once`: candidates compete for a run until one of them has reported a success.
+//! The workload `once`: candidates compete for a run until one of them has recorded a success.
 //!
-//! In the history, a start is an `acquire` with `once`, and a report is a `release` with `result`. So all checks on
+//! In the history, a start is an `acquire` with `once`, and a finish is a `release` with `result`. So all checks on
 //! locks apply to them.
 
 use jepsen_checker::{EventKind, Value};
@@ -12,8 +12,8 @@ use crate::system::{Lease, LockRequest};
 
 /// How many candidates a run gets.
 const CANDIDATES: u64 = 4;
-/// How often a candidate sends its report at most, each time to another node.
-const REPORTS: usize = 3;
+/// How often a candidate sends its result at most, each time to another node.
+const FINISH_TRIES: usize = 3;
 
 pub(super) async fn run_jobs(client: &mut Client) {
     let lock = client.choose_lock(Workload::Once, 1);
@@ -51,9 +51,9 @@ async fn try_run(client: &mut Client, lock: &str, run: &str) -> bool {
         return false;
     }
     let is_success = client.chance(0.6);
-    let report = lease.finish(lock, token, if is_success { "succeeded" } else { "failed" });
-    for _ in 0..REPORTS {
-        if client.send(&report).await.kind == EventKind::Ok {
+    let finish = lease.finish(lock, token, if is_success { "succeeded" } else { "failed" });
+    for _ in 0..FINISH_TRIES {
+        if client.send(&finish).await.kind == EventKind::Ok {
             return is_success;
         }
         client.switch_node();

@@ -1,4 +1,4 @@
-//! `--schedule`, `--once`, `--once-per` and `--record`: names the run, says why it is over, and reports the command's result.
+//! `--schedule`, `--once`, `--once-per` and `--record`: names the run, says why it is over, and records the command's result.
 
 use std::env;
 use std::process::ExitCode;
@@ -212,7 +212,7 @@ pub(super) async fn note(held: &LockGuard, why: &str) {
 }
 
 /// Records the result, and releases the lock. If a run's success may be unrecorded, returns the exit status for that.
-pub(super) async fn report(
+pub(super) async fn record_result(
     client: &Client,
     held: LockGuard,
     result: JobResult,

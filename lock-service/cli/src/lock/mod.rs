@@ -7,7 +7,7 @@
 //!
 //! `supervisor` keeps the lock while the command runs, and stops the command if the lock is
 //! lost. `watchdog` does so if this process cannot. `relay` and `witness` pass signals on. `job` names
-//! the run, and reports the result.
+//! the run, and records the result.
 
 mod interpreter;
 mod job;

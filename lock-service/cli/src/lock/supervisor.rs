@@ -478,7 +478,7 @@ impl Supervisor {
             .find(|it| self.signals.has_arrived(*it))
     }
 
-    /// What to report about the command. One that was killed or told to stop did not finish, even if it exits with 0.
+    /// What to record about the command. One that was killed or told to stop did not finish, even if it exits with 0.
     fn result(&self) -> Option<(JobResult, Option<String>)> {
         if self.is_cut_short || self.stop_signal().is_some() {
             return None;
@@ -534,7 +534,8 @@ impl Supervisor {
             held.abandon();
             say("--on-lost still runs. The lock is not released and becomes free after its TTL");
         } else if let Some((result, message)) = result {
-            if let Some(status) = job::report(client, held, result, message.as_deref()).await {
+            if let Some(status) = job::record_result(client, held, result, message.as_deref()).await
+            {
                 return ExitCode::from(status);
             }
         } else {

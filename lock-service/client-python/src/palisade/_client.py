@@ -400,7 +400,7 @@ class Client(BaseClient[Lock]):
 
         If `work` returns, the run has succeeded. If it raises an `Exception`, the run has failed. After a loss of the
         lock, an interruption or `stop`, the attempt is unfinished, and the next caller takes over. Work that dies just
-        before its report runs again, so it must be repeatable or use the fencing token.
+        before its result is recorded runs again, so make it repeatable or use the fencing token.
 
         Raises `RunFailed` if the run gets no further attempt, and `LockLost` or `Unavailable` if the cluster does not
         confirm the success.

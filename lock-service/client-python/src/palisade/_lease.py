@@ -414,7 +414,7 @@ class Lease:
     # The result of a job.
 
     def begin_finish(self, error: Exception | None) -> Request:
-        """Ends the hold, and returns the request that reports how the work has ended. The caller then ends the lease.
+        """Ends the hold, and returns the request that records how the work has ended. The caller then ends the lease.
 
         Raises `Stopped` if the work may have returned early.
         """

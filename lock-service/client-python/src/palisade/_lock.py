@@ -120,8 +120,8 @@ class BaseLock:
         self.check()
 
     @contextlib.contextmanager
-    def _warn_if_unreported(self) -> Iterator[None]:
-        """Surrounds the report of a failure, so that the caller gets the error of the work."""
+    def _warn_if_unrecorded(self) -> Iterator[None]:
+        """Surrounds the recording of a failure, so that the caller gets the error of the work."""
         try:
             yield
         except PalisadeError as error:
@@ -212,7 +212,7 @@ class Lock(BaseLock):
                 raise
 
     def _do_job(self, work: Callable[[Lock], T]) -> T:
-        """Acquires the lock, does the work, and reports its result. An interruption, such as Ctrl-C, is no result."""
+        """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""
         with self:
             try:
                 result = work(self)
@@ -221,7 +221,7 @@ class Lock(BaseLock):
                 if failure is not None:
                     raise failure
             except Exception as error:
-                with self._warn_if_unreported():
+                with self._warn_if_unrecorded():
                     self._finish(error)
                 raise
             if unfinished:
@@ -374,7 +374,7 @@ class AsyncLock(BaseLock):
                 running = Work(work(self))
                 result = await self._run(running)
             except Exception as error:
-                with self._warn_if_unreported():
+                with self._warn_if_unrecorded():
                     await self._finish(error)
                 raise
             except asyncio.CancelledError:
@@ -390,7 +390,7 @@ class AsyncLock(BaseLock):
         await stop_futures_and_tasks(unfinished)
         if failure is not None:
             if isinstance(failure, Exception):
-                with self._warn_if_unreported():
+                with self._warn_if_unrecorded():
                     await self._finish(failure)
             raise failure
         if unfinished:

@@ -67,7 +67,7 @@ impl FakeJobs {
         }
     }
 
-    pub(super) fn report(&mut self, request: &FinishRequest) -> Result<(), Box<Problem>> {
+    pub(super) fn record_result(&mut self, request: &FinishRequest) -> Result<(), Box<Problem>> {
         let mut holds = self.0.get_mut(request.lock.as_str()).into_iter().flatten();
         let refuse = |code, detail: &str| Err(Box::new(Problem::new(code, detail)));
         match holds.find(|hold| hold.token == request.token) {

@@ -211,7 +211,7 @@ impl FakeTable {
     }
 
     pub(super) fn finish(&mut self, request: &FinishRequest) -> Answer {
-        self.jobs.report(request)?;
+        self.jobs.record_result(request)?;
         let released = self.release(request.lease.id(), &[request.token.0]);
         Ok(
             json!({"token": request.token, "result": request.result, "position": released["position"]}),

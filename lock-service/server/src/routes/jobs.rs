@@ -84,7 +84,7 @@ pub(super) fn now(table: &LockTable) -> Dated {
     Dated { clock, unix_ms }
 }
 
-/// Tells a request whose run is over who has made the last attempt, and what it has reported.
+/// Tells a request whose run is over who has made the last attempt, and what it has recorded.
 fn add_last_attempt(Failure(mut problem): Failure, table: &LockTable, lock: &LockName) -> Failure {
     if !matches!(problem.code, ErrorCode::RunDone | ErrorCode::RunFailed) {
         return Failure(problem);

@@ -1,5 +1,5 @@
 //! A candidate for a job. It goes through the runs in order, and stays with each until that has succeeded. Its attempts
-//! succeed, fail, report too late, or die.
+//! succeed, fail, finish too late, or die.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl JobClient {
         };
         self.world.judge().begin_hold(self.number, hold);
         let work = if chance(0.1) {
-            // The report meets the end of the lease.
+            // The result arrives as the lease ends.
             TTL + random::millis(0..200) - Duration::from_millis(100)
         } else {
             self.habits.rest_time()
@@ -97,7 +97,7 @@ impl JobClient {
         let result = if is_success { "succeeded" } else { "failed" };
         let finish = json!({"lock": LOCK, "lease": lease, "token": token, "result": result});
         if is_success {
-            self.world.judge().record_run(run, Fact::Reported(token));
+            self.world.judge().record_run(run, Fact::SuccessSent(token));
         }
         let answer = self.http.send_until_answered("/v1/finish", &finish).await;
         let fact = match (answer.status, answer.text("code")) {

@@ -1,5 +1,5 @@
 //! Checks that a run succeeds once: no attempt follows a recorded success, and nobody hears that a run is done unless
-//! its last attempt has reported a success.
+//! its last attempt has sent a success.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fact {
     Granted(u64),
-    /// The holder has begun to report a success.
-    Reported(u64),
+    /// The holder has begun to send a success.
+    SuccessSent(u64),
     /// The cluster has confirmed that success.
     Recorded(u64),
     /// The cluster has said that this attempt is over without a success.
@@ -25,7 +25,7 @@ pub fn broken_promise(facts: &BTreeSet<Fact>) -> Option<&'static str> {
     let last = tokens.max().unwrap_or_default();
     let is_earlier_success = |fact: &Fact| matches!(fact, Fact::Recorded(token) if *token < last);
     let can_be_done =
-        facts.contains(&Fact::Reported(last)) && !facts.contains(&Fact::NotRecorded(last));
+        facts.contains(&Fact::SuccessSent(last)) && !facts.contains(&Fact::NotRecorded(last));
     if facts.iter().any(is_earlier_success) {
         Some("run happens twice")
     } else if facts.contains(&Fact::Done) && !can_be_done {
@@ -37,17 +37,20 @@ pub fn broken_promise(facts: &BTreeSet<Fact>) -> Option<&'static str> {
 
 #[test]
 fn only_the_last_attempt_of_a_run_may_succeed() {
-    use Fact::{Done, Granted, NotRecorded, Recorded, Reported};
+    use Fact::{Done, Granted, NotRecorded, Recorded, SuccessSent};
     let after_two_attempts = |more: &[Fact]| {
-        let facts = [Granted(1), Reported(1), Granted(2)];
+        let facts = [Granted(1), SuccessSent(1), Granted(2)];
         broken_promise(&facts.iter().chain(more).copied().collect())
     };
-    assert_eq!(after_two_attempts(&[Reported(2), Done, Recorded(2)]), None);
+    assert_eq!(
+        after_two_attempts(&[SuccessSent(2), Done, Recorded(2)]),
+        None
+    );
     assert_eq!(
         after_two_attempts(&[Recorded(1)]),
         Some("run happens twice")
     );
     assert_eq!(after_two_attempts(&[Done]), Some("run is skipped"));
-    let lost = [Reported(2), Done, NotRecorded(2)];
+    let lost = [SuccessSent(2), Done, NotRecorded(2)];
     assert_eq!(after_two_attempts(&lost), Some("run is skipped"));
 }

@@ -12,7 +12,7 @@ fn start(run: &str) -> Value {
     Acquire::new(LOCK).with("once", run).body
 }
 
-/// Starts an attempt, and returns the report of its success.
+/// Starts an attempt, and returns the request that records its success.
 async fn begin(client: &Client, start: &Value) -> Value {
     let grant = client.repeat(path::START, start).await.expect(200);
     json!({"lock": LOCK, "lease": grant["lease"], "token": grant["token"], "result": "succeeded"})
@@ -92,8 +92,8 @@ fn late_success_does_not_count_after_a_takeover() {
         let late = begin(&cluster.at(slow), &first.body).await;
         let held_back = cluster.disturb_from(slow, Disturbance::HoldsBackRequests);
         let at_slow = cluster.at(slow);
-        let report = timeout(seconds(1), at_slow.send(path::FINISH, &late));
-        assert!(report.await.is_err());
+        let finish = timeout(seconds(1), at_slow.send(path::FINISH, &late));
+        assert!(finish.await.is_err());
 
         let second = Acquire::waiting(LOCK).with("once", "v2");
         let grant = client.repeat(path::START, &second.body).await.expect(200);

@@ -9,7 +9,7 @@ import java.util.Map;
  * What the cluster has recorded for a lock.
  *
  * @param holds the last 100 holds, newest first
- * @param lastSuccess the last hold of any run that has reported a success, even if it is no longer in {@code holds}; may
+ * @param lastSuccess the last hold of any run that has recorded a success, even if it is no longer in {@code holds}; may
  *     be null
  * @param run the run that you asked for; null if it has had no attempt
  */
@@ -25,7 +25,7 @@ public record History(List<Hold> holds, Hold lastSuccess, Run run) {
      * @param ended the date of the end; null while the lock is held
      * @param duration how long the lock was held, or has been held so far
      * @param end how the hold has ended, such as {@code release} or {@code lease_expired}; null while the lock is held
-     * @param state what the holder has reported, or that it has not
+     * @param state what the holder has recorded, or that it has not
      * @param message the holder's words about its result; may be null
      */
     public record Hold(String owner, long token, String run, long attempt, Instant began, Instant ended,

@@ -7,7 +7,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.stream.Stream;
 
-/** Runs the work of a job, and reports its result unless the work may be incomplete. */
+/** Runs the work of a job, and records its result unless the work may be incomplete. */
 final class JobRunner {
     private static final int MAX_MESSAGE_BYTES = 512;
     /** The causes of an exception can form a circle. */
@@ -22,7 +22,7 @@ final class JobRunner {
                 job.run(lock);
             } catch (Throwable error) {
                 if (lock.isHeld() && !wasInterrupted(error)) {
-                    reportFailure(lock, error);
+                    recordFailure(lock, error);
                 }
                 throw error;
             }
@@ -39,7 +39,7 @@ final class JobRunner {
                 .limit(MAX_CAUSES).anyMatch(InterruptedException.class::isInstance);
     }
 
-    private static void reportFailure(HeldLock lock, Throwable error) {
+    private static void recordFailure(HeldLock lock, Throwable error) {
         try {
             // Others can read the history, so it does not get the exception's message, which may contain secrets.
             lock.lease.finish(Map.of("result", "failed", "message", shortened(error.getClass().getName())));

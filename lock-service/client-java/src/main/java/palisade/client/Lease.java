@@ -401,8 +401,8 @@ class Lease {
      * Records the result of a job, which releases its lock. Throws unless the cluster confirms the result. If the lock
      * was already lost, the caller must still call {@link #release}.
      */
-    void finish(Map<String, Object> report) throws InterruptedException {
-        Map<String, Object> body = new HashMap<>(report);
+    void finish(Map<String, Object> result) throws InterruptedException {
+        Map<String, Object> body = new HashMap<>(result);
         synchronized (this) {
             check();
             isReleased = true;

@@ -480,7 +480,7 @@ public final class LockRequest {
      * cluster records a success if the job returns, and a failure if it throws.
      *
      * <p>If the lock is lost or the thread is interrupted, the attempt is unfinished, and a process that waits takes
-     * over. So work that dies just before its report runs again.
+     * over. So work that dies before its result is recorded runs again.
      *
      * @return true if this call has done the run, and false if the run had already succeeded
      * @throws RunFailedException if the run gets no further attempt

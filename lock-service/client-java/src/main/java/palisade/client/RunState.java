@@ -6,11 +6,11 @@ import java.util.Arrays;
 public enum RunState {
     /** The lock is still held. */
     RUNNING,
-    /** The holder has reported a success. */
+    /** The holder has recorded a success. */
     SUCCEEDED,
-    /** The holder has reported a failure. */
+    /** The holder has recorded a failure. */
     FAILED,
-    /** The hold has ended without a report. The work may be done in part, or completely. */
+    /** The hold has ended without a result. The work may be done in part, or completely. */
     UNFINISHED,
     /** A state of a newer cluster, which this client does not know. */
     UNKNOWN;

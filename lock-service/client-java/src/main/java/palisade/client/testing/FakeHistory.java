@@ -51,7 +51,7 @@ final class FakeHistory {
     }
 
     /** Records the result of a hold that has not ended. Returns whether the hold has this result now. */
-    boolean report(Map<String, Object> request) {
+    boolean recordResult(Map<String, Object> request) {
         var hold = holds.stream().filter(each -> each.get("token").equals(request.get("token"))).findAny().orElseThrow();
         if (!hold.containsKey("end")) {
             hold.put("result", request.get("result"));

@@ -187,7 +187,7 @@ final class FakeLocks {
     }
 
     private Map<String, Object> finish(String lease, Map<String, Object> request) {
-        if (!history(request.get("lock")).report(request)) {
+        if (!history(request.get("lock")).recordResult(request)) {
             return problem("token_stale", "the hold has ended without a result");
         }
         end(lease, "release");
