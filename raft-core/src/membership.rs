@@ -228,7 +228,7 @@ pub enum MembershipError {
         /// How many entries it may lack.
         limit: u64,
     },
-    /// The leader has not heard from the member recently, or the member is [sick](crate::Sickness).
+    /// The leader has not heard from the member recently, or the member is [unhealthy](crate::Sickness).
     #[error(
         "the leader has not heard from {node} lately, or it does not store and apply new entries; check \
          that it runs and can be reached, and its disk"
@@ -252,7 +252,7 @@ pub enum MembershipError {
     QuorumLost {
         /// Voters after the change.
         voters: usize,
-        /// Voters that answer the leader and are not [sick](crate::Sickness), the leader included.
+        /// Voters that answer the leader and are [healthy](crate::Sickness), the leader included.
         live: usize,
         /// The majority.
         needed: usize,

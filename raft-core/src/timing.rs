@@ -29,7 +29,7 @@ const FIRST_TURN: Duration = Duration::from_millis(10);
 const ELECTION_STAGGER: Duration = Duration::from_millis(60);
 /// Enough for the followers to notice a silent leader, and for a second election after split votes.
 const STEP_DOWN_TIMEOUTS: u32 = 8;
-/// If no other node took over, a sick leader serves for this many times as long before it steps down again.
+/// If no other node took over, an unhealthy leader serves for this many times as long before it steps down again.
 const STEP_DOWN_PAUSES: u32 = 10;
 /// Snapshots are synced in much larger pieces than the log, so they get this many times as long.
 const SNAPSHOT_PATIENCE: u32 = 3;
@@ -248,12 +248,12 @@ impl Timing {
         self.allow(STALL)
     }
 
-    /// How long a sick leader is silent.
+    /// How long an unhealthy leader is silent.
     pub fn step_down(&self) -> Duration {
         STEP_DOWN_TIMEOUTS * (self.election_timeout.1 + self.delay())
     }
 
-    /// The time between two attempts of a sick leader to step down.
+    /// The time between two attempts of an unhealthy leader to step down.
     pub fn step_down_pause(&self) -> Duration {
         STEP_DOWN_PAUSES * self.step_down()
     }

@@ -257,7 +257,7 @@ async fn alerts_fire_only_for_their_outage() {
         all("raft_apply_stall_seconds", 20.0).test("nothing is applied", "NodeStuck"),
         all("raft_small_packet_links", 1.0).test("a small MTU", "LargePacketsDropped"),
         all("raft_diverged_members", 1.0).test("a node differs", "NodeDiverged"),
-        all("raft_spare_voters", 0.0).test("a sick node", "NoSpareNode"),
+        all("raft_spare_voters", 0.0).test("an unhealthy node", "NoSpareNode"),
         all("raft_spare_voters", 0.0)
             .with("raft_voters", |_| 1.0)
             .test("a cluster of one node", ""),

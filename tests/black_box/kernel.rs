@@ -146,12 +146,12 @@ async fn until_may_stop(cluster: &Cluster, node: usize) {
 #[tokio::test]
 async fn node_whose_fsync_hangs_still_answers() {
     let (mut cluster, disks) = start_with_disks().await;
-    let sick = cluster.leader().await;
-    let [first, second] = others(sick);
-    let held = cluster.take(sick, "held", 1).await;
-    disks[sick].set_fsync(Fsync::Hang);
-    cluster.until_logged(sick, &["the disk hangs"]).await;
-    until_may_not_stop(&cluster, first, sick, "has a disk that hangs").await;
+    let unhealthy = cluster.leader().await;
+    let [first, second] = others(unhealthy);
+    let held = cluster.take(unhealthy, "held", 1).await;
+    disks[unhealthy].set_fsync(Fsync::Hang);
+    cluster.until_logged(unhealthy, &["the disk hangs"]).await;
+    until_may_not_stop(&cluster, first, unhealthy, "has a disk that hangs").await;
 
     // The two nodes that are left answer, but commit nothing.
     cluster.kill9(first);
@@ -161,7 +161,7 @@ async fn node_whose_fsync_hangs_still_answers() {
         status.status.code() == Some(69) && shown.contains("has a disk that hangs")
     })
     .await;
-    disks[sick].set_fsync(Fsync::Honest);
+    disks[unhealthy].set_fsync(Fsync::Honest);
     let nodes = cluster.clients([second]);
     Acquire::new("again").granted_by_any(&nodes).await;
     held[0].assert_held(&nodes[0]).await;
@@ -171,14 +171,14 @@ async fn node_whose_fsync_hangs_still_answers() {
 async fn node_whose_fsync_hangs_ends_after_sigterm() {
     let (mut cluster, disks) = start_with_disks().await;
     let leader = cluster.leader().await;
-    let [sick, _] = others(leader);
-    disks[sick].set_fsync(Fsync::Hang);
+    let [unhealthy, _] = others(leader);
+    disks[unhealthy].set_fsync(Fsync::Hang);
     cluster.take(leader, "job", 1).await;
-    cluster.until_logged(sick, &["the disk hangs"]).await;
-    let pid = Pid::from_raw(cluster.pid(sick).try_into().unwrap());
+    cluster.until_logged(unhealthy, &["the disk hangs"]).await;
+    let pid = Pid::from_raw(cluster.pid(unhealthy).try_into().unwrap());
     kill(pid, Signal::SIGTERM).unwrap();
     cluster
-        .wait_failure(sick, &["has not stopped within"])
+        .wait_failure(unhealthy, &["has not stopped within"])
         .await;
 }
 
@@ -188,12 +188,12 @@ async fn small_mtu_blocks_only_connections_with_large_messages() {
     let mut cluster = Cluster::builder(3).prepare();
     let links = cluster.link_peers();
     cluster.restart_all_and_wait().await;
-    let [sick, healthy] = others(cluster.leader().await);
-    links.set([sick], Rule::SmallOnly { max_bytes: 1_200 });
+    let [unhealthy, healthy] = others(cluster.leader().await);
+    links.set([unhealthy], Rule::SmallOnly { max_bytes: 1_200 });
     until_may_not_stop(
         &cluster,
         healthy,
-        sick,
+        unhealthy,
         "has a network link that drops large packets",
     )
     .await;

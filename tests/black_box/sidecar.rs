@@ -295,7 +295,7 @@ async fn sidecar_waits_for_the_stop_time_at_sigterm() {
 }
 
 #[tokio::test]
-async fn sidecar_waits_for_the_stop_time_of_a_sick_app() {
+async fn sidecar_waits_for_the_stop_time_of_an_unhealthy_app() {
     let cluster = Cluster::pooled().await;
     let (url, well) = health_check().await;
     let options = [
@@ -304,9 +304,9 @@ async fn sidecar_waits_for_the_stop_time_of_a_sick_app() {
     ]
     .concat();
     let (one, two) = start_pair(&cluster, &options).await;
-    let sickened = Instant::now();
+    let unhealthy_since = Instant::now();
     well.send_replace(false);
-    assert_stop_time_between(&one, &two, sickened).await;
+    assert_stop_time_between(&one, &two, unhealthy_since).await;
 }
 
 /// The folder in which hooks run, and in which they write lines to the file `log`.

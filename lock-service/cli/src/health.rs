@@ -21,7 +21,7 @@ const SECOND_OPINION_TIMEOUT: Duration = Duration::from_secs(4);
 const OLD_COMMIT_TIME: Duration = Duration::from_secs(1);
 const OLD_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the cluster's state, with `commits` set. One node can be cut off or sick. So if it says that nothing is
+/// Returns the cluster's state, with `commits` set. One node can be cut off or unhealthy. So if it says that nothing is
 /// committed, all other nodes are asked too.
 pub(crate) async fn check(
     client: &Client,

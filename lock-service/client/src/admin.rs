@@ -29,7 +29,7 @@ impl Client {
     }
 
     /// Like [`Client::cluster`], after a node has tested whether the cluster commits, and which members take part. This
-    /// takes a few seconds if the cluster is sick. Older nodes refuse it with `not_found`.
+    /// takes a few seconds if the cluster is unhealthy. Older nodes refuse it with `not_found`.
     pub async fn health(&self) -> Result<ClusterResponse, Error> {
         self.patient().read(path::HEALTH, &()).await
     }

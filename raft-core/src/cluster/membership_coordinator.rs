@@ -333,7 +333,7 @@ impl MembershipCoordinator {
         }
     }
 
-    /// Asks all members, and removes those that do not answer or are sick from `group.heard`.
+    /// Asks all members, and removes those that do not answer or are unhealthy from `group.heard`.
     /// Without this question, the leader would notice a silent member only after a while.
     async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());

@@ -22,7 +22,7 @@ pub(crate) struct LeaderView {
     pub membership: Membership,
     /// How many entries each member lags behind, if it has answered.
     pub lag_entries: BTreeMap<NodeId, u64>,
-    /// Members that the leader has heard from recently, itself included. Before a change, the sick ones are taken out.
+    /// Members that the leader has heard from recently, itself included. Before a change, unhealthy ones are removed.
     pub heard: BTreeSet<NodeId>,
 }
 

@@ -5,7 +5,7 @@
 //! | sends heartbeats | it leads, after each heartbeat interval |
 //! | probes its leader | the leader has missed three heartbeats, or has closed a connection |
 //! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns, and wait for a running election or handover |
-//! | steps down | it leads, and is sick while the others can take over, or only a minority answers it |
+//! | steps down | it leads, and is unhealthy while the others can take over, or only a minority answers it |
 //! | calls a member lost | it leads a majority, and the member has been silent for a while |
 //! | reports its leader lost | it has had no leader for longer than most elections take |
 //!

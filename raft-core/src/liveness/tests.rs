@@ -162,7 +162,7 @@ fn follower_probes_once_for_each_silence_and_closed_connection() {
 
 #[test]
 #[rustfmt::skip]
-fn leader_steps_down_if_it_is_sick_or_holds_a_minority() {
+fn leader_steps_down_if_it_is_unhealthy_or_holds_a_minority() {
     assert_times(leader, |it| it.actions.iter().any(|it| matches!(it, Action::StepDown { .. })), &[
         (&[(0, QuorumAnswers(true))], &[]),
         (&[(0, QuorumAnswers(true)), (100, DiskHangs)], &[100, 32_100]),

@@ -536,7 +536,7 @@ impl RaftNode {
     /// [`StateMachine::before_handover`](crate::StateMachine::before_handover).
     ///
     /// # Errors
-    /// The successor must be a voter that has caught up, is not [sick](crate::Sickness), and stores a new entry
+    /// The successor must be a voter that has caught up, is [healthy](crate::Sickness), and stores a new entry
     /// in time. Otherwise nothing changes. [`MembershipError::Unknown`] if no new leader is known at the
     /// deadline. The voters then elect a leader.
     ///

@@ -48,7 +48,7 @@ pub struct MemberHealth {
     pub drops_large_packets: bool,
 }
 
-/// Why the cluster cannot rely on a member that answers. The text continues the member's name.
+/// Why a member is unhealthy: it answers, but is not reliable. The text continues the member's name.
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sickness {
     /// See [`Health::log_hangs`] and [`Health::snapshot_hangs`].

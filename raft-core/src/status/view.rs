@@ -56,7 +56,7 @@ impl ClusterView {
         self.reports.get(&node)?.progress.sickness(node, leader)
     }
 
-    /// The members that answer and are not sick.
+    /// The members that answer and are healthy.
     pub fn working(&self) -> BTreeSet<NodeId> {
         let answering = self.reports.keys().copied();
         answering

@@ -2,7 +2,7 @@
 # In an idle cluster, the syncs of a follower never end.
 # shellcheck source=tests/operations/nights/sicknesses.bash
 . "$REPOSITORY/tests/operations/nights/sicknesses.bash"
-cluster_with_sick_disks
+cluster_whose_disks_can_hang
 touch c.hangs
 # `palisade members transfer` would wait a minute for c.
 to_c=$(api a /v1/cluster | jq -c '.members[] | select(.name == "c") | {to_node_id: .node_id}')

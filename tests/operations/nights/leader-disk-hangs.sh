@@ -2,7 +2,7 @@
 # The leader's syncs never end. Then somebody stops another node, although told not to.
 # shellcheck source=tests/operations/nights/sicknesses.bash
 . "$REPOSITORY/tests/operations/nights/sicknesses.bash"
-cluster_with_sick_disks
+cluster_whose_disks_can_hang
 touch a.hangs
 within 10 "locks are granted" grants
 within 10 "another node leads" is_replaced

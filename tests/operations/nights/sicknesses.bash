@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# Sick disks and networks, for the nights beside this file.
+# Faulty disks and networks, for the nights beside this file.
 
-# Like `cluster`. The syncs of a node hang while the file NODE.hangs exists: see sick-disk.c.
-cluster_with_sick_disks() {
+# Like `cluster`. The syncs of a node hang while the file NODE.hangs exists: see hanging-disk.c.
+cluster_whose_disks_can_hang() {
     local node
-    cc -shared -fPIC -o sick-disk.so "$REPOSITORY/tests/operations/nights/sick-disk.c"
+    cc -shared -fPIC -o hanging-disk.so "$REPOSITORY/tests/operations/nights/hanging-disk.c"
     set_up a=10.0.0.1 b=10.0.0.2 c=10.0.0.3
-    for node in a b c; do start $node "LD_PRELOAD=$PWD/sick-disk.so" "SICK_DISK=$PWD/$node.hangs"; done
+    for node in a b c; do start $node "LD_PRELOAD=$PWD/hanging-disk.so" "HANGING_DISK=$PWD/$node.hangs"; done
     ready a b c
     make_leader a
     start_prometheus

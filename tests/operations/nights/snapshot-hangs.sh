@@ -2,7 +2,7 @@
 # The leader's log works, but the sync of its snapshot never ends.
 # shellcheck source=tests/operations/nights/sicknesses.bash
 . "$REPOSITORY/tests/operations/nights/sicknesses.bash"
-cluster_with_sick_disks
+cluster_whose_disks_can_hang
 echo /snapshots/ >a.hangs
 api a /v1/cluster/snapshot --data '{}' --fail --output /dev/null
 within 10 "locks are granted" grants

@@ -196,8 +196,8 @@ fn log_changes(before: &Health, now: &Health, status: &Status) {
         }
     }
     // A leader that has fallen silent no longer knows whether it would commit.
-    let was_sick = !before.can_serve() || before.snapshot_hangs;
-    if was_sick && now.sickness().is_none() {
+    let was_unhealthy = !before.can_serve() || before.snapshot_hangs;
+    if was_unhealthy && now.sickness().is_none() {
         tracing::info!("this node is no longer stalled");
     }
 }

@@ -1,4 +1,4 @@
-// For LD_PRELOAD: a node's syncs hang while the file that $SICK_DISK names exists. If that file contains a text, only
+// For LD_PRELOAD: a node's syncs hang while the file $HANGING_DISK exists. If that file contains a text, only
 // the syncs of files with this text in their path hang.
 #define _GNU_SOURCE
 #include <stdio.h>
@@ -9,7 +9,7 @@
 
 static int hangs(int fd) {
     char link[64], path[4096] = "", text[256] = "";
-    FILE *file = fopen(getenv("SICK_DISK"), "r");
+    FILE *file = fopen(getenv("HANGING_DISK"), "r");
     if (!file) return 0;
     int has_text = fscanf(file, "%255s", text) == 1;
     fclose(file);
