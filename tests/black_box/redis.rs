@@ -233,7 +233,7 @@ async fn limits_of_watch_and_select_change_nothing() {
 #[tokio::test]
 async fn bad_input_is_rejected_while_others_are_served() {
     let (_cluster, port) = start(Cluster::builder(1)).await;
-    let mut witness = Client::connect(port, 0).await;
+    let mut other = Client::connect(port, 0).await;
 
     // More commands than fit into any buffer, from a client that reads no reply yet.
     let flood = Client::connect(port, 0).await;
@@ -277,16 +277,16 @@ async fn bad_input_is_rejected_while_others_are_served() {
         "local s = 'x' while true do s = s .. s end",
         "while true do redis.call('get', KEYS[1]) end",
     ] {
-        let said = witness.eval(script, &["a"]).await;
+        let said = other.eval(script, &["a"]).await;
         assert!(said.contains("too long"), "{said}");
     }
     let deep = format!("return 1{}", "+1".repeat(8_000));
-    let said = witness.eval(&deep, &["a"]).await;
+    let said = other.eval(&deep, &["a"]).await;
     assert!(said.contains("words and symbols"), "{said}");
-    assert!(witness.run("LPUSH a 1").await.contains("lock service"));
+    assert!(other.run("LPUSH a 1").await.contains("lock service"));
     for _ in 0..20 {
-        assert_eq!(witness.run("SET a me NX").await, "+OK");
-        assert_eq!(witness.run("DEL a").await, ":1");
+        assert_eq!(other.run("SET a me NX").await, "+OK");
+        assert_eq!(other.run("DEL a").await, ":1");
     }
     half.send(&[b'x'; 97]).await;
     half.send(b"\r\n").await;
@@ -461,8 +461,8 @@ mod real_time {
     #[ignore = "real time: `make campaigns` runs it"]
     async fn set_gets_the_lock_again_after_a_timeout() {
         let (mut cluster, port) = start(Cluster::builder(3)).await;
-        let mut witness = Client::connect(port, 0).await;
-        assert_eq!(witness.run("DEL a").await, ":0");
+        let mut other = Client::connect(port, 0).await;
+        assert_eq!(other.run("DEL a").await, ":0");
         let take = "SET a me NX PX 600000";
         cluster.stop_others(0);
         // Jedis gives up after 2 s.

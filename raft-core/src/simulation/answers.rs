@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::witness::OWN_COMMAND;
+use super::observed_machine::OWN_COMMAND;
 use super::world::{Place, World};
 use crate::consensus::pending::Applied;
 use crate::error::ProposeError;

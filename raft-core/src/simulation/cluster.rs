@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::answers::Answers;
+use super::observed_machine::ObservedMachine;
 use super::process::{Process, after, serve};
 use super::replica::NewReplica;
 use super::violation::{Cause, Violation};
-use super::witness::Witness;
 use super::world::World;
 use crate::consensus::pending::Applied;
 use crate::error::{ProposeError, ReadError};
@@ -241,7 +241,7 @@ impl Cluster {
             let nodes = NODES.map(|node| self.try_process(node)?.node());
             let nodes: Vec<_> = nodes.into_iter().collect::<Option<_>>()?;
             let newest = *self.world.state().applied.last_key_value()?.0;
-            let place = |node: &Node<Witness>| node.read(|it| Some(it.seen.last()?.0));
+            let place = |node: &Node<ObservedMachine>| node.read(|it| Some(it.seen.last()?.0));
             (newest.0 >= last && nodes.iter().all(|it| place(it) == Some(newest))).then_some(nodes)
         });
         let nodes = nodes.await;
@@ -253,7 +253,7 @@ impl Cluster {
         });
     }
 
-    fn compare(&self, one: &Witness, other: &Witness) {
+    fn compare(&self, one: &ObservedMachine, other: &ObservedMachine) {
         let nodes = format!("n{} and n{}", one.node, other.node);
         if one.seen != other.seen {
             let wrong = format!("{nodes} have applied different commands");

@@ -60,8 +60,8 @@ mod scenario;
 
 mod answers;
 mod cluster;
+mod observed_machine;
 mod process;
-mod witness;
 mod world;
 
 mod comparison;

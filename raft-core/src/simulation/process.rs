@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::observed_machine::ObservedMachine;
 use super::replica::Replica;
-use super::witness::Witness;
 use super::world::World;
 use crate::config::{Config, Start};
 use crate::consensus::pending::Applied;
@@ -25,7 +25,7 @@ use crate::types::Member;
 pub(super) struct Process {
     world: Arc<World>,
     /// Weak, so that the node ends with its process.
-    node: Weak<Node<Witness>>,
+    node: Weak<Node<ObservedMachine>>,
     runtime: Handle,
     pub sigterm: CancellationToken,
 }
@@ -34,7 +34,7 @@ impl Process {
     /// Runs `work` in the node's process, with its clock and its sockets. `None` if the process ends first.
     pub async fn run<F: Future<Output: Send> + Send + 'static>(
         &self,
-        work: impl FnOnce(Arc<Node<Witness>>) -> F + Send + 'static,
+        work: impl FnOnce(Arc<Node<ObservedMachine>>) -> F + Send + 'static,
     ) -> Option<F::Output> {
         let node = self.node.upgrade()?;
         match self.runtime.spawn(async { work(node).await }).await {
@@ -43,7 +43,7 @@ impl Process {
         }
     }
 
-    pub fn node(&self) -> Option<Arc<Node<Witness>>> {
+    pub fn node(&self) -> Option<Arc<Node<ObservedMachine>>> {
         self.node.upgrade()
     }
 
@@ -55,7 +55,7 @@ impl Process {
     ) -> Result<Applied<u64>, ProposeError> {
         let world = self.world.clone();
         let proposed = self.run(async move |node| {
-            let command = match node.read(|witness| witness.replica.next_command()) {
+            let command = match node.read(|observed| observed.replica.next_command()) {
                 Ok(command) if world.allows(command.version) => command.numbered(number),
                 Ok(_) => return Err(ProposeError::NotProposed),
                 Err(wrong) => world.fail(wrong).await,
@@ -85,8 +85,8 @@ pub(super) async fn serve(
     let start = Start::InitialPeers(NODES.map(address).into());
     let mut config = Config::new(folder.join(&name), member, start);
     (config.snapshot_after_entries, config.keep_entries) = (100, 5);
-    let (witness, clock) = Witness::with_clock(world.clone(), host.node, replica);
-    let opened = Box::pin(host.open(config, witness, clock)).await;
+    let (observed, clock) = ObservedMachine::with_clock(world.clone(), host.node, replica);
+    let opened = Box::pin(host.open(config, observed, clock)).await;
     let node = world.or_fail("starting a node", opened).await;
     started(Process {
         world: world.clone(),
@@ -108,7 +108,7 @@ pub(super) async fn serve(
 }
 
 /// Writes changes of a node's role to the trace, and checks that each term has one leader. Never returns.
-async fn watch_role(world: &World, at: usize, node: &Node<Witness>) {
+async fn watch_role(world: &World, at: usize, node: &Node<ObservedMachine>) {
     let (mut metrics, mut before) = (node.raft.metrics(), None);
     loop {
         let (term, role) = {

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! `supervisor` keeps the lock while the command runs, and stops the command if the lock is
-//! lost. `watchdog` does so if this process cannot. `relay` and `witness` pass signals on. `job` names
-//! the run, and records the result.
+//! lost. `watchdog` does so if this process cannot. `relay` passes signals on. `witness` detects those
+//! that the whole group got. `job` names the run, and records the result.
 
 mod interpreter;
 mod job;

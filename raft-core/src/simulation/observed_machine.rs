@@ -18,7 +18,7 @@ use crate::simulator::clock::note;
 /// The number of a command of `after_election` or `before_handover`, which no client has proposed.
 pub(super) const OWN_COMMAND: u64 = 0;
 
-pub(super) struct Witness {
+pub(super) struct ObservedMachine {
     /// The place, the stamp and the number of each applied command.
     pub seen: Vec<(Place, u64, u64)>,
     pub replica: Box<dyn Replica>,
@@ -45,7 +45,7 @@ impl Command {
     }
 }
 
-impl Witness {
+impl ObservedMachine {
     pub fn with_clock(world: Arc<World>, node: usize, replica: Box<dyn Replica>) -> (Self, Clock) {
         let clock = Clock {
             node,
@@ -53,14 +53,14 @@ impl Witness {
             base: (0, Instant::now()),
             applied_stamp: Arc::default(),
         };
-        let witness = Self {
+        let observed = Self {
             seen: Vec::new(),
             replica,
             node,
             world,
             applied_stamp: clock.applied_stamp.clone(),
         };
-        (witness, clock)
+        (observed, clock)
     }
 
     fn own_command(&self, command: Result<Option<Command>, Violation>) -> Option<Numbered> {
@@ -80,7 +80,7 @@ fn stop(world: &World, at: usize, violation: Violation) -> io::Error {
     io::Error::other(message)
 }
 
-impl StateMachine for Witness {
+impl StateMachine for ObservedMachine {
     type Command = Numbered;
     type Response = u64;
 
