@@ -96,8 +96,10 @@ mod real_time {
     /// Runs these workloads side by side, each in a run of its own, and asserts how each run ends.
     fn assert_all(workloads: &str, begin: impl Fn(&str) -> Watched, (status, words): (i32, &str)) {
         let begin = |workload| {
+            // A client of `lease-churn` holds each lock for a TTL or two, and so acquires only about twice in 5 s.
+            let time = if workload == "lease-churn" { 30 } else { 5 };
             begin(&format!(
-                "--workload {workload} --time 5s --clients 6 --rate 40"
+                "--workload {workload} --time {time}s --clients 6 --rate 40"
             ))
         };
         let runs: Vec<Watched> = workloads.split(' ').map(begin).collect();
