@@ -525,7 +525,7 @@ pub(crate) struct HistoryArguments {
     #[arg(long, requires = "name", conflicts_with = "prefix", value_parser = parse_run)]
     pub(crate) run: Option<RunName>,
 
-    /// Exit with 1 unless a holder has reported a success within this time
+    /// Exit with 1 unless a holder has recorded a success within this time
     #[arg(long, value_name = "DURATION", requires = "name", conflicts_with_all = ["prefix", "run"], value_parser = duration::parse)]
     pub(crate) max_age: Option<Duration>,
 }

@@ -1,4 +1,7 @@
 //! Measures work in locks: how many a command, a read or the end of an item has to look at or change.
+//!
+//! The work of a lease and of a wait also decides what one entry expires. So these two are rules of the model: to change them
+//! needs a new model version.
 
 use crate::state::{Held, LockTable};
 use crate::{Command, LeaseId, LockName, Position, RequestId};

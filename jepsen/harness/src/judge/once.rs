@@ -76,7 +76,7 @@ fn check_run(name: &str, run: &Run, report: &mut CheckReport) {
     if let Some(done) = run.done
         && !run.successes.iter().any(|it| is_of_last_attempt(&it.0))
     {
-        let words = format!("{name} is done, but its last attempt has reported no success");
+        let words = format!("{name} is done, but its last attempt has recorded no success");
         report.find([done], words);
     }
 }

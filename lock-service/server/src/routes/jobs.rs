@@ -332,7 +332,7 @@ fn render(table: &LockTable, prefix: &str, only_scheduled: bool) -> Result<Strin
         Ok(())
     };
     let internal = |error: std::fmt::Error| Failure::internal(&error);
-    let help = "When a holder of the lock last reported a success, in Unix time; 0 if none has.";
+    let help = "When a holder of the lock last recorded a success, in Unix time; 0 if none has.";
     write_gauge(LAST_SUCCESS, help, |it| {
         it.last_success_unix_ms().or(Some(0))
     })

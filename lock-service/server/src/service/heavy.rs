@@ -38,8 +38,8 @@ impl Service {
         }))))
     }
 
-    /// Calls `build` with a copy of the lock table. If `work` is heavy, `build` runs on another thread, and for one
-    /// request at a time.
+    /// Calls `build` with a copy of the lock table. If `work` is heavy, `build` waits for its turn, and runs on another
+    /// thread.
     pub async fn build_response<R: Send + 'static>(
         &self,
         work: u64,
