@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::observer::Observer;
 use crate::renewal::{RenewalCall, Renewed};
 use crate::renewal_loop::RenewalLoops;
-use crate::retry::{AttemptLimit, Call, Effect, Ids};
+use crate::retry::{Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
 use crate::{BootTime, Endpoint, Error};
 
@@ -148,8 +148,7 @@ impl Client {
         belongs: impl Fn(&T) -> bool,
     ) -> Result<(T, BootTime), Error> {
         let call = self.call(request, effect, ids);
-        let limit = AttemptLimit::for_quick_call(self.attempt_timeout);
-        call.finish(limit, accepted, belongs).await
+        call.finish(self.attempt_timeout, accepted, belongs).await
     }
 
     pub(crate) fn renewal_call(&self) -> RenewalCall {
@@ -157,7 +156,6 @@ impl Client {
             transport: Arc::clone(&self.transport),
             request_timeout: self.request_timeout,
             attempt_timeout: self.attempt_timeout,
-            longest_attempt: self.request_timeout,
             trace_parent: self.trace_parent,
         }
     }

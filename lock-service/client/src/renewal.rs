@@ -9,7 +9,7 @@ use lock_api::{
 };
 use parking_lot::Mutex;
 
-use crate::retry::{AttemptLimit, Call, Effect, Ids};
+use crate::retry::{Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
 use crate::{BootTime, Error};
 
@@ -47,8 +47,6 @@ pub(crate) struct RenewalCall {
     pub(crate) transport: Arc<Transport>,
     pub(crate) request_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
-    /// Attempts get more time while they fail, but no more than this.
-    pub(crate) longest_attempt: Duration,
     pub(crate) trace_parent: Option<TraceParent>,
 }
 
@@ -137,11 +135,7 @@ impl RenewalCall {
             ids,
             self.request_timeout,
         );
-        let limit = AttemptLimit {
-            longest: self.longest_attempt,
-            ..AttemptLimit::for_quick_call(self.attempt_timeout)
-        };
-        call.finish(limit, &[], belongs).await
+        call.finish(self.attempt_timeout, &[], belongs).await
     }
 }
 

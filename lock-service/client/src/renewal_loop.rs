@@ -104,7 +104,7 @@ struct Task {
     leases: BTreeMap<LeaseId, Renewer>,
     sleepers: Vec<(BootTime, oneshot::Sender<()>)>,
     /// Requests run side by side, so that a short TTL never waits for a slow request.
-    requests: FuturesUnordered<BoxFuture<'static, Option<Answer>>>,
+    requests: FuturesUnordered<BoxFuture<'static, Answer>>,
     batch_size: usize,
     /// Nothing is due before this time.
     wake_at: BootTime,
@@ -118,9 +118,7 @@ impl Task {
                     Some(message) => self.handle_message(message),
                     None => return,
                 },
-                Some(answer) = self.requests.next() => if let Some(answer) = answer {
-                    self.handle_answer(answer);
-                },
+                Some(answer) = self.requests.next() => self.handle_answer(answer),
                 () = timer.sleep_until(self.wake_at) => {
                     let now = self.transport.clock.now();
                     if now < self.wake_at {
@@ -157,8 +155,7 @@ impl Task {
     /// Does all that is due.
     fn handle_time(&mut self) {
         let now = self.transport.clock.now();
-        self.leases
-            .retain(|_, lease| lease.is_needed(&self.transport, now));
+        self.leases.retain(|_, lease| lease.is_needed(now));
         let is_over =
             |(time, sender): &mut (_, oneshot::Sender<()>)| *time <= now || sender.is_closed();
         for (_, sender) in self.sleepers.extract_if(.., is_over) {
@@ -174,8 +171,7 @@ impl Task {
             for batch in classes.flat_map(|class| class.chunks_mut(self.batch_size)) {
                 let ids = batch.iter().map(|lease| lease.id).collect();
                 let request = Renewer::begin_request(&self.transport, batch);
-                self.requests
-                    .push(Box::pin(async { Some((ids, request.await?)) }));
+                self.requests.push(Box::pin(async { (ids, request.await) }));
             }
         }
         let events = self.leases.values().map(Renewer::next_event);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_api::{LeaseHold, LeaseId, LeaseSecret, Owner, Position};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use crate::local_deadline::local_deadline;
 use crate::renewal::{RenewalCall, RenewalResult, has_ended};
@@ -58,8 +58,7 @@ pub(crate) struct Renewer {
     live: LiveLease,
     /// When the next renewal is due. `None` while a request runs, unless somebody has asked for a later renewal.
     renew_at: Option<BootTime>,
-    /// The request that runs. It is cancelled when all its leases are gone.
-    request: Option<Arc<DropGuard>>,
+    is_in_request: bool,
     last_failure: Option<String>,
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) grants: Arc<Mutex<SessionGrants>>,
@@ -83,7 +82,7 @@ impl Renewer {
             request_timeout: call.request_timeout,
             holds: lease.holds.clone(),
             renew_at: Some(sent + renewal_period(ttl, lease.renew_after_ms)),
-            request: None,
+            is_in_request: false,
             last_failure: None,
             state: watch::Sender::new(Ok(live.clone())),
             live,
@@ -127,7 +126,7 @@ impl Renewer {
     }
 
     fn due_at(&self) -> Option<BootTime> {
-        self.renew_at.filter(|_| self.request.is_none())
+        self.renew_at.filter(|_| !self.is_in_request)
     }
 
     /// When the loop must next look at this lease.
@@ -151,54 +150,43 @@ impl Renewer {
     }
 
     /// Whether to go on renewing. Reports the loss if the local deadline has passed.
-    pub(crate) fn is_needed(&mut self, transport: &Transport, now: BootTime) -> bool {
+    pub(crate) fn is_needed(&self, now: BootTime) -> bool {
         if self.stopped.is_cancelled() {
             return false;
         }
         if now >= self.live.deadline {
-            // The request that runs has no result yet that could name the reason.
-            let failures = transport.failures();
-            if self.last_failure.is_none() && !failures.is_empty() {
-                self.last_failure = Some(Error::Unavailable { failures }.to_string());
-            }
             self.report_loss(self.not_renewed());
         }
         now < self.live.deadline
     }
 
-    /// Returns a future that renews these leases in one request. It returns `None` if no lease needs the answer any more.
-    ///
-    /// The request is retried until the last local deadline. A new call would forget which nodes are silent, and that the
-    /// cluster needs long attempts.
+    /// Returns a future that renews these leases in one request.
     pub(crate) fn begin_request(
         transport: &Arc<Transport>,
         leases: &mut [&mut Self],
-    ) -> impl Future<Output = Option<Result<Vec<RenewalResult>, Error>>> + use<> {
+    ) -> impl Future<Output = Result<Vec<RenewalResult>, Error>> + use<> {
         let (now, mut named) = (transport.clock.now(), Vec::new());
         let mut call = RenewalCall {
             transport: Arc::clone(transport),
             request_timeout: Duration::ZERO,
             attempt_timeout: Duration::MAX,
-            longest_attempt: Duration::ZERO,
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
         };
-        let unneeded = CancellationToken::new();
-        let request = Arc::new(unneeded.clone().drop_guard());
         for lease in leases {
-            (lease.renew_at, lease.request) = (None, Some(Arc::clone(&request)));
+            (lease.renew_at, lease.is_in_request) = (None, true);
+            // The call usually ends before the local deadline, so that the loss can name a reason.
             let left = lease.live.deadline.saturating_since(now);
-            call.request_timeout = call.request_timeout.max(left);
-            call.longest_attempt = call.longest_attempt.max(lease.request_timeout);
+            call.request_timeout = call.request_timeout.max(lease.request_timeout.min(left));
             call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }
-        async move { unneeded.run_until_cancelled(call.renew_all(&named)).await }
+        async move { call.renew_all(&named).await }
     }
 
     /// Returns whether to go on renewing.
     pub(crate) fn handle_result(&mut self, result: RenewalResult, now: BootTime) -> bool {
-        self.request = None;
+        self.is_in_request = false;
         let confirmed = match result {
             RenewalResult::Failed(reason) => {
                 self.last_failure = Some(reason);

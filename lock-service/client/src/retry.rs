@@ -373,11 +373,12 @@ impl<'a> Call<'a> {
     /// answered. For `accepted`, see [`Call::next_answer`]. For `belongs`, see [`Call::decode`].
     pub(crate) async fn finish<T: ResponseBody>(
         mut self,
-        limit: AttemptLimit,
+        attempt_timeout: Duration,
         accepted: &[u16],
         belongs: impl Fn(&T) -> bool,
     ) -> Result<(T, BootTime), Error> {
         loop {
+            let limit = AttemptLimit::for_quick_call(attempt_timeout);
             let answer = self.next_answer(limit, accepted).await?;
             if let Some(body) = self.decode(&answer, &belongs).await? {
                 return Ok((body, answer.sent));
@@ -534,6 +535,11 @@ impl<'a> Call<'a> {
             began = self.transport.nodes.lock().served_at.clamp(began, latest);
         }
         let mut end = began + self.delayed + self.wait() + self.timeout;
+        // A new call would begin with short attempts again, perhaps at a silent node. So there is time for a long attempt
+        // at each of three nodes.
+        if self.effect == Effect::Renewal && self.slow_answers >= SLOW_ANSWERS {
+            end = end + 3 * SLOW_ATTEMPT;
+        }
         // Until a node has answered, the wait in the queue does not extend the deadline.
         if !self.contacted {
             let may_be_busy = self.waits() && self.uncertain_since.is_some();

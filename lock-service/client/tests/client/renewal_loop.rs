@@ -1,5 +1,6 @@
 //! Tests the loop that renews all leases of a client. `tests/clients/protocol` has the cases that all languages share.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use lock_api::LeaseSecret;
@@ -75,29 +76,16 @@ async fn abandoned_lock_is_left_out_of_later_renewals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempts_of_a_renewal_grow_until_the_lock_is_lost() {
-    let server = cluster(|_| Reaction::Hang);
+async fn renewal_keeps_its_long_attempts_while_a_slow_cluster_has_no_leader() {
+    let count = AtomicUsize::new(0);
+    let server = cluster(move |_| match count.fetch_add(1, Ordering::SeqCst) {
+        0 | 1 => problem("deadline_exceeded"),
+        2 | 3 => Reaction::Hang,
+        _ => Reaction::Later(Duration::from_millis(2_500), renewed(15_000).into()),
+    });
     let guards = take(&client(&[&server]), 1).await;
-    let loss = guards[0].lost().await.to_string();
-    assert!(loss.contains(&server.endpoint), "{loss}");
-    let requests = server.requests("/v1/renew");
-    let seconds = |pair: &[Request]| (pair[1].at - pair[0].at).as_secs();
-    let attempts: Vec<_> = requests.windows(2).map(seconds).collect();
-    assert_eq!(attempts, [1, 2, 3]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn renewal_is_retried_only_while_one_of_its_locks_is_held() {
-    let server = cluster(|_| problem("no_leader"));
-    let mut guards = take(&client(&[&server]), 2).await;
-    sleep(TTL / 3).await;
-    for is_retried in [true, false] {
-        sleep(Duration::from_millis(10)).await;
-        guards.pop().unwrap().abandon();
-        let before = server.requests("/v1/renew").len();
-        sleep(TTL / 5).await;
-        assert_eq!(server.requests("/v1/renew").len() > before, is_retried);
-    }
+    sleep(TTL).await;
+    assert!(guards[0].is_held());
 }
 
 #[test]
