@@ -96,8 +96,9 @@ mod real_time {
     /// Runs these workloads side by side, each in a run of its own, and asserts how each run ends.
     fn assert_all(workloads: &str, begin: impl Fn(&str) -> Watched, (status, words): (i32, &str)) {
         let begin = |workload| {
-            // A client of `lease-churn` holds each lock for a TTL or two, and so acquires only about twice in 5 s.
-            let time = if workload == "lease-churn" { 30 } else { 5 };
+            // These clients keep most locks for a TTL or longer. In 5 s, a node may take part in no handover.
+            let is_slow = matches!(workload, "lease-churn" | "late-holders");
+            let time = if is_slow { 30 } else { 5 };
             begin(&format!(
                 "--workload {workload} --time {time}s --clients 6 --rate 40"
             ))
