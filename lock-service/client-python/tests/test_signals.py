@@ -8,9 +8,11 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 import unittest
 from concurrent import futures
 from pathlib import Path
+from types import FrameType
 from typing import Callable
 
 import palisade
@@ -39,10 +41,19 @@ class Interrupted(unittest.TestCase):
         self.begin = 0.0
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, self.interrupt))
 
-    def interrupt(self, *_: object) -> None:
+    def interrupt(self, _: int, frame: FrameType | None) -> None:
+        # The handler can run after the timer was stopped, for example if the signal went to another thread.
+        if all(caller.f_code is not self.call_with_timer.__code__ for caller, _ in traceback.walk_stack(frame)):
+            return
         if time.monotonic() - self.begin > PATIENCE:
             raise AssertionError("the call hangs")
         raise SoftLimit
+
+    def call_with_timer(self, call: Callable[[str], object], name: str, delay: float) -> None:
+        self.begin = time.monotonic()
+        # The second signal is for calls that hang.
+        signal.setitimer(signal.ITIMER_REAL, delay, PATIENCE + 1)
+        call(name)
 
     def hit(self, call: Callable[[str], object]) -> list[str]:
         """Interrupts calls at random moments, and returns the names that they were given."""
@@ -50,16 +61,12 @@ class Interrupted(unittest.TestCase):
         names: list[str] = []
         while hits < HITS:
             names.append(f"{self.name}/{len(names)}")
-            self.begin = time.monotonic()
             try:
-                try:
-                    # The second signal is for calls that hang.
-                    signal.setitimer(signal.ITIMER_REAL, moments.uniform(0.0001, 0.008), PATIENCE + 1)
-                    call(names[-1])
-                finally:
-                    signal.setitimer(signal.ITIMER_REAL, 0)
+                self.call_with_timer(call, names[-1], moments.uniform(0.0001, 0.008))
             except SoftLimit:
                 hits += 1
+            finally:
+                signal.setitimer(signal.ITIMER_REAL, 0)
         return names
 
     def test_no_lock_stays_taken(self) -> None:
