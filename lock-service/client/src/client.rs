@@ -155,6 +155,7 @@ impl Client {
         RenewalCall {
             transport: Arc::clone(&self.transport),
             request_timeout: self.request_timeout,
+            spare: Duration::ZERO,
             attempt_timeout: self.attempt_timeout,
             trace_parent: self.trace_parent,
         }

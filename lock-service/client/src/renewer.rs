@@ -169,6 +169,7 @@ impl Renewer {
         let mut call = RenewalCall {
             transport: Arc::clone(transport),
             request_timeout: Duration::ZERO,
+            spare: Duration::ZERO,
             attempt_timeout: Duration::MAX,
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
@@ -178,6 +179,8 @@ impl Renewer {
             // The call usually ends before the local deadline, so that the loss can name a reason.
             let left = lease.live.deadline.saturating_since(now);
             call.request_timeout = call.request_timeout.max(lease.request_timeout.min(left));
+            // A renewal after the loss would only keep others from the lock.
+            call.spare = call.spare.max(left.saturating_sub(lease.request_timeout));
             call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }

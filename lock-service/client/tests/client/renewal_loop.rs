@@ -88,6 +88,17 @@ async fn renewal_keeps_its_long_attempts_while_a_slow_cluster_has_no_leader() {
     assert!(guards[0].is_held());
 }
 
+#[tokio::test(start_paused = true)]
+async fn lock_that_is_lost_in_a_slow_cluster_is_not_renewed_any_more() {
+    let server = cluster(|_| problem("deadline_exceeded"));
+    let guards = take(&client(&[&server]), 1).await;
+    sleep(TTL).await;
+    assert!(!guards[0].is_held());
+    let before = server.requests("/v1/renew").len();
+    sleep(TTL).await;
+    assert_eq!(server.requests("/v1/renew").len(), before);
+}
+
 #[test]
 fn client_renews_after_the_runtime_of_an_earlier_lock_has_ended() {
     let start = || -> Runtime { Builder::new_current_thread().enable_all().build().unwrap() };
