@@ -94,7 +94,7 @@ impl ClientBuilder {
     /// The deadline of a call, retries included; 5 s by default. Some calls may take longer:
     ///
     /// - If the cluster is slow but still serves other calls, a call may take up to three times this timeout.
-    /// - If nodes answer that the cluster is slow, an automatic renewal may take up to 9 s more.
+    /// - If nodes answer that the cluster is slow, a renewal may take up to 9 s more.
     /// - A call that waits in a queue may take its wait plus this timeout. If nodes accept its connections but no node
     ///   answers, the call fails after four times this timeout.
     #[must_use]

@@ -174,16 +174,18 @@ impl Renewer {
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
         };
+        let mut most_left = Duration::ZERO;
         for lease in leases {
             (lease.renew_at, lease.is_in_request) = (None, true);
             // The call usually ends before the local deadline, so that the loss can name a reason.
             let left = lease.live.deadline.saturating_since(now);
             call.request_timeout = call.request_timeout.max(lease.request_timeout.min(left));
-            // A renewal after the loss would only keep others from the lock.
-            call.spare = call.spare.max(left.saturating_sub(lease.request_timeout));
+            most_left = most_left.max(left);
             call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }
+        // A renewal after the loss would only keep others from the lock.
+        call.spare = most_left.saturating_sub(call.request_timeout);
         async move { call.renew_all(&named).await }
     }
 

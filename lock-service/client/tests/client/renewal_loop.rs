@@ -10,7 +10,10 @@ use test_support::until;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
-use crate::fake_server::{Reaction, Request, TOKEN, answer, cluster, healthy, problem, renewed};
+use crate::fake_server::{
+    Reaction, Request, TOKEN, answer, cluster, cluster_with_handlers, granted, healthy, problem,
+    renewed,
+};
 use crate::support::{client, http_builder};
 
 const TTL: Duration = Duration::from_secs(15);
@@ -97,6 +100,20 @@ async fn lock_that_is_lost_in_a_slow_cluster_is_not_renewed_any_more() {
     let before = server.requests("/v1/renew").len();
     sleep(TTL).await;
     assert_eq!(server.requests("/v1/renew").len(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_renewal_after_a_wait_has_more_time_in_a_slow_cluster() {
+    let count = AtomicUsize::new(0);
+    let server = cluster_with_handlers(
+        |request| granted(request, false),
+        move |_| match count.fetch_add(1, Ordering::SeqCst) {
+            0 | 1 => problem("deadline_exceeded"),
+            2 => Reaction::Hang,
+            _ => Reaction::Later(Duration::from_millis(2_500), renewed(15_000).into()),
+        },
+    );
+    assert!(take(&client(&[&server]), 1).await[0].is_held());
 }
 
 #[test]
