@@ -31,6 +31,20 @@ async fn compare(node: &Node<Register>) -> StateComparison {
     }
 }
 
+/// Does what a service manager does. The node may only have stopped because it differs from the leader.
+async fn restart_if_stopped(group: &mut Group, number: usize) {
+    match group.nodes[number].as_ref().map(|node| node.failure()) {
+        Some(None) => return,
+        Some(Some(NodeFailure::DiffersFromLeader(_))) => group.stop(number).await,
+        Some(Some(failure)) => panic!("{failure}"),
+        None => {}
+    }
+    match group.places[number].try_start().await {
+        Ok(node) => group.nodes[number] = Some(node),
+        Err(error) => assert!(error.to_string().contains("No majority"), "{error}"),
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compare_states_gives_equal_hashes_for_equal_states() {
     let mut group = start_with_a_command().await;
@@ -102,9 +116,14 @@ async fn check_hashes_marks_no_node_without_a_majority() {
     ));
 
     group.stop(healthy).await;
-    for number in [down, healthy] {
-        let restarted = group.start_node(number).await;
-        group.nodes[number] = Some(restarted);
+    let by = deadline();
+    while group.node(leader).failure().is_none() {
+        assert!(Instant::now() < by, "the leader was not outvoted");
+        // A node that compares before the other one has started finds no majority, and stops again.
+        for number in [down, healthy] {
+            restart_if_stopped(&mut group, number).await;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let why = in_time(group.node(leader).failed()).await;
     assert!(why.contains("that of a majority"), "{why}");
