@@ -93,19 +93,15 @@ mod real_time {
     const OF_PALISADE: &str =
         "read-write semaphore several-locks blind-retries failover long-waits";
 
-    /// Runs these workloads side by side, each in a run of its own, and asserts how each run ends.
+    /// Gives each workload a run of its own, and asserts how it ends.
     fn assert_all(workloads: &str, begin: impl Fn(&str) -> Watched, (status, words): (i32, &str)) {
-        let begin = |workload| {
+        // One at a time: a run's time includes the start of its clients, and 48 Pythons that start together use it up.
+        for workload in workloads.split(' ') {
             // These clients keep most locks for a TTL or longer. In 5 s, a node may take part in no handover.
             let is_slow = matches!(workload, "lease-churn" | "late-holders");
             let time = if is_slow { 30 } else { 5 };
-            begin(&format!(
-                "--workload {workload} --time {time}s --clients 6 --rate 40"
-            ))
-        };
-        let runs: Vec<Watched> = workloads.split(' ').map(begin).collect();
-        for run in runs {
-            run.finish().must_end(status, words);
+            let arguments = format!("--workload {workload} --time {time}s --clients 6 --rate 40");
+            begin(&arguments).finish().must_end(status, words);
         }
     }
 
