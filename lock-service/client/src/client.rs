@@ -155,7 +155,6 @@ impl Client {
         RenewalCall {
             transport: Arc::clone(&self.transport),
             request_timeout: self.request_timeout,
-            spare: Duration::MAX,
             attempt_timeout: self.attempt_timeout,
             trace_parent: self.trace_parent,
         }

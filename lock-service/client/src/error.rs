@@ -41,7 +41,7 @@ impl AttemptFailure {
     }
 }
 
-fn join_failures(failures: &[AttemptFailure]) -> String {
+pub(crate) fn join_failures(failures: &[AttemptFailure]) -> String {
     let failures: Vec<_> = failures.iter().map(AttemptFailure::to_string).collect();
     failures.join("; ")
 }

@@ -46,8 +46,6 @@ impl RenewalResult {
 pub(crate) struct RenewalCall {
     pub(crate) transport: Arc<Transport>,
     pub(crate) request_timeout: Duration,
-    /// How much longer the call may take in a slow cluster.
-    pub(crate) spare: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) trace_parent: Option<TraceParent>,
 }
@@ -133,7 +131,7 @@ impl RenewalCall {
         let call = Call::new(
             &self.transport,
             request,
-            Effect::Renewal { spare: self.spare },
+            Effect::Renewal,
             ids,
             self.request_timeout,
         );

@@ -2,11 +2,12 @@
 //! deadlines that have passed. What an answer means for a lease is decided by [`Renewer`].
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use lock_api::{ErrorCode, MAX_BATCH};
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
@@ -20,6 +21,8 @@ use crate::{BootTime, Error, LeaseId, Timer};
 
 /// The loop wakes after this time at the latest.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3_600);
+/// A node refuses to renew several leases whose locks have more bytes in their names.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// The loops of a client. A task ends with its runtime, so each runtime that holds locks has its own.
 #[derive(Default)]
@@ -56,8 +59,7 @@ impl RenewalLoops {
             transport: Arc::clone(transport),
             leases: BTreeMap::new(),
             sleepers: Vec::new(),
-            requests: FuturesUnordered::new(),
-            batch_size: MAX_BATCH,
+            requests: Vec::new(),
             wake_at: transport.clock.now() + LONGEST_SLEEP,
         };
         let timer = transport
@@ -96,16 +98,20 @@ impl RenewalLoop {
     }
 }
 
-/// The leases of a request, and its result for each.
-type Answer = (Vec<LeaseId>, Result<Vec<RenewalResult>, Error>);
+/// The result of a request for each of its leases.
+type Answer = Result<Vec<RenewalResult>, Error>;
+
+struct Request {
+    ids: Vec<LeaseId>,
+    answer: BoxFuture<'static, Answer>,
+}
 
 struct Task {
     transport: Arc<Transport>,
     leases: BTreeMap<LeaseId, Renewer>,
     sleepers: Vec<(BootTime, oneshot::Sender<()>)>,
-    /// Requests run side by side, so that a short TTL never waits for a slow request.
-    requests: FuturesUnordered<BoxFuture<'static, Answer>>,
-    batch_size: usize,
+    /// Requests run side by side, so that no lease waits for the commit of another request.
+    requests: Vec<Request>,
     /// Nothing is due before this time.
     wake_at: BootTime,
 }
@@ -113,13 +119,16 @@ struct Task {
 impl Task {
     async fn run(mut self, mut messages: UnboundedReceiver<Message>, mut timer: Box<dyn Timer>) {
         loop {
+            let wake_at = self.wake_at;
             tokio::select! {
                 message = messages.recv() => match message {
                     Some(message) => self.handle_message(message),
                     None => return,
                 },
-                Some(answer) = self.requests.next() => self.handle_answer(answer),
-                () = timer.sleep_until(self.wake_at) => {
+                (ids, answer) = poll_fn(|context| self.poll_requests(context)) => {
+                    self.handle_answer(ids, answer);
+                }
+                () = timer.sleep_until(wake_at) => {
                     let now = self.transport.clock.now();
                     if now < self.wake_at {
                         // A timer that ends early may be broken. So renew now, and let other tasks run.
@@ -130,6 +139,21 @@ impl Task {
                 }
             }
         }
+    }
+
+    /// Drops the requests that have no lease left, and lets the others go on. In this order, even a process that was
+    /// paused past its deadlines sends no further attempt.
+    fn poll_requests(&mut self, context: &mut Context<'_>) -> Poll<(Vec<LeaseId>, Answer)> {
+        let now = self.transport.clock.now();
+        let is_needed = |id: &LeaseId| self.leases.get(id).is_some_and(|it| it.is_needed(now));
+        self.requests
+            .retain(|request| request.ids.iter().any(is_needed));
+        for (number, request) in self.requests.iter_mut().enumerate() {
+            if let Poll::Ready(answer) = request.answer.as_mut().poll(context) {
+                return Poll::Ready((self.requests.remove(number).ids, answer));
+            }
+        }
+        Poll::Pending
     }
 
     fn handle_message(&mut self, message: Message) {
@@ -155,7 +179,9 @@ impl Task {
     /// Does all that is due.
     fn handle_time(&mut self) {
         let now = self.transport.clock.now();
-        self.leases.retain(|_, lease| lease.is_needed(now));
+        for (_, lease) in self.leases.extract_if(.., |_, lease| !lease.is_needed(now)) {
+            lease.end(&self.transport);
+        }
         let is_over =
             |(time, sender): &mut (_, oneshot::Sender<()>)| *time <= now || sender.is_closed();
         for (_, sender) in self.sleepers.extract_if(.., is_over) {
@@ -165,13 +191,12 @@ impl Task {
         if self.leases.values().any(|lease| lease.is_due(now)) {
             // The leases that are nearly due come along. From then on, they are due together.
             let leases = self.leases.values_mut();
-            let mut due: Vec<_> = leases.filter(|lease| lease.is_half_due(now)).collect();
-            due.sort_by_key(|lease| lease.ttl_class);
-            let classes = due.chunk_by_mut(|one, other| one.ttl_class == other.ttl_class);
-            for batch in classes.flat_map(|class| class.chunks_mut(self.batch_size)) {
-                let ids = batch.iter().map(|lease| lease.id).collect();
-                let request = Renewer::begin_request(&self.transport, batch);
-                self.requests.push(Box::pin(async { (ids, request.await) }));
+            let due = leases.filter(|lease| lease.is_half_due(now)).collect();
+            for mut batch in split_into_batches(due) {
+                self.requests.push(Request {
+                    ids: batch.iter().map(|lease| lease.id).collect(),
+                    answer: Box::pin(Renewer::begin_request(&self.transport, &mut batch)),
+                });
             }
         }
         let events = self.leases.values().map(Renewer::next_event);
@@ -179,15 +204,24 @@ impl Task {
         self.wake_at = events.chain(sleepers).fold(now + LONGEST_SLEEP, Ord::min);
     }
 
-    fn handle_answer(&mut self, (ids, answer): Answer) {
-        if answer.is_ok() {
-            self.batch_size = self.batch_size.max(2 * ids.len()).min(MAX_BATCH);
+    /// Sessions have taken more locks than their last answers named. Raises the estimates until only half of these
+    /// leases fit into a request, and makes them due at once.
+    fn halve_batch(&mut self, ids: &[LeaseId]) {
+        let now = self.transport.clock.now();
+        let least = MAX_BATCH_BYTES / ids.len().div_ceil(2);
+        for id in ids {
+            if let Some(lease) = self.leases.get_mut(id) {
+                lease.held_bytes = lease.held_bytes.max(least);
+                lease.renew_now(now);
+            }
         }
+    }
+
+    fn handle_answer(&mut self, ids: Vec<LeaseId>, answer: Answer) {
         let results = answer.unwrap_or_else(|error| {
             tracing::debug!(%error, "renewal failed");
-            // A node refuses to list too many locks in one answer.
             if error.code() == Some(&ErrorCode::InvalidRequest) && ids.len() > 1 {
-                self.batch_size = self.batch_size.min(ids.len() / 2);
+                self.halve_batch(&ids);
             }
             vec![RenewalResult::Failed(error.to_string()); ids.len()]
         });
@@ -202,4 +236,25 @@ impl Task {
             }
         }
     }
+}
+
+/// Divides leases among requests that a node accepts.
+fn split_into_batches(mut leases: Vec<&mut Renewer>) -> Vec<Vec<&mut Renewer>> {
+    leases.sort_by_key(|lease| lease.ttl_class);
+    let mut batches: Vec<Vec<&mut Renewer>> = Vec::new();
+    let mut bytes = 0;
+    for lease in leases {
+        bytes += lease.held_bytes;
+        if let Some(batch) = batches.last_mut()
+            && batch[0].ttl_class == lease.ttl_class
+            && batch.len() < MAX_BATCH
+            && bytes <= MAX_BATCH_BYTES
+        {
+            batch.push(lease);
+        } else {
+            bytes = lease.held_bytes;
+            batches.push(vec![lease]);
+        }
+    }
+    batches
 }

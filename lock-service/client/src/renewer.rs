@@ -8,11 +8,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::error::join_failures;
 use crate::local_deadline::local_deadline;
 use crate::renewal::{RenewalCall, RenewalResult, has_ended};
-use crate::session_grants::{SessionGrants, names_all};
+use crate::session_grants::{SessionGrants, names_all, sort_holds};
 use crate::transport::Transport;
 use crate::{BootTime, Error, Loss, Renewed};
+
+/// About how many bytes a lock takes in the answer to a renewal, besides its name.
+const BYTES_PER_LOCK: usize = 64;
 
 #[derive(Debug, Clone)]
 pub(crate) struct LiveLease {
@@ -50,6 +54,8 @@ pub(crate) struct Renewer {
     pub(crate) id: LeaseId,
     /// Only leases with similar TTLs share a request, so that the time limits of one do not harm another.
     pub(crate) ttl_class: Option<u32>,
+    /// How much room its locks need in the next answer. For a session, whose locks come and go, this is an estimate.
+    pub(crate) held_bytes: usize,
     secret: LeaseSecret,
     stop_time: Duration,
     attempt_timeout: Duration,
@@ -76,6 +82,7 @@ impl Renewer {
         let mut renewer = Self {
             id: lease.secret.id(),
             ttl_class: ttl.as_millis().checked_ilog2(),
+            held_bytes: held_bytes(&lease.holds),
             secret: lease.secret.clone(),
             stop_time: lease.stop_time,
             attempt_timeout: (ttl / 6).min(call.attempt_timeout),
@@ -107,7 +114,7 @@ impl Renewer {
         match call.renew_one(&self.secret, |it| it > last).await {
             Ok(renewed) => {
                 self.renew_at = None;
-                self.confirm(&renewed, call.transport.clock.now())
+                self.confirm(renewed, call.transport.clock.now())
                     .map_err(Error::LostBeforeUse)
             }
             Err(Error::Refused { problem }) if has_ended(&problem) => {
@@ -149,15 +156,23 @@ impl Renewer {
         self.renew_at = Some(now);
     }
 
-    /// Whether to go on renewing. Reports the loss if the local deadline has passed.
+    /// Whether to go on renewing. A renewal after the release or the loss would only keep others from the locks.
     pub(crate) fn is_needed(&self, now: BootTime) -> bool {
+        !self.stopped.is_cancelled() && now < self.live.deadline
+    }
+
+    /// Ends a lease that is not needed any more, and reports the loss unless its holder has stopped it.
+    pub(crate) fn end(mut self, transport: &Transport) {
         if self.stopped.is_cancelled() {
-            return false;
+            return;
         }
-        if now >= self.live.deadline {
-            self.report_loss(self.not_renewed());
+        // A request that is cut off returns no error, but the nodes' failures say why it took so long.
+        let failures = transport.failures();
+        if self.is_in_request && !failures.is_empty() {
+            self.last_failure
+                .get_or_insert_with(|| join_failures(&failures));
         }
-        now < self.live.deadline
+        self.report_loss(self.not_renewed());
     }
 
     /// Returns a future that renews these leases in one request.
@@ -169,23 +184,18 @@ impl Renewer {
         let mut call = RenewalCall {
             transport: Arc::clone(transport),
             request_timeout: Duration::ZERO,
-            spare: Duration::ZERO,
             attempt_timeout: Duration::MAX,
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
         };
-        let mut most_left = Duration::ZERO;
         for lease in leases {
             (lease.renew_at, lease.is_in_request) = (None, true);
             // The call usually ends before the local deadline, so that the loss can name a reason.
             let left = lease.live.deadline.saturating_since(now);
             call.request_timeout = call.request_timeout.max(lease.request_timeout.min(left));
-            most_left = most_left.max(left);
             call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }
-        // A renewal after the loss would only keep others from the lock.
-        call.spare = most_left.saturating_sub(call.request_timeout);
         async move { call.renew_all(&named).await }
     }
 
@@ -200,28 +210,30 @@ impl Renewer {
             }
             // Once the deadline has passed the lease is lost, even if a confirmation arrives.
             RenewalResult::Renewed(_) if now >= self.live.deadline => Err(self.not_renewed()),
-            RenewalResult::Renewed(renewed) => self.confirm(&renewed, now),
+            RenewalResult::Renewed(renewed) => self.confirm(renewed, now),
             RenewalResult::Ended(problem) => Err(Loss::LeaseEnded(problem)),
         };
         confirmed.map_err(|loss| self.report_loss(loss)).is_ok()
     }
 
     /// Moves the deadline after an executed renewal, unless the answer came too late.
-    fn confirm(&mut self, renewed: &Renewed, now: BootTime) -> Result<(), Loss> {
+    fn confirm(&mut self, mut renewed: Renewed, now: BootTime) -> Result<(), Loss> {
+        sort_holds(&mut renewed);
         let (renewal, sent) = (&renewed.response.renewal, renewed.sent);
-        if !names_all(renewed, &self.holds) {
+        if !names_all(&renewed, &self.holds) {
             return Err(Loss::NotHeld);
         }
-        self.grants.lock().record_renewal(renewed);
+        self.held_bytes = held_bytes(&renewal.holds);
         *self.position.lock() = renewed.response.position;
         let ttl = Duration::from_millis(renewal.ttl_ms.min(renewal.remaining_ms));
+        let period = renewal_period(ttl, renewal.renew_after_ms);
+        self.grants.lock().record_renewal(renewed);
         let deadline = local_deadline(sent, ttl, self.stop_time);
         if now >= deadline {
             return Err(self.not_renewed());
         }
         // The deadline can move back: a lease that the cluster has made anew may have a shorter TTL.
         self.live = LiveLease { deadline, sent };
-        let period = renewal_period(ttl, renewal.renew_after_ms);
         self.renew_at.get_or_insert(sent + period);
         self.last_failure = None;
         drop(self.state.send_replace(Ok(self.live.clone())));
@@ -238,6 +250,11 @@ impl Renewer {
             last_failure: self.last_failure.clone(),
         }
     }
+}
+
+fn held_bytes(holds: &[LeaseHold]) -> usize {
+    let names = holds.iter().map(|hold| hold.lock.as_str());
+    names.map(|name| name.len() + BYTES_PER_LOCK).sum()
 }
 
 /// Returns the time between two renewals: what the cluster asks for, but from a twentieth to a third of the TTL.

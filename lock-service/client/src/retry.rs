@@ -52,9 +52,9 @@ pub(crate) enum Effect {
     Read,
     /// The repeat has no second effect, however late it comes. This holds for releases, cancels and revocations.
     Repeatable,
-    /// The same for a renewal, which must never wait behind other calls. In a slow cluster, it may take up to `spare`
-    /// longer than its timeout.
-    Renewal { spare: Duration },
+    /// The same for a renewal, which must never wait behind other calls. In a slow cluster, it may take longer than
+    /// its timeout.
+    Renewal,
     /// The repeat has no second effect while the cluster remembers the request. That is certain for `wait` plus
     /// [`REPEAT_WINDOW`] after the request was first sent.
     OnceFor { wait: Duration },
@@ -62,7 +62,7 @@ pub(crate) enum Effect {
 
 impl Effect {
     fn is_repeatable(self) -> bool {
-        matches!(self, Self::Repeatable | Self::Renewal { .. })
+        matches!(self, Self::Repeatable | Self::Renewal)
     }
 }
 
@@ -247,12 +247,14 @@ impl<'a> Call<'a> {
     /// Waits until the first attempt may begin.
     async fn wait_for_turn(&mut self) -> Result<(), Error> {
         let places = match self.effect {
-            Effect::Renewal { .. } => &self.transport.renewals,
-            Effect::Repeatable => &self.transport.repeatable_calls,
-            Effect::Read | Effect::OnceFor { .. } => &self.transport.calls,
+            Effect::Renewal => None,
+            Effect::Repeatable => Some(&self.transport.repeatable_calls),
+            Effect::Read | Effect::OnceFor { .. } => Some(&self.transport.calls),
         };
-        let turn = self.transport.wait_for_turn(places, self.timeout).await;
-        self.turn = Some(turn.map_err(|failures| Error::Unavailable { failures })?);
+        if let Some(places) = places {
+            let turn = self.transport.wait_for_turn(places, self.timeout).await;
+            self.turn = Some(turn.map_err(|failures| Error::Unavailable { failures })?);
+        }
         self.began = Some(self.now());
         Ok(())
     }
@@ -455,7 +457,7 @@ impl<'a> Call<'a> {
     fn wait(&self) -> Duration {
         match self.effect {
             Effect::OnceFor { wait } => wait,
-            Effect::Read | Effect::Repeatable | Effect::Renewal { .. } => Duration::ZERO,
+            Effect::Read | Effect::Repeatable | Effect::Renewal => Duration::ZERO,
         }
     }
 
@@ -538,10 +540,8 @@ impl<'a> Call<'a> {
         let mut end = began + self.delayed + self.wait() + self.timeout;
         // A new call would begin with short attempts again, perhaps at a silent node. So there is time for a long attempt
         // at each of three nodes. The price: a long attempt at a silent node can use up the rest of a short lease.
-        if let Effect::Renewal { spare } = self.effect
-            && self.slow_answers >= SLOW_ANSWERS
-        {
-            end = end + spare.min(3 * SLOW_ATTEMPT);
+        if self.effect == Effect::Renewal && self.slow_answers >= SLOW_ANSWERS {
+            end = end + 3 * SLOW_ATTEMPT;
         }
         // Until a node has answered, the wait in the queue does not extend the deadline.
         if !self.contacted {

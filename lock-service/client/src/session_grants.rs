@@ -1,6 +1,7 @@
 //! Compares the grants of a session with the locks that its renewals name. Grants and renewals run at the same time, and
 //! their answers arrive in any order.
 
+use std::cmp::Ordering;
 use std::sync::{Arc, Weak};
 
 use lock_api::{LeaseHold, Position};
@@ -25,14 +26,20 @@ impl Grant {
     }
 }
 
-/// Whether a renewal names each of these locks, with its fencing token.
+/// Whether a renewal names each of these locks, with its fencing token. Its holds must be sorted by [`sort_holds`].
 pub(crate) fn names_all(renewed: &Renewed, holds: &[LeaseHold]) -> bool {
     let named = &renewed.response.renewal.holds;
-    holds.iter().all(|hold| {
-        named
-            .iter()
-            .any(|named| named.token == hold.token && named.lock == hold.lock)
-    })
+    holds
+        .iter()
+        .all(|hold| named.binary_search_by(|named| compare(named, hold)).is_ok())
+}
+
+pub(crate) fn sort_holds(renewed: &mut Renewed) {
+    renewed.response.renewal.holds.sort_unstable_by(compare);
+}
+
+fn compare(one: &LeaseHold, other: &LeaseHold) -> Ordering {
+    (one.token, &one.lock).cmp(&(other.token, &other.lock))
 }
 
 #[derive(Debug, Default)]
@@ -56,15 +63,15 @@ impl SessionGrants {
         self.grants.push((grant, Arc::downgrade(loss)));
     }
 
-    pub(crate) fn record_renewal(&mut self, renewed: &Renewed) {
+    pub(crate) fn record_renewal(&mut self, renewed: Renewed) {
         for (grant, loss) in &self.grants {
             if let Some(loss) = loss.upgrade()
-                && grant.is_missing_from(renewed)
+                && grant.is_missing_from(&renewed)
             {
                 report_loss(&loss, Loss::NotHeld);
             }
         }
-        self.last_renewal = Some(renewed.clone());
+        self.last_renewal = Some(renewed);
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lock_client::{BootTime, Client, Error, LockGuard};
+use lock_client::{BootTime, Client, Error, LockGuard, LockRequest};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -30,6 +30,8 @@ pub struct Tasks {
 pub struct Take {
     count: usize,
     prefix: String,
+    #[serde(default)]
+    and: Vec<String>,
     ttl_ms: u64,
 }
 
@@ -119,6 +121,7 @@ pub async fn take(client: &Client, take: &Take) -> (Vec<LockGuard>, Value) {
         let request = client
             .lock(format!("{}{number}", take.prefix))
             .ttl(Duration::from_millis(take.ttl_ms));
+        let request = take.and.iter().fold(request, LockRequest::and);
         timed(request.wait(NO_TIMEOUT).acquire())
     });
     let mut calls = Calls::default();

@@ -3,20 +3,23 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use lock_api::LeaseSecret;
 use lock_client::{Client, LockGuard};
 use serde_json::{Value, json};
 use test_support::until;
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::fake_server::{
     Reaction, Request, TOKEN, answer, cluster, cluster_with_handlers, granted, healthy, problem,
     renewed,
 };
-use crate::support::{client, http_builder};
+use crate::simulation::Machine;
+use crate::support::{builder, client, clock, http_builder};
 
 const TTL: Duration = Duration::from_secs(15);
+const SLOW_COMMIT: Duration = Duration::from_millis(800);
 
 fn count_leases(request: &Request) -> usize {
     request.body["leases"].as_array().map_or(1, Vec::len)
@@ -58,7 +61,7 @@ async fn many_locks_are_renewed_in_few_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_shrink_until_a_node_accepts_them() {
+async fn refused_batches_are_halved_without_a_pause() {
     let server = cluster(|request| match count_leases(request) {
         ..=10 => renew_all(request),
         _ => problem("invalid_request"),
@@ -66,6 +69,39 @@ async fn batches_shrink_until_a_node_accepts_them() {
     let guards = take(&client(&[&server]), 100).await;
     sleep(2 * TTL).await;
     assert!(guards.iter().all(LockGuard::is_held));
+    let requests = server.requests("/v1/renew");
+    let accepted = requests.iter().find(|it| count_leases(it) <= 10).unwrap();
+    assert!(accepted.at - requests[0].at < Duration::from_millis(50));
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_of_many_waiters_do_not_wait_for_each_other() {
+    let server = cluster_with_handlers(
+        |request| granted(request, false),
+        |request| Reaction::Later(SLOW_COMMIT, renew_all(request).into()),
+    );
+    let (client, began) = (client(&[&server]), Instant::now());
+    let acquires = (0..200).map(|_| client.lock("a").acquire());
+    let guards = try_join_all(acquires).await.unwrap();
+    assert!(began.elapsed() < 2 * SLOW_COMMIT, "{:?}", began.elapsed());
+    assert!(guards.iter().all(LockGuard::is_held));
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_ends_with_the_last_of_its_leases() {
+    let server = cluster(|_| problem("no_leader"));
+    let client = client(&[&server]);
+    // This lock is not due during the test, and keeps the loop running.
+    let _other = client.lock("a").ttl(100 * TTL).acquire().await.unwrap();
+    let mut guards = take(&client, 2).await;
+    sleep(Duration::from_secs(2)).await;
+    while let Some(guard) = guards.pop() {
+        guard.abandon();
+        let before = server.requests("/v1/renew").len();
+        sleep(Duration::from_millis(1_500)).await;
+        let is_repeated = server.requests("/v1/renew").len() > before;
+        assert_eq!(is_repeated, !guards.is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,6 +132,25 @@ async fn lock_that_is_lost_in_a_slow_cluster_is_not_renewed_any_more() {
     let server = cluster(|_| problem("deadline_exceeded"));
     let guards = take(&client(&[&server]), 1).await;
     sleep(TTL).await;
+    assert!(!guards[0].is_held());
+    let loss = guards[0].lost().await.to_string();
+    assert!(loss.contains("scripted by the test"), "{loss}");
+    let before = server.requests("/v1/renew").len();
+    sleep(TTL).await;
+    assert_eq!(server.requests("/v1/renew").len(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_ends_at_the_deadline_even_if_the_timer_is_late() {
+    let (server, machine) = (
+        cluster(|_| problem("deadline_exceeded")),
+        Machine::default(),
+    );
+    let builder = builder(&[&server]).clock(clock(&machine));
+    let guards = take(&builder.request_timeout(TTL).build().unwrap(), 1).await;
+    sleep(TTL / 3).await;
+    machine.freeze(3 * TTL);
+    sleep(2 * TTL / 3).await;
     assert!(!guards[0].is_held());
     let before = server.requests("/v1/renew").len();
     sleep(TTL).await;
