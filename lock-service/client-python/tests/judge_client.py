@@ -217,7 +217,8 @@ class User:
 
     async def take_many(self, request: dict[str, Any]) -> dict[str, Any]:
         tally, ttl = Tally(), request["ttl_ms"] / 1000
-        locks = [self.client.lock(f"{request['prefix']}{number}", ttl=ttl) for number in range(request["count"])]
+        names = [f"{request['prefix']}{number}" for number in range(request["count"])]
+        locks = [self.client.lock(name, *request.get("and", []), ttl=ttl) for name in names]
         taken = await asyncio.gather(*(tally.count(call(lock.acquire)) for lock in locks))
         self.taken += [lock for lock in taken if lock is not None]
         return tally.answer()

@@ -44,16 +44,15 @@ class Renewals(unittest.TestCase):
             eventually("all are renewed", lambda: min(lock._lease.deadline for lock in locks) > new._lease.deadline)
         self.assertEqual({len(leases_of(body)) for body in nodes.bodies("/v1/renew")}, {3, 2})
 
-    def test_a_full_request_waits_for_the_one_before_only_while_it_has_time(self) -> None:
-        nodes = Nodes(self, 1, lambda _, path, body: NO_LEADER if path == "/v1/renew" else (200, LONG))
-        client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        first, urgent, patient = locks = [self.hold(client, "a", ttl=1500) for _ in range(3)]
-        first._lease.deadline, urgent._lease.deadline = (patient._lease.deadline - it for it in (450, 400))
-        with mock.patch.object(_renewal, "MAX_LEASES", 1):
-            make_due(*locks)
-            eventually("requests are repeated", lambda: len(nodes.bodies("/v1/renew")) >= 8)
-        asked = {body["lease"] for body in nodes.bodies("/v1/renew")}
-        self.assertEqual(asked, {first._lease.secret, urgent._lease.secret})
+    def test_full_requests_that_are_due_together_get_longer_attempts(self) -> None:
+        client = palisade.Client(Nodes(self, 1, lambda *_: (200, LONG)).urls, timeout=PATIENCE)
+        ticket = self.hold(client, "a", ttl=15)._lease.begin_renewal()
+        for leases, held_bytes, seconds in ((2_047, 70, 1), (3_072, 70, 3), (6, 1 << 19, 3), (10_000, 70, 5)):
+            ticket.lease.held_bytes = held_bytes
+            full_requests = _renewal.count_full_requests([[ticket] * leases])
+            self.assertEqual(_renewal.Renewal([ticket], full_requests).request.attempt, seconds)
+        urgent = ticket._replace(until=_call.now() + 4)
+        self.assertLessEqual(_renewal.Renewal([urgent], 9).request.attempt, 2)
 
     def test_leases_that_hold_more_than_a_mebibyte_together_are_renewed(self) -> None:
         with TestNode() as node:

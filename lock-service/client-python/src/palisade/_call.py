@@ -50,7 +50,7 @@ class Call:
         self._headers = {} if self._is_renewal else header(request.traceparent)
         self._called = self._ready_at = now()
         self._ends_at = math.inf if request.until is None else request.until
-        self._round_limit = min(ATTEMPT, request.attempt or ATTEMPT)
+        self._round_limit = request.attempt or ATTEMPT
         self._pause, self._pause_limit = 0.0, FIRST_PAUSE
         self._failures: dict[Node, NoAnswer] = {}
         self._asked: list[Node] = []  # in this round

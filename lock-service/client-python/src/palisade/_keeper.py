@@ -18,7 +18,6 @@ from typing import Protocol
 from ._attempt import PROBE, Attempt
 from ._background import (
     CHECK_INTERVAL,
-    Mailbox,
     Workers,
     log,
     now,
@@ -33,7 +32,7 @@ from ._connections import close_idle_connections
 from ._errors import PalisadeError, Refused
 from ._lease import Lease, Ticket
 from ._nodes import NoAnswer, Node, Nodes
-from ._renewal import Renewal, gather_batches, longest_delay
+from ._renewal import Renewal, count_full_requests, gather_batches
 from ._request import LEASE_IS_GONE, Request
 from ._threads import Threads
 
@@ -152,27 +151,20 @@ class Keeper:
         self._next_check = latest = time + max(1, len(self.leases) / CHECKS_PER_SECOND)
         leases = list(self.leases.values())
         next_check = min([latest, *[lease.poll(time) for lease in leases]])
-        for batches in gather_batches(leases, time):
-            start_or_call(functools.partial(self._renew_in_turn, batches))
+        batches = gather_batches(leases, time)
+        full_requests = count_full_requests(batches)
+        for batch in batches:
+            start_or_call(functools.partial(self._renew, batch, full_requests))
         self._next_check = min([next_check, *[lease.renew_at for lease in leases]])
 
-    def _renew_in_turn(self, batches: list[list[Ticket]]) -> None:
-        """With little CPU time, requests that run together all end late. So each waits a moment for the one before."""
-        for batch, following in zip(batches, batches[1:]):
-            ended: Mailbox[None] = Mailbox()
-            start_or_call(functools.partial(self._renew, batch, ended))
-            ended.get(longest_delay(following))
-        self._renew(batches[-1], Mailbox())
-
-    def _renew(self, batch: list[Ticket], ended: Mailbox[None]) -> None:
-        renewal = Renewal(batch)
+    def _renew(self, batch: list[Ticket], full_requests: int) -> None:
+        renewal = Renewal(batch, full_requests)
         try:
             renewal.record(self._background.call(renewal.request))
         except Exception as error:
             if not isinstance(error, PalisadeError):
                 warn("a renewal has failed: %r", error)
             renewal.record_error(error)
-        ended.put(None)
 
     def _end(self, secret: str, requests: list[Request]) -> None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ._background import now
+from ._call import ATTEMPT, LONGEST_ATTEMPT
 from ._errors import Refused, Unavailable
 from ._lease import Lease, Ticket
 from ._request import Json, Request, position_of
@@ -13,24 +14,28 @@ MAX_LEASES, MAX_HELD_BYTES = 1024, 1 << 20
 RETRY_INTERVAL = 0.5
 
 
-def gather_batches(leases: list[Lease], time: float) -> list[list[list[Ticket]]]:
-    """Begins the renewals that are due, and those that will soon be due, so that all leases gather in few requests.
-
-    Returns the batches of each group of TTLs.
-    """
+def gather_batches(leases: list[Lease], time: float) -> list[list[Ticket]]:
+    """Begins the renewals that are due, or will soon be due, so that all leases gather in few requests."""
     groups: dict[int, list[Ticket]] = {lease.ttl_group: [] for lease in leases if lease.renew_at <= time}
     if groups:
         for lease in leases:
             is_half_due = lease.may_renew_at <= time or lease.renew_at <= time
             if is_half_due and lease.ttl_group in groups and (ticket := lease.begin_renewal()):
                 groups[lease.ttl_group].append(ticket)
-    return [_split(groups[group]) for group in sorted(groups) if groups[group]]
+    return [batch for group in sorted(groups) for batch in _split(groups[group])]
 
 
-def longest_delay(batch: list[Ticket]) -> float:
-    """How long a batch may wait for the one before. It keeps a quarter of its TTL for a slow cluster."""
-    ttl = batch[0].lease.options.ttl
-    return max(min(batch[0].until - ttl / 4 - now(), ttl / 15), 0)
+def count_full_requests(batches: list[list[Ticket]]) -> int:
+    """How many requests the leases fill, by their number or by their locks."""
+    sizes = [ticket.lease.held_bytes for batch in batches for ticket in batch]
+    return max(len(sizes) // MAX_LEASES, sum(sizes) // MAX_HELD_BYTES)
+
+
+def _attempt_time(tickets: list[Ticket], full_requests: int) -> float:
+    """Full requests that run together share the CPU, so each takes longer. Half of the time stays for another node."""
+    ttl = min(ticket.lease.options.ttl for ticket in tickets)
+    alone, left = min(ATTEMPT, ttl / 6), min(ticket.until for ticket in tickets) - now()
+    return max(alone, min(alone * full_requests, ttl / 3, left / 2, LONGEST_ATTEMPT))
 
 
 def _split(tickets: list[Ticket]) -> list[list[Ticket]]:
@@ -49,7 +54,7 @@ def _split(tickets: list[Ticket]) -> list[list[Ticket]]:
 class Renewal:
     """Call `request`, and pass its answer to `record`, or its error to `record_error`."""
 
-    def __init__(self, tickets: list[Ticket]) -> None:
+    def __init__(self, tickets: list[Ticket], full_requests: int = 0) -> None:
         self._tickets = tickets
         # The time counts from the first attempt, because a faulty proxy could deliver its answer to a later one.
         self._sent = now()
@@ -57,7 +62,7 @@ class Renewal:
             "/v1/renew",
             # A lease that has little time left must not cut off the renewal of the others.
             until=max(ticket.until for ticket in tickets),
-            attempt=min(ticket.lease.options.ttl for ticket in tickets) / 6,
+            attempt=_attempt_time(tickets, full_requests),
             check_stop=self._fill_request,
             after=min(ticket.position for ticket in tickets),
         )

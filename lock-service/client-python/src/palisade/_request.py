@@ -45,7 +45,7 @@ class Request:
     body: Json | None = None
     # When to give up. By default, that is after the client's timeout, counted from the first attempt.
     until: float | None = None
-    # How long the first attempts may take, if that is less than usual.
+    # How long the first attempts may take, if not the usual time.
     attempt: float | None = None
     # How long the request may wait at a node, in the queue of a lock.
     wait: float = 0.0
