@@ -6,30 +6,33 @@ import (
 	"time"
 )
 
+func leases(count, bytes int, timeLeft time.Duration) (ready []readyLease) {
+	for len(ready) < count {
+		ready = append(ready, readyLease{&lease{bytes: bytes}, timeLeft, 14})
+	}
+	return ready
+}
+
 func TestRenewalsThatAreDueTogetherGetLongerAttempts(t *testing.T) {
 	for _, test := range []struct {
-		leases                 int
+		leases, bytes          int
 		ttl, timeLeft, attempt time.Duration
 	}{
-		{2047, time.Minute, time.Minute, time.Second},
-		{10_000, time.Minute, time.Minute, 9 * time.Second},
-		{10_000, 15 * time.Second, 12 * time.Second, 5 * time.Second},
-		{10_000, 15 * time.Second, 8 * time.Second, 4 * time.Second},
-		{10_000, 3 * time.Second, 700 * time.Millisecond, 500 * time.Millisecond},
+		{6, maxBatchBytes / 2, time.Minute, time.Minute, 3 * time.Second},
+		{2047, 70, time.Minute, time.Minute, time.Second},
+		{10_000, 70, time.Minute, time.Minute, 9 * time.Second},
+		{10_000, 70, 15 * time.Second, 12 * time.Second, 5 * time.Second},
+		{10_000, 70, 15 * time.Second, 8 * time.Second, 4 * time.Second},
+		{10_000, 70, 3 * time.Second, 700 * time.Millisecond, 500 * time.Millisecond},
 	} {
-		if attempt := renewalAttempt(test.leases, test.ttl, test.timeLeft); attempt != test.attempt {
+		full := countFullRequests(leases(test.leases, test.bytes, test.timeLeft))
+		if attempt := renewalAttempt(full, test.ttl, test.timeLeft); attempt != test.attempt {
 			t.Error(test, attempt)
 		}
 	}
 }
 
 func TestSplitIntoBatches(t *testing.T) {
-	leases := func(count, bytes int, timeLeft time.Duration) (ready []readyLease) {
-		for len(ready) < count {
-			ready = append(ready, readyLease{&lease{bytes: bytes}, timeLeft, 14})
-		}
-		return ready
-	}
 	for name, test := range map[string]struct {
 		ready []readyLease
 		sizes []int

@@ -227,7 +227,7 @@ func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(erro
 	l.confirm(grant)
 	if now() >= minTime(l.renewAt, l.deadline) {
 		// The reply may be old. Only a renewal shows that the lease still holds the locks.
-		renewal := newRenewal(ctx, l.client, 1)
+		renewal := newRenewal(ctx, l.client, 0)
 		renewal.add(l)
 		l.mutex.Unlock()
 		renewal.send()

@@ -17,14 +17,14 @@ type renewal struct {
 	cancel  context.CancelFunc
 	request request
 	leases  []*lease
-	// How many leases are renewed at the same time, by this request and others.
-	dueTogether int
+	// The result of countFullRequests, for this request and those that are sent with it.
+	fullRequests int
 	// How many leases still want the answer. Until send, it is one more, so that the request is not cancelled early.
 	users atomic.Int32
 }
 
-func newRenewal(ctx context.Context, c *Client, dueTogether int) *renewal {
-	r := &renewal{client: c, dueTogether: dueTogether}
+func newRenewal(ctx context.Context, c *Client, fullRequests int) *renewal {
+	r := &renewal{client: c, fullRequests: fullRequests}
 	r.request = request{path: "/v1/renew", until: forever, isRenewal: true}
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	r.users.Store(1)
@@ -43,9 +43,9 @@ func (r *renewal) add(l *lease) {
 // renewalAttempt returns how long one node may take in the first round. Full requests that run together share the CPU,
 // so each takes longer. A client that gave up on them would only repeat its work. But half of the time stays for
 // another node.
-func renewalAttempt(dueTogether int, ttl, timeLeft time.Duration) time.Duration {
+func renewalAttempt(fullRequests int, ttl, timeLeft time.Duration) time.Duration {
 	alone := minTime(attemptTime, ttl/6)
-	return maxTime(alone, minTime(alone*time.Duration(dueTogether/maxBatchLeases), minTime(ttl/3, timeLeft/2)))
+	return maxTime(alone, minTime(alone*time.Duration(fullRequests), minTime(ttl/3, timeLeft/2)))
 }
 
 // leave cancels the request if nobody wants its answer any more.
@@ -85,7 +85,7 @@ func (r *renewal) call() ([]leaseResult, error) {
 	for i, l := range r.leases {
 		secrets[i], shortestTTL = l.secret, minTime(shortestTTL, l.order.ttl)
 	}
-	r.request.attempt = renewalAttempt(r.dueTogether, shortestTTL, r.request.until-now())
+	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.request.until-now())
 	r.request.body = map[string][]string{"leases": secrets}
 	if len(secrets) == 1 {
 		r.request.body, r.request.about.lease = map[string]string{"lease": secrets[0]}, secrets[0]

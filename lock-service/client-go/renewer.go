@@ -84,8 +84,9 @@ func (r *renewer) handleTimer() {
 		l.mutex.Unlock()
 	}
 	if isAnyDue {
+		fullRequests := countFullRequests(ready)
 		for _, batch := range splitIntoBatches(ready) {
-			r.startRenewal(batch, len(ready))
+			r.startRenewal(batch, fullRequests)
 		}
 	}
 	for _, l := range leases {
@@ -113,8 +114,8 @@ func (r *renewer) beginLook() []*lease {
 	return leases
 }
 
-func (r *renewer) startRenewal(batch []readyLease, dueTogether int) {
-	renewal := newRenewal(context.Background(), r.client, dueTogether)
+func (r *renewer) startRenewal(batch []readyLease, fullRequests int) {
+	renewal := newRenewal(context.Background(), r.client, fullRequests)
 	for _, l := range batch {
 		l.mutex.Lock()
 		if l.mayRenew() {
@@ -153,6 +154,18 @@ func splitIntoBatches(ready []readyLease) (batches [][]readyLease) {
 		batches, ready = append(batches, ready[:count]), ready[count:]
 	}
 	return batches
+}
+
+// countFullRequests returns how many requests the leases fill, by their number or by their locks.
+func countFullRequests(ready []readyLease) int {
+	bytes := 0
+	for _, l := range ready {
+		bytes += l.bytes
+	}
+	if bytes/maxBatchBytes > len(ready)/maxBatchLeases {
+		return bytes / maxBatchBytes
+	}
+	return len(ready) / maxBatchLeases
 }
 
 // heldBytes returns how much of maxBatchBytes a lease needs once it holds the locks of o. Each lock counts more than its

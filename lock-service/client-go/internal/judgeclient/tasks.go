@@ -112,8 +112,11 @@ func (u *user) takeMany(r request) any {
 	t := &tally{}
 	together(r.Count, func(number int) {
 		t.call(false, func() error {
-			ttl := palisade.TTL(time.Duration(r.TTLMS) * time.Millisecond)
-			lock, err := u.client.Lock(context.Background(), fmt.Sprintf("%s%d", r.Prefix, number), ttl)
+			options := []palisade.Option{palisade.TTL(time.Duration(r.TTLMS) * time.Millisecond)}
+			for _, other := range r.And {
+				options = append(options, palisade.And(other))
+			}
+			lock, err := u.client.Lock(context.Background(), fmt.Sprintf("%s%d", r.Prefix, number), options...)
 			if err != nil {
 				return err
 			}
