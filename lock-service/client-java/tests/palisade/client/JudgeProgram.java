@@ -334,8 +334,11 @@ final class JudgeProgram {
     private Map<String, Object> takeMany(Map<String, Object> request) throws InterruptedException {
         Duration ttl = Duration.ofMillis(Json.number(request, "ttl_ms"));
         Tally tally = new Tally();
-        runInParallel(Json.number(request, "count"), number ->
-                tally.call(false, () -> kept.add(client.lock(Json.text(request, "prefix") + number).ttl(ttl).acquire())));
+        runInParallel(Json.number(request, "count"), number -> {
+            LockRequest wanted = client.lock(Json.text(request, "prefix") + number).ttl(ttl);
+            texts(request.get("and")).forEach(wanted::and);
+            tally.call(false, () -> kept.add(wanted.acquire()));
+        });
         return tally.answer(false);
     }
 

@@ -54,6 +54,8 @@ class RenewalsTest {
         var entry = new Renewal.Entry(null, 15_000, now() + HOUR, null, 100);
         Map.of(2_047, 1_000L, 3_072, 3_000L, 10_000, 5_000L).forEach((leases, timeout) ->
                 assertEquals(timeout, Renewal.of(null, Collections.nCopies(leases, entry)).get(0).attemptTimeout()));
+        var large = new Renewal.Entry(null, 15_000, now() + HOUR, null, 1 << 19);
+        assertEquals(3_000, Renewal.of(null, Collections.nCopies(6, large)).get(0).attemptTimeout());
         var urgent = new Renewal.Entry(null, 15_000, now() + 4_000, null, 100);
         assertTrue(Renewal.of(null, Collections.nCopies(10_000, urgent)).get(0).attemptTimeout() <= 2_000);
     }

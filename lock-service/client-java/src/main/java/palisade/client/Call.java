@@ -14,6 +14,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLException;
@@ -76,6 +77,7 @@ class Call {
     private long patientUntil;
     private boolean isRenewal;
     private boolean isRelease;
+    private BooleanSupplier isNeeded = () -> true;
     private String traceparent;
 
     private final Map<String, String> failures = new LinkedHashMap<>();
@@ -143,6 +145,12 @@ class Call {
     /** Marks this call as a release. Releases need no retry budget, because other programs wait for the lock. */
     Call release() {
         isRelease = true;
+        return this;
+    }
+
+    /** Sets a condition that is checked before each attempt. The call gives up if it is false. */
+    Call onlyWhile(BooleanSupplier condition) {
+        isNeeded = condition;
         return this;
     }
 
@@ -243,7 +251,7 @@ class Call {
             until = until == 0 ? sent + cluster.timeout : until;
         }
         long left = until - sent;
-        if (left <= 0 || left < MIN_RETRY_TIME && !failures.isEmpty()) {
+        if (left <= 0 || left < MIN_RETRY_TIME && !failures.isEmpty() || !isNeeded.getAsBoolean()) {
             throw finalError();
         }
         if (cluster.isClosed && !isRelease) {

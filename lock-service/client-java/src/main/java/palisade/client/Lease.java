@@ -326,6 +326,11 @@ class Lease {
         return renewal;
     }
 
+    /** A renewal after the release or the loss would only keep others from the locks. */
+    synchronized boolean needsRenewal(Renewal.Entry entry) {
+        return entry == renewal && !isReleased && loss == null;
+    }
+
     /** Takes the result of a renewal that was sent at {@code sent}. */
     synchronized void endRenewal(Renewal.Entry entry, long sent, Map<String, Object> result, String newPosition) {
         if (entry != renewal) {

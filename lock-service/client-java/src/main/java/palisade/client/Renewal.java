@@ -33,15 +33,15 @@ final class Renewal {
     private final Cluster cluster;
     private final List<Entry> entries;
     private final long until;
-    /** How many leases are renewed at the same time, by this request and others. */
-    private final int dueTogether;
+    /** How many requests the leases that are due together fill, by their number or by their locks. */
+    private final long fullRequests;
 
     Renewal(Cluster cluster, List<Entry> entries) {
-        this(cluster, entries, entries.size());
+        this(cluster, entries, 0);
     }
 
-    private Renewal(Cluster cluster, List<Entry> entries, int dueTogether) {
-        this.dueTogether = dueTogether;
+    private Renewal(Cluster cluster, List<Entry> entries, long fullRequests) {
+        this.fullRequests = fullRequests;
         this.cluster = cluster;
         this.entries = entries;
         this.until = entries.stream().mapToLong(Entry::until).min().orElseThrow();
@@ -67,7 +67,8 @@ final class Renewal {
             batch.add(entry);
             bytes += entry.bytes;
         }
-        return batches.stream().map(some -> new Renewal(cluster, some, entries.size())).toList();
+        long full = Math.max(entries.size() / MAX_LEASES, entries.stream().mapToLong(Entry::bytes).sum() / MAX_BYTES);
+        return batches.stream().map(some -> new Renewal(cluster, some, full)).toList();
     }
 
     /**
@@ -78,14 +79,15 @@ final class Renewal {
         long shortestTtl = entries.stream().mapToLong(Entry::ttl).min().orElseThrow();
         long alone = Math.min(Call.ATTEMPT_TIMEOUT, shortestTtl / 6);
         long longest = Math.min(shortestTtl / 3, (until - now()) / 2);
-        return Math.max(alone, Math.min(alone * (dueTogether / MAX_LEASES), longest));
+        return Math.max(alone, Math.min(alone * fullRequests, longest));
     }
 
     /** Sends the request, with retries, and tells each lease its result. */
     void send() throws InterruptedException {
         List<String> secrets = entries.stream().map(entry -> entry.lease.secret).toList();
         Map<String, Object> body = secrets.size() == 1 ? Map.of("lease", secrets.get(0)) : Map.of("leases", secrets);
-        Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).expecting(this::isAnsweredBy);
+        Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).expecting(this::isAnsweredBy)
+                .onlyWhile(() -> entries.stream().anyMatch(entry -> entry.lease.needsRenewal(entry)));
         try {
             Map<String, Object> answer = call.answer();
             List<Map<String, Object>> results = resultsOf(answer);
