@@ -200,12 +200,12 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return { ...tally.answer(), longest_gap_ms: Math.round(longestGap) };
   },
 
-  async take({ count, prefix, ttl_ms }) {
+  async take({ count, prefix, and = [], ttl_ms }) {
     if (!client) throw new TypeError("open comes first");
     const user = client;
     const tally = new Tally();
     const names = Array.from({ length: count }, (_, number) => `${prefix}${number}`);
-    const locks = await Promise.all(names.map((name) => tally.count(user.lock(name, { ttl: ttl_ms }))));
+    const locks = await Promise.all(names.map((name) => tally.count(user.lock([name, ...and], { ttl: ttl_ms }))));
     taken.push(...locks.filter((lock) => lock !== undefined));
     return tally.answer();
   },

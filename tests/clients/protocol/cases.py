@@ -27,6 +27,7 @@ RELEASES = ("/v1/release", "/v1/leases/revoke")
 OTHER_ID = "0" * 32
 # The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
 LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
+LONG_NAMES = [str(number).ljust(500, "x") for number in range(100)]
 LOCK_HELD = problem(409, "lock_held")
 STILL_WAITING = problem(409, "still_waiting", True, granted=False)
 
@@ -59,8 +60,8 @@ class User:
         """The work succeeds, or with `fails` it ends with an error of the kind "work"."""
         return self.program.ask("once", name="a", run="v7", ttl_ms=LONG_TTL_MS, timeout_ms=0, **options)
 
-    def take(self, count: int, ttl_ms: int) -> None:
-        answer = self.ok("take", count=count, prefix="many/", ttl_ms=ttl_ms)
+    def take(self, count: int, ttl_ms: int, **options: Any) -> None:
+        answer = self.ok("take", count=count, prefix="many/", ttl_ms=ttl_ms, **options)
         assert answer["errors"] == 0, answer
 
     def node_of_a_read(self) -> int:
@@ -421,6 +422,46 @@ def leases_with_very_different_ttls_share_no_request(user: User) -> None:
     short = user.nodes.to(ACQUIRE)[-1].body["lease"]
     eventually("the long TTLs are renewed", lambda: sum(len(leases_of(it)) >= 3 for it in user.nodes.to(RENEW)) >= 3)
     assert all(leases_of(it) == [short] for it in user.nodes.to(RENEW) if short in leases_of(it))
+
+
+@case()
+def full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> None:
+    """The leases fill six requests, which get no answer. With this TTL, requests that took turns would need minutes."""
+    count, ttl_ms = 120, 300_000
+    grant = change(renew_after_ms=ttl_ms // 20)
+    user.open(lambda request, answer: HANG if request.path == RENEW else grant(request, answer))
+    user.take(count, ttl_ms, **{"and": LONG_NAMES})
+    eventually("all are sent", lambda: len({lease for it in user.nodes.to(RENEW) for lease in leases_of(it)}) == count)
+    most = max(len(leases_of(request)) for request in user.nodes.to(RENEW))
+    assert most * sum(map(len, LONG_NAMES)) <= 1 << 20, f"a node would refuse {most} leases"
+
+
+@case()
+def renewal_is_not_repeated_after_the_release(user: User) -> None:
+    """The renewals of a second lock show that time passes."""
+    usual = change(renew_after_ms=RENEWED_TTL_MS // 20)
+    user.open(usual)
+    user.take(1, RENEWED_TTL_MS)
+    user.hold(ttl_ms=2 * RENEWED_TTL_MS)
+    kept, released = dict.fromkeys(request.body["lease"] for request in user.nodes.to(ACQUIRE))
+
+    def fail_one(request: Request, answer: Json) -> Answer | None:
+        return problem(503, "no_leader", True) if released in leases_of(request) else usual(request, answer)
+
+    def count_renewals(lease: str) -> int:
+        return sum(lease in leases_of(request) for request in user.nodes.to(RENEW))
+
+    def count_after_renewals(lease: str) -> int:
+        before = count_renewals(lease)
+        eventually("more renewals arrive", lambda: count_renewals(lease) >= before + 3)
+        return count_renewals(released)
+
+    user.nodes.script = always(RENEW, fail_one)
+    count_after_renewals(released)
+    user.ok("unlock")
+    # An attempt may still be on its way.
+    settled = count_after_renewals(kept)
+    assert count_after_renewals(kept) == settled, "the released lease is still renewed"
 
 
 def spoil_batches(user: User, spoil: Callable[[Json], None]) -> None:
