@@ -109,10 +109,14 @@ impl PeerLinks {
         self.dialer.timing.for_member(member).reply()
     }
 
-    /// The link to a member; `None` if the node is not a member.
+    /// The link to a member or to the leader; `None` for other nodes.
     pub fn link_to(&self, node: NodeId) -> Option<Arc<PeerLink>> {
-        let address = self.addresses.address_of(node)?;
-        Some(self.shared_link(node, &address))
+        match self.addresses.address_of(node) {
+            Some(address) => Some(self.shared_link(node, &address)),
+            // A leader that removes itself leads for two more commits.
+            None if self.addresses.leader() == Some(node) => self.links.lock().get(&node).cloned(),
+            None => None,
+        }
     }
 
     /// Sends a proposal to `leader`. Drops `held` when the proposal has left this node's memory.
@@ -208,6 +212,10 @@ impl AddressResolver {
         let metrics = self.metrics.get()?.borrow_watched();
         let membership = metrics.membership_config.membership();
         membership.get_node(&node).cloned()
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.metrics.get()?.borrow_watched().current_leader
     }
 
     pub fn members(&self) -> Vec<NodeId> {
