@@ -38,6 +38,7 @@ use crate::network::{
     Acceptor, BootstrapHandler, CallError, Channel, Dialer, LogThrottle, Reply, Request,
     serve_bootstrap,
 };
+use crate::runtime::blocking;
 use crate::simulated_host::random;
 use crate::storage::data_directory::{Bootstrap, DataDirectory, Identity, InitialMember, Joined};
 use crate::types::{ClusterId, Member, NodeId, TypeConfig};
@@ -64,7 +65,10 @@ pub(crate) enum PeerError {
 
 /// This node's part in the bootstrap. It answers questions of its peers as long as the node runs.
 pub(crate) struct BootstrapState {
+    /// Locked during writes, so only blocking threads may lock it.
     directory: Mutex<DataDirectory>,
+    /// A copy of what `directory` has written last.
+    identity: Mutex<Identity>,
     permission: BootstrapPermission,
     me: InitialMember,
     config: Config,
@@ -114,12 +118,13 @@ impl BootstrapState {
             config: config.clone(),
             waits: LogThrottle::default(),
             permission,
+            identity: Mutex::new(identity.clone()),
             directory: Mutex::new(directory),
         }
     }
 
     pub fn identity(&self) -> Identity {
-        self.directory.lock().identity().clone()
+        self.identity.lock().clone()
     }
 
     /// Changes the identity file on a blocking thread.
@@ -128,13 +133,28 @@ impl BootstrapState {
         change: impl FnOnce(&mut Identity) + Send + 'static,
     ) -> Result<(), StartError> {
         let state = self.clone();
-        run_blocking(move || Ok(state.directory.lock().change(change)?)).await
+        run_blocking(move || Ok(state.write_identity(&mut state.directory.lock(), change)?)).await
+    }
+
+    fn write_identity(
+        &self,
+        directory: &mut DataDirectory,
+        change: impl FnOnce(&mut Identity),
+    ) -> std::io::Result<()> {
+        directory.change(change)?;
+        self.identity.lock().clone_from(directory.identity());
+        Ok(())
     }
 
     /// Call this when the node has stopped. It then invites nobody any more.
-    pub fn release_directory(&self) {
+    pub async fn release_directory(self: &Arc<Self>) -> std::io::Result<()> {
         self.invitations.lock().clear();
-        self.directory.lock().release_lock();
+        let state = self.clone();
+        blocking(move || {
+            state.directory.lock().release_lock();
+            Ok(())
+        })
+        .await
     }
 
     /// Returns the cluster that this node belongs to. A node without a cluster first begins or joins one, as
@@ -356,7 +376,7 @@ impl BootstrapState {
                     state.me.clone().into_member()
                 ));
             }
-            let stored = directory.change(|identity| identity.bootstrap = Some(bootstrap.clone()));
+            let stored = state.write_identity(&mut directory, |identity| identity.bootstrap = Some(bootstrap.clone()));
             stored.map_err(|error| with_context("cannot store the agreement", error))?;
             tracing::info!(cluster = %bootstrap.cluster, "agreed to bootstrap the cluster");
             state.agreed.send_replace(Some(bootstrap));

@@ -648,9 +648,9 @@ impl RaftNode {
             // These tasks hold the listener and the data directory.
             self.tasks.lock().await.shutdown().await;
             let closed = self.log.close().await;
-            self.bootstrap.release_directory();
+            let unlocked = self.bootstrap.release_directory().await;
             let released = self.log.release_when_unused(RELEASE_TIMEOUT).await;
-            closed.and(released)
+            closed.and(unlocked).and(released)
         })
     }
 }
