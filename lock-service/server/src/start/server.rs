@@ -44,6 +44,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 /// When the server stops, open requests have this long to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A failed or removed node learns no more outcomes. It has this long to send the answers that it has.
+const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// HTTP connections are closed after this long without a request. A load balancer that keeps idle connections for
 /// longer sometimes answers with 502. nginx and AWS keep them for one minute, Google Cloud for ten minutes.
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
@@ -273,7 +275,7 @@ pub(crate) async fn serve<P: Ports>(
     } else {
         ports.limit_stop();
         stopping.cancel();
-        drain_clients(clients).await?;
+        drain_clients(clients, DRAIN_TIMEOUT).await?;
     }
     if let Some(exporter) = exporter {
         exporter.finish().await;
@@ -349,17 +351,20 @@ impl Serving {
         }
     }
 
-    /// Stops the node. `clients` are the servers of its ports. They may finish their requests, unless the node has
-    /// failed.
+    /// Stops the node. `clients` are the servers of its ports. Their connections end first, because closing the log
+    /// waits for the disk.
     async fn stop(self, clients: JoinSet<()>, has_failed: bool) -> Result<(), ServeError> {
         let node = self.service.node();
-        // Hand the leadership over first, so that the other nodes can serve new requests immediately.
-        node.resign().await;
+        let drain_timeout = if has_failed {
+            FAILED_DRAIN_TIMEOUT
+        } else {
+            // Hand the leadership over first, so that the other nodes can serve new requests immediately.
+            node.resign().await;
+            DRAIN_TIMEOUT
+        };
         self.ticker.abort();
         self.stopping.cancel();
-        if !has_failed {
-            drain_clients(clients).await?;
-        }
+        drain_clients(clients, drain_timeout).await?;
         match stop_node(node).await {
             Err(error) if has_failed => {
                 tracing::debug!(%error, "a failed node does not stop cleanly");
@@ -443,14 +448,15 @@ impl Protection {
 }
 
 /// Waits until the HTTP server and the Redis server have finished their requests. Both must have been told to stop.
-async fn drain_clients(mut clients: JoinSet<()>) -> Result<(), ServeError> {
+/// After `limit`, closes the remaining connections without an answer, which leaves their outcomes unknown.
+async fn drain_clients(mut clients: JoinSet<()>, limit: Duration) -> Result<(), ServeError> {
     let ended = async {
         while let Some(ended) = clients.join_next().await {
             ended.map_err(io::Error::other)?;
         }
         Ok(())
     };
-    timeout(DRAIN_TIMEOUT, ended).await.unwrap_or_else(|_| {
+    timeout(limit, ended).await.unwrap_or_else(|_| {
         tracing::info!("some requests did not finish in time and are aborted");
         Ok(())
     })
