@@ -26,15 +26,16 @@ impl MembershipCoordinator {
             return Ok(self.identity.node);
         }
         let _changing = self.lock_for_change()?;
-        self.transfer_locked(to, deadline).await
+        let term = self.begin_transfer(to, deadline).await?;
+        self.wait_for_leader_after(term, deadline).await
     }
 
-    /// Like [`MembershipCoordinator::transfer`], for a caller that has locked `changing`.
-    pub(super) async fn transfer_locked(
+    /// Tells the successor to run for election. Returns the term that ends. The caller must have locked `changing`.
+    async fn begin_transfer(
         &self,
         to: Option<NodeId>,
         deadline: Instant,
-    ) -> Result<NodeId, MembershipError> {
+    ) -> Result<u64, MembershipError> {
         let (mut group, view) = (self.leader_view(), self.view());
         group.heard.retain(|node| view.sickness(*node).is_none());
         group.successor(to)?;
@@ -68,7 +69,7 @@ impl MembershipCoordinator {
             .transfer_leader(successor)
             .await
             .map_err(|fatal| MembershipError::Raft(fatal.to_string()))?;
-        self.wait_for_leader_after(term, deadline).await
+        Ok(term)
     }
 
     /// Commits the command of `StateMachine::before_handover`, or else an empty entry.
@@ -106,6 +107,30 @@ impl MembershipCoordinator {
         leader
             .filter(|it| *it != self.identity.node)
             .ok_or(MembershipError::Unknown)
+    }
+
+    /// Ends the leadership of this node, whose removal is committed. If the transfer fails, the others elect a leader.
+    pub(super) async fn step_down_after_removal(&self) {
+        let deadline = Instant::now() + self.timing().transfer();
+        let transfer = async {
+            let _changing = self.changing.lock().await;
+            let term = self.begin_transfer(None, deadline).await?;
+            // The successor needs this node until its election begins. Nobody tells a removed node of the new term.
+            let mut reports = self.view().reports;
+            while reports.values().all(|it| it.progress.term <= term) {
+                sleep(self.timing().tick()).await;
+                reports = self.view().reports;
+            }
+            Ok(())
+        };
+        let transferred = timeout_at(deadline, transfer).await;
+        match transferred.unwrap_or(Err(MembershipError::Unknown)) {
+            Ok(()) => tracing::info!("handed the leadership over after the removal"),
+            Err(error) => tracing::warn!(%error, "leaves without handing the leadership over"),
+        }
+        if let Err(error) = self.raft.trigger().refresh_server_state(None, None).await {
+            tracing::debug!(%error, "raft has stopped already");
+        }
     }
 
     /// Tries to transfer leadership, because this node is about to stop.

@@ -316,15 +316,8 @@ impl MembershipCoordinator {
                 .await
                 .map_err(translate_error);
             let outcome = changed.map(|changed| membership_of(&changed.uniform));
-            let me = coordinator.identity.node;
-            let leaves = matches!(&outcome, Ok(membership) if !membership.contains(me));
             // The caller may have given up.
             let _ = done.send(outcome);
-            if leaves {
-                let deadline = Instant::now() + coordinator.timing().transfer();
-                let handed_over = coordinator.transfer_locked(None, deadline).await;
-                tracing::info!(?handed_over, "the leader was removed");
-            }
             drop(changing);
         });
         match timeout_at(deadline, outcome).await {

@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::{MembershipCoordinator, ask_for_memberships};
@@ -27,6 +29,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const JOINING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a removed node waits for its disk before it reports the removal.
+const MARK_TIMEOUT: Duration = Duration::from_millis(250);
 /// How often the only member of a new cluster checks that its peers are not in a different cluster.
 const SECOND_CLUSTER_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -171,7 +175,10 @@ impl SelfMembership {
         }
         let membership = self.coordinator.status().membership;
         if let Some(version) = self.find_removal(&membership).await {
-            self.record_removal(version).await?;
+            if self.coordinator.raft.is_leader() {
+                self.coordinator.step_down_after_removal().await;
+            }
+            self.record_removal(version).await;
             return Ok(CHECK_INTERVAL);
         }
         let Some(known) = membership.members.get(&me) else {
@@ -322,10 +329,6 @@ impl SelfMembership {
     /// other members if the leader is silent. Memberships older than `last_member_at` are ignored.
     async fn find_removal(&self, membership: &Membership) -> Option<MembershipVersion> {
         let me = self.coordinator.identity.node;
-        if self.coordinator.raft.is_leader() {
-            // A leader must first commit its own removal and transfer its leadership.
-            return None;
-        }
         let removal_in = |theirs: &Membership| {
             let version = theirs.version.filter(|_| !theirs.contains(me))?;
             (Some(version) > self.last_member_at).then_some(version)
@@ -333,7 +336,11 @@ impl SelfMembership {
         if let Some(version) = removal_in(&self.coordinator.committed_membership()) {
             return Some(version);
         }
-        if self.coordinator.liveness.hears_leader() {
+        // Heartbeats wait for no disk, so slow disks are no reason to ask later.
+        let timing = self.coordinator.timing();
+        if self.coordinator.raft.is_leader()
+            || self.coordinator.liveness.leader_silent_for() < timing.suspicion()
+        {
             return None;
         }
         // An initial member can be removed before its first entry arrives.
@@ -347,23 +354,33 @@ impl SelfMembership {
             .filter(|(node, _)| **node != me)
             .map(|(node, member)| (Some(*node), member.peer_address.clone()))
             .chain(given.into_iter().map(|address| (None, address)));
-        let limit = self.coordinator.timing().allow(REMOVAL_TIMEOUT);
-        let answers = ask_for_memberships(&self.coordinator.dialer, asked, limit);
-        answers
-            .await
-            .iter()
-            .find_map(|(_, theirs)| removal_in(theirs))
+        // The time to connect, and the time to ask.
+        let limit = timing.allow_round_trip(timing.allow_round_trip(REMOVAL_TIMEOUT));
+        // One answer is enough, so a silent member does not delay it.
+        let mut answers: FuturesUnordered<_> = asked
+            .map(|member| ask_for_memberships(&self.coordinator.dialer, [member], limit))
+            .collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(version) = answer.iter().find_map(|(_, theirs)| removal_in(theirs)) {
+                return Some(version);
+            }
+        }
+        None
     }
 
-    async fn record_removal(&mut self, version: MembershipVersion) -> Result<(), StartError> {
-        self.bootstrap
-            .change_identity(|identity| identity.removed = true)
-            .await?;
+    /// A node is often removed because of its disk. Without the mark, it learns of its removal again at its next start.
+    async fn record_removal(&mut self, version: MembershipVersion) {
+        let marked = self
+            .bootstrap
+            .change_identity(|identity| identity.removed = true);
+        // A slow write goes on, and the node's stop waits for it.
+        if let Ok(Err(error)) = timeout(MARK_TIMEOUT, marked).await {
+            tracing::warn!(%error, "cannot mark the data directory as that of a removed node");
+        }
         let why = NodeFailure::Removed {
             cluster: self.coordinator.identity.cluster,
             version,
         };
         self.state.send_replace(State::Removed(why));
-        Ok(())
     }
 }

@@ -30,6 +30,8 @@ pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
     // openraft logs a reply that takes longer than this as a failure. A follower gets its next heartbeat after it has
     // answered, or after its connection was given up.
     config.heartbeat_interval = config.election_timeout_min - 1;
+    // openraft would let a removed leader stay for that interval, and hand over without our checks.
+    config.removed_leader_step_down = openraft::StepDownPolicy::Never;
     // With these timeouts, openraft would silence a leader without a quorum for far too long.
     config.quorum_loss_probe_interval = None;
     (config.enable_tick, config.enable_elect) = (false, false);

@@ -1,5 +1,7 @@
 //! Members that join, leave, are replaced or change addresses.
 
+use std::time::Duration;
+
 use lock_api::path;
 
 use crate::simulation::scripted::*;
@@ -60,6 +62,154 @@ fn learner_serves_without_a_vote() {
             .post(path::REMOVE, &body)
             .await
             .expect_problem(404, "member_not_found");
+    });
+}
+
+/// Asks `node` to remove itself, while it has a busy Redis holder, an idle connection and a waiter. It must answer, and
+/// let all of them go within `limit`. At the node `other`, the holder still has its key, and the waiter its place.
+async fn assert_clients_move_on(cluster: &Cluster, [node, other]: [usize; 2], limit: Duration) {
+    let (client, next) = (cluster.at(node), cluster.at(other));
+    let (lock, key) = (format!("job-{node}"), format!("key-{node}"));
+    let held = next.granted(&Acquire::new(&lock)).await;
+    let request = Acquire::waiting(&lock);
+    let waiter = client.queue_once(&request).await;
+    let _later = next.queue_up(&Acquire::waiting(&lock)).await;
+    let (mut busy, idle) = (cluster.redis(node).await, cluster.redis(node).await);
+    let ttl_ms = (4 * limit).as_millis().to_string();
+    let set = ["SET", &key, "mine", "NX", "PX", &ttl_ms];
+    assert_eq!(busy.call(&set).await.unwrap(), "+OK");
+    let (extend, connections) = (["PEXPIRE", &key, &ttl_ms], [busy.state(), idle.state()]);
+    let is_connected = || connections.iter().any(|it| it.is_open());
+    let hold = async {
+        while is_connected() {
+            // Like most Redis clients, it stays after an error.
+            let _ = busy.call(&extend).await;
+            sleep(millis(50)).await;
+        }
+    };
+    let remove = async {
+        let body = json!({"node_id": cluster.node_id(node).await});
+        let patient = client.clone().with_timeout(seconds(30));
+        patient.post(path::REMOVE, &body).await.expect(200);
+        let removed_at = now();
+        until("the connections end", async || !is_connected()).await;
+        let answer = waiter.await.unwrap().expect("the waiter gets an answer");
+        assert_eq!(answer.body["retryable"], true, "{answer:?}");
+        let took = now() - removed_at;
+        assert!(took < limit, "the clients were kept for {took:?}");
+    };
+    let removal = async {
+        tokio::join!(hold, remove);
+        // The process ends only when it has closed its log.
+        cluster.set_disk(node, Disk::Fast);
+    };
+    cluster.assert_fails(node, &[REMOVED], removal).await;
+    let release = async {
+        let reply = cluster.redis(other).await.call(&extend).await;
+        assert_eq!(reply.unwrap(), ":1");
+        next.release(&held).await;
+    };
+    let granted = within(seconds(30), "the waiter is first", next.granted(&request));
+    tokio::join!(granted, release);
+}
+
+/// Lets each sync take a second, and waits until the nodes have noticed that.
+async fn slow_down_disks(cluster: &Cluster) {
+    for node in cluster.running() {
+        cluster.set_disk(node, Disk::Slow(seconds(1)));
+    }
+    cluster.at(0).take("slow", 4).await;
+}
+
+#[test]
+fn removed_leader_lets_its_clients_go() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        assert_clients_move_on(cluster, [leader, others(leader)[0]], millis(700)).await;
+    });
+}
+
+#[test]
+fn removed_leader_lets_its_clients_go_on_slow_disks() {
+    script(3, async |cluster| {
+        slow_down_disks(cluster).await;
+        let leader = cluster.leader().await;
+        assert_clients_move_on(cluster, [leader, others(leader)[0]], seconds(6)).await;
+    });
+}
+
+#[test]
+fn removed_follower_and_learner_let_their_clients_go_on_slow_disks() {
+    script(3, async |cluster| {
+        let learner = cluster.add_learner().await;
+        slow_down_disks(cluster).await;
+        let leader = cluster.leader().await;
+        for node in [learner, others(leader)[0]] {
+            assert_clients_move_on(cluster, [node, leader], seconds(2)).await;
+        }
+    });
+}
+
+#[test]
+fn removed_learner_lets_its_clients_go_while_a_member_is_silent() {
+    script(3, async |cluster| {
+        let (learner, leader) = (cluster.add_learner().await, cluster.leader().await);
+        cluster.pause([others(leader)[0]]).await;
+        assert_clients_move_on(cluster, [learner, leader], millis(1_200)).await;
+    });
+}
+
+#[test]
+fn removed_node_lets_its_clients_go_before_it_has_closed_its_log() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let ([node, _], client) = (others(leader), cluster.at(leader));
+        let body = json!({"node_id": cluster.node_id(node).await});
+        let removal = async {
+            change(&client, path::REMOVE, body).await;
+            cluster.set_disk(node, Disk::Hangs);
+            // The leader commits it, and the removed node never learns that. So it must not report a refusal.
+            let (removed, request) = (cluster.at(node), Acquire::new("job"));
+            let answer = removed.send(path::ACQUIRE, &request.body);
+            let answer = within(millis(1_200), "the connection ends", answer).await;
+            assert!(answer.is_none(), "{answer:?}");
+            assert!(!client.is_free("job").await);
+            cluster.set_disk(node, Disk::Fast);
+        };
+        cluster.assert_fails(node, &[REMOVED], removal).await;
+    });
+}
+
+#[test]
+fn followers_use_a_leader_that_is_being_removed() {
+    script(3, async |cluster| {
+        slow_down_disks(cluster).await;
+        let leader = cluster.leader().await;
+        let (client, follower) = (cluster.at(leader), cluster.at(others(leader)[0]));
+        let body = json!({"node_id": cluster.node_id(leader).await});
+        let acquire = async {
+            until_voters(&follower, &others(leader), false).await;
+            let request = Acquire::new("job");
+            let granted = follower.granted(&request);
+            within(millis(2_500), "the old leader commits it", granted).await;
+        };
+        let removal = async { tokio::join!(change(&client, path::REMOVE, body), acquire) };
+        cluster.assert_fails(leader, &[REMOVED], removal).await;
+    });
+}
+
+#[test]
+fn only_voter_ends_soon_after_it_was_replaced() {
+    script(1, async |cluster| {
+        let (new, client) = (cluster.add_learner().await, cluster.at(0));
+        let (old_id, new_id) = (cluster.node_id(0).await, cluster.node_id(new).await);
+        let body = json!({"old_node_id": old_id, "new_node_id": new_id});
+        let replaced = async {
+            let replacement = change(&client, path::REPLACE, body);
+            cluster.assert_fails(0, &[REMOVED], replacement).await;
+            cluster.at(new).granted(&Acquire::new("job")).await;
+        };
+        within(seconds(1), "the new voter has taken over", replaced).await;
     });
 }
 
