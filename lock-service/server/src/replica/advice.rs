@@ -47,6 +47,7 @@ pub fn explain_error(error: &StartError) -> String {
              empty directory and --join"
         ),
         StartError::SecondCluster(found) => explain_second_cluster(found),
+        // The unit's `pause-before-restart` looks for these words.
         StartError::Removed { node } => {
             format!("this node ({node}) was removed from its cluster. {HOW_TO_COME_BACK}")
         }
