@@ -48,6 +48,8 @@ pub enum ModelVersion {
     V9 = 9,
     /// A job can have a schedule, and a hold can have a note. Adds [`Command::ForgetAll`].
     V10 = 10,
+    /// The overdue items of others never keep a live lease from going on.
+    V11 = 11,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +57,7 @@ pub enum ModelVersion {
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::V1,
         Self::V3,
         Self::V4,
@@ -65,9 +67,10 @@ impl ModelVersion {
         Self::V8,
         Self::V9,
         Self::V10,
+        Self::V11,
     ];
     /// The newest version that this build knows.
-    pub const LATEST: Self = Self::V10;
+    pub const LATEST: Self = Self::V11;
 }
 
 impl From<ModelVersion> for u32 {

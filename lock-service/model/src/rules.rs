@@ -56,4 +56,6 @@ rules! {
     V10 compares_values_of_grants;
     /// A full entry leaves further grants, and commands that use overdue items, to later entries.
     V10 limits_work_of_entries;
+    /// A renewal, or a command that only continues a live hold or wait, runs even if its overdue items do not fit.
+    V11 continues_beside_overdue_items;
 }

@@ -622,6 +622,15 @@ impl LockTable {
             .filter(|lease| !self.is_past(lease.deadline))
     }
 
+    /// The requests of a lease that wait, and are not overdue.
+    pub(crate) fn live_waits(&self, lease: &Lease) -> impl Iterator<Item = RequestId> {
+        let waits = lease.waits.iter();
+        waits
+            .filter_map(|waiting| self.waits.get(&waiting.queued_position))
+            .filter(|wait| !self.is_past(wait.deadline))
+            .map(|wait| wait.request)
+    }
+
     /// The end of the time in which no lock is granted after a restore; `None` outside that time.
     pub fn restore_hold_until(&self) -> Option<Timestamp> {
         self.restore_hold_until

@@ -83,10 +83,13 @@ impl Specification {
         let waits = self
             .waits_of(id)
             .into_iter()
+            .filter(|wait| wait.deadline > self.clock)
             .map(|wait| wait.acquire.request)
             .collect();
         let missing = self.missing_lease(id);
         let lease = self.leases.get_mut(&id).ok_or(missing)?;
+        let how = LeaseEnd::Expired;
+        ensure(lease.deadline > self.clock, Refusal::LeaseEnded { how })?;
         let lives_ms = match lease.origin {
             Origin::Waiting if self.model_version >= 5 => lease.ttl_ms.max(WAITS_WITHOUT_CLIENT_MS),
             _ => lease.ttl_ms,

@@ -4,6 +4,7 @@ use lock_model::*;
 
 use crate::numbers::after;
 use crate::state::Thing;
+use crate::time::acquire_of;
 use crate::{Specification, ensure};
 
 const LIFETIME_MS: u64 = 15_000;
@@ -51,12 +52,45 @@ impl Specification {
         }
     }
 
+    /// Whether the command asks for nothing new, and concerns only holds and waits whose time is not over.
+    fn goes_on(&self, command: &Command) -> bool {
+        let lives = |id| {
+            self.leases
+                .get(id)
+                .is_some_and(|it| it.deadline > self.clock)
+        };
+        if let Some(Acquire { lease, request, .. }) = acquire_of(command) {
+            let is_it = |earlier: &Acquire| earlier.request == *request;
+            let waits = self.waits_of(*lease);
+            return waits
+                .iter()
+                .any(|it| is_it(&it.acquire) && self.is_live(it))
+                || (lives(lease)
+                    && self.leases[lease]
+                        .holds
+                        .values()
+                        .any(|it| is_it(&it.acquire)));
+        }
+        match command {
+            Command::CompareAndChange { locks, .. } => locks.iter().all(|key| match key.change {
+                Some(LockChange::Grant { .. }) => false,
+                _ => self
+                    .holders(&key.lock)
+                    .into_iter()
+                    .all(|it| lives(&it.acquire.lease)),
+            }),
+            Command::Finish { lease, .. } => lives(lease),
+            _ => false,
+        }
+    }
+
     pub(crate) fn check_is_current(&self, command: &Command, since: Moment) -> Result<(), Refusal> {
         ensure(
             self.clock <= after(since.clock, LIFETIME_MS),
             Refusal::Outdated,
         )?;
-        ensure(!self.has_no_room, Refusal::Outdated)?;
+        let needs_no_room = self.model_version >= 11 && self.goes_on(unwrapped(command));
+        ensure(!self.has_no_room || needs_no_room, Refusal::Outdated)?;
         let mut things = things_of(command);
         if let Command::CompareAndChange { locks, .. } = command {
             things.extend(locks.iter().map(|it| self.thing_of_key(it)));

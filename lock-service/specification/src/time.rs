@@ -84,7 +84,8 @@ impl Specification {
             .filter(|it| self.is_used(&it.item, unwrapped(command)))
             .collect();
         let cost: u64 = used.iter().map(|it| self.expiry_cost(&it.item)).sum();
-        self.has_no_room = has_moment(command) && cost > self.room(2);
+        let is_renewal = matches!(command, Command::Renew { .. }) && self.model_version >= 11;
+        self.has_no_room = (has_moment(command) || is_renewal) && cost > self.room(2);
         for overdue in used {
             // A wait, for example, may have ended together with its lease.
             if !self.has_no_room && self.overdue().contains(&overdue) {

@@ -1,8 +1,10 @@
 //! Step 1 of an entry: ends the leases, waits and other items whose deadlines have passed.
 //!
 //! First, the overdue items that the command may use end. These are the leases that the command names, the holders and
-//! delays of its locks, and the requests at the front of these locks' queues and pools. A command never runs before all
-//! of them have ended: if the entry has no room for them, the command is refused, and its node proposes it again.
+//! delays of its locks, and the requests at the front of these locks' queues and pools. If the entry has no room for them,
+//! none of them ends for the command. It is then refused, and its node proposes it again, unless it only continues what
+//! a live lease has.
+//!
 //! Then the other overdue items end, earliest deadline first, up to the setting `expiry_cap`. This second part runs only
 //! for the first command of an entry.
 
@@ -18,7 +20,7 @@ use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, WaitEnd};
 struct Overdue {
     items: BTreeSet<Deadline>,
     cost: u64,
-    /// `None` if the command cannot be refused.
+    /// `None` if all items must end, however many they are.
     room: Option<u64>,
 }
 
@@ -42,8 +44,12 @@ impl Transition<'_> {
         if !self.table.is_anything_overdue() {
             return;
         }
+        let is_bounded = match command {
+            Command::Renew { .. } => self.table.rules().continues_beside_overdue_items(),
+            _ => command.is_conditional(),
+        };
         let mut used = Overdue {
-            room: self.room_in_entry().filter(|_| command.is_conditional()),
+            room: self.room_in_entry().filter(|_| is_bounded),
             ..Overdue::default()
         };
         self.collect_used(command, &mut used);
@@ -65,6 +71,36 @@ impl Transition<'_> {
             }
             freed = more;
             self.end(deadline);
+        }
+    }
+
+    /// Whether the command must not run before later entries have ended the overdue items that it uses.
+    pub(super) fn must_wait_for_expiry(&self, command: &Command) -> bool {
+        let may_continue = self.table.rules().continues_beside_overdue_items();
+        self.meets_overdue_items && !(may_continue && self.only_continues(command))
+    }
+
+    /// Whether the command only extends, ends or repeats what live leases have. Such a command gets no new lock.
+    fn only_continues(&self, command: &Command) -> bool {
+        let is_live = |id: LeaseId| self.table.live_lease(id).is_some();
+        match command.inner() {
+            Command::Finish { lease, .. } => is_live(*lease),
+            Command::CompareAndChange { locks, .. } => locks.iter().all(|compared| {
+                let lock = self.table.locks.get(&compared.lock);
+                let mut holders = lock.into_iter().flat_map(Lock::holders);
+                !matches!(compared.change, Some(LockChange::Grant { .. })) && holders.all(is_live)
+            }),
+            other => other.acquire().is_some_and(|acquire| {
+                self.table.live_lease(acquire.lease).is_some_and(|lease| {
+                    self.table
+                        .live_waits(lease)
+                        .any(|request| request == acquire.request)
+                        || lease
+                            .holds
+                            .iter()
+                            .any(|hold| hold.request == acquire.request)
+                })
+            }),
         }
     }
 

@@ -159,9 +159,16 @@ impl Transition<'_> {
     fn renew_one(&mut self, id: LeaseId) -> Result<Renewed, Refusal> {
         let now = self.table.clock;
         let ends_without_client = self.table.rules().ends_waits_without_client();
-        let Some(lease) = self.table.lease_mut(id) else {
-            return Err(self.missing_lease(id));
+        let waits = match self.table.leases.get(&id) {
+            None => return Err(self.missing_lease(id)),
+            // The entry had no room to end this lease.
+            Some(lease) if self.table.is_past(lease.deadline) => {
+                let how = LeaseEnd::Expired;
+                return Err(Refusal::LeaseEnded { how });
+            }
+            Some(lease) => self.table.live_waits(lease).collect(),
         };
+        let lease = self.table.lease_mut(id).ok_or(Refusal::LeaseNotFound)?;
         let (ttl_ms, before) = (lease.ttl_ms, lease.deadline);
         let lives_ms = match lease.origin {
             Origin::Waiting if ends_without_client => ttl_ms.max(WAIT_WITHOUT_CLIENT_MS),
@@ -175,7 +182,7 @@ impl Transition<'_> {
             ttl_ms,
             remaining_ms: now.ms_until(deadline),
             holds: grants_of(lease),
-            waits: lease.waits.iter().map(|waiting| waiting.request).collect(),
+            waits,
         };
         self.table.move_deadline(id, before, deadline);
         Ok(renewed)

@@ -88,7 +88,7 @@ struct Transition<'a> {
     changed_queues: Vec<LockName>,
     /// The pools whose locks are all in `changed_queues`.
     changed_pools: BTreeSet<PoolId>,
-    /// Whether the entry had no room for the overdue items that the command uses. Then the command must not run.
+    /// Whether the entry had no room for the overdue items that the command uses.
     meets_overdue_items: bool,
 }
 

@@ -81,7 +81,7 @@ impl Transition<'_> {
         };
         let has_changed = |subject: &Subject| table.recent_changes.has_changed(subject, since);
         if since.is_too_old(table.clock)
-            || self.meets_overdue_items
+            || self.must_wait_for_expiry(command)
             || names_later_hold
             || subjects(command, table.rules()).iter().any(has_changed)
         {
