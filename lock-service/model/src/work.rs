@@ -4,16 +4,18 @@
 //! needs a new model version.
 
 use crate::state::{Held, LockTable};
-use crate::{Command, LeaseId, LockName, Position, RequestId};
+use crate::{Acquire, Command, LeaseId, LockName, Position, RequestId};
 
 /// To free this many names takes about as long as to change one lock.
 const NAMES_PER_LOCK: u64 = 64;
+/// The same for the names that a renewal lists.
+const LISTED_NAMES_PER_LOCK: u64 = 32;
 
 impl LockTable {
     /// The work of the command itself. The grants and expiries that it causes have their own limit for each entry.
     pub fn work_of(&self, command: &Command) -> u64 {
         match command.inner() {
-            Command::Renew { leases } => leases.iter().map(|id| self.work_of_lease(*id)).sum(),
+            Command::Renew { leases } => leases.iter().map(|id| self.work_of_renewal(*id)).sum(),
             Command::Revoke { lease }
             | Command::RevokeById { lease, .. }
             | Command::ForceRelease { lease, .. } => self.work_of_lease(*lease),
@@ -23,7 +25,30 @@ impl LockTable {
             Command::Release { tokens, .. } => tokens.len() as u64,
             Command::CompareAndChange { locks, .. } => locks.len() as u64,
             Command::ForgetAll { locks } => locks.len() as u64,
-            other => other.acquire().map_or(1, |it| it.locks.len() as u64),
+            other => other.acquire().map_or(1, |it| self.work_of_acquire(it)),
+        }
+    }
+
+    /// A renewal changes no lock.
+    fn work_of_renewal(&self, id: LeaseId) -> u64 {
+        1 + self.count_holds_and_waits(id) / LISTED_NAMES_PER_LOCK
+    }
+
+    /// How many items a renewal of this lease lists.
+    pub fn count_holds_and_waits(&self, id: LeaseId) -> u64 {
+        let lease = self.leases.get(&id);
+        lease.map_or(0, |it| it.holds.len() + it.waits.len()) as u64
+    }
+
+    /// The repeat of a request that is still in its queues changes no lock.
+    fn work_of_acquire(&self, acquire: &Acquire) -> u64 {
+        let names = acquire.locks.len() as u64;
+        let lease = self.leases.get(&acquire.lease);
+        let is_waiting = lease.is_some_and(|it| it.waiting(&acquire.request).is_some());
+        if is_waiting && !self.is_client_away(acquire.lease, acquire.request) {
+            names.div_ceil(NAMES_PER_LOCK)
+        } else {
+            names
         }
     }
 

@@ -28,6 +28,9 @@ const PAGE_ENTRIES: usize = 5_000;
 /// The limit for the bytes of values in a page of locks, and of metadata in a page of leases. The first lock or lease
 /// of a page can exceed the limit a little.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
+/// The limit for the holds and waits of one renewal, which each node lists while it applies the entry. Names of four
+/// bytes or more reach [`PAGE_BYTES`] first.
+const RENEWAL_ENTRIES: u64 = 1 << 18;
 
 pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     call.caller.check_somewhere(Role::Lock)?;
@@ -40,7 +43,8 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     if leases.len() > 1 {
         let table = service.table();
         let held_bytes: usize = leases.iter().map(|lease| table.held_bytes(*lease)).sum();
-        if held_bytes > PAGE_BYTES {
+        let listed = leases.iter().map(|it| table.count_holds_and_waits(*it));
+        if held_bytes > PAGE_BYTES || listed.sum::<u64>() > RENEWAL_ENTRIES {
             let why =
                 "they hold too many locks to list in one response; renew fewer leases at once";
             return Err(invalid_field("leases", why));

@@ -222,20 +222,30 @@ async fn heavy_changes_that_wait_delay_no_renewal_and_no_light_change() {
 }
 
 #[tokio::test]
-async fn renewal_of_large_leases_takes_several_entries() {
+async fn renewal_of_large_leases_lists_all_their_locks() {
     let folder = tempfile::tempdir().unwrap();
     let served = serve(folder.path()).await;
     let mut held = Vec::new();
     for prefix in ["a", "b", "c"] {
         held.push(served.acquire(&many_locks(prefix, 1_000)).await);
     }
-    let index = || served.service.read(LockTable::last_position).index;
-    let (before, leases) = (index(), Vec::from_iter(held.iter().map(|it| &it["lease"])));
+    let leases = Vec::from_iter(held.iter().map(|it| &it["lease"]));
     let renewed = served.post(path::RENEW, &json!({"leases": leases})).await;
-    assert_eq!(index() - before, 3);
     for (number, held) in held.iter().enumerate() {
         assert_eq!(renewed["leases"][number]["renewal"]["holds"], held["locks"]);
     }
+    served.service.node().stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn renewal_is_refused_if_it_lists_too_many_short_names() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    let held = served.acquire(&many_locks("", 1_000)).await;
+    let renewal = json!({"leases": vec![&held["lease"]; 263]});
+    let problem = served.post(path::RENEW, &renewal).await;
+    assert_eq!(problem["code"], "invalid_request");
+    assert!(problem["detail"].to_string().contains("too many locks"));
     served.service.node().stop().await.unwrap();
 }
 

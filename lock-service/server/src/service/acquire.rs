@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use lock_api::{
-    AcquireRequest, ErrorCode, GrantedResponse, LeaseId, LeaseSecret, LockName, Mode, Outcome,
-    Position, Principal, Problem, QueuePlace, RequestId, ResponseBody,
+    AcquireRequest, ErrorCode, GrantedResponse, LeaseId, LeaseSecret, LockName, MAX_BATCH, Mode,
+    Outcome, Position, Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
     Acquire, BodyHash, Command, Granted, Job, LockRequest, LockTable, NodeNumber, Refusal,
@@ -267,14 +268,14 @@ impl Service {
             let mut leases: Vec<_> = self.waiters.leases().into_iter().collect();
             leases.retain(|lease| table.only_waits(*lease));
             drop(table);
-            // Heavy leases take many commands, so they come last.
-            leases.sort_by_cached_key(|lease| self.is_lease_heavy(*lease));
-            for leases in self.split_by_work(&leases, |lease| *lease) {
-                let leases = leases.to_vec();
-                let deadline = Instant::now() + RENEWAL_INTERVAL;
+            let deadline = Instant::now() + RENEWAL_INTERVAL;
+            let service = &self;
+            let renew = |leases| async move {
                 // If this fails or times out, the next round is still in time to renew these leases.
-                let _ = self.propose(&Command::Renew { leases }, deadline).await;
-            }
+                let _ = service.propose(&Command::Renew { leases }, deadline).await;
+            };
+            let batches = Vec::from_iter(leases.chunks(MAX_BATCH).map(Vec::from));
+            join_all(batches.into_iter().map(renew)).await;
         }
     }
 

@@ -8,12 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use lock_model::{Attempt, AttemptState, Command, LeaseId, LockTable};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::Service;
+use super::heavy::MAX_TURN;
+use crate::throttle::MAX_WORK_AT_ONCE;
 
 /// How long a client has to repeat its request. After `still_waiting`, a client that takes longer counts as away. After
 /// a grant that did not reach the client, a client that takes longer loses the locks.
@@ -21,6 +24,8 @@ pub(super) const TIME_TO_RETURN: Duration = Duration::from_millis(1_500);
 /// How long this node tries to report attempts. After this time, the leases of clients that are away have ended anyway.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// After an outage, all parts that are in flight can end up in one entry.
+const MAX_PARTS_IN_FLIGHT: usize = 64;
 
 /// Attempts that have ended, and that this node has not reported to the lock table yet.
 #[derive(Default)]
@@ -66,19 +71,23 @@ impl Service {
             self.report_attempts(&withdrawn, AttemptState::Withdrawn)
                 .await;
             let attempts = std::mem::take(&mut *queue.ended.lock());
-            for attempts in self.split_by_work(&attempts, |it| it.lease) {
-                self.report_attempts(attempts, AttemptState::Ended).await;
-                // The report has ended the attempts of waiting requests. An attempt that is still open has a grant.
-                let table = self.table();
-                let is_open = |attempt: &&Attempt| {
-                    let mut open = table.open_attempts(attempt.lease);
-                    open.any(|open| open == **attempt)
-                };
-                let granted: Vec<_> = attempts.iter().filter(is_open).copied().collect();
-                if !granted.is_empty() {
-                    tokio::spawn(self.clone().release_later(granted));
-                }
-            }
+            self.for_each_part(&attempts, |part| self.report_ended(part))
+                .await;
+        }
+    }
+
+    async fn report_ended(self: &Arc<Self>, mut attempts: Vec<Attempt>) {
+        self.propose_report(attempts.clone(), AttemptState::Ended)
+            .await;
+        // The report has ended the attempts of waiting requests. An attempt that is still open has a grant.
+        let table = self.table();
+        attempts.retain(|attempt| {
+            table
+                .open_attempts(attempt.lease)
+                .any(|open| open == *attempt)
+        });
+        if !attempts.is_empty() {
+            tokio::spawn(self.clone().release_later(attempts));
         }
     }
 
@@ -90,15 +99,32 @@ impl Service {
     }
 
     pub(super) async fn report_attempts(&self, attempts: &[Attempt], state: AttemptState) {
+        self.for_each_part(attempts, |part| self.propose_report(part, state))
+            .await;
+    }
+
+    /// Begins to report one part in each turn, without waiting for the commits of the earlier parts.
+    async fn for_each_part<F: Future<Output = ()>>(
+        &self,
+        attempts: &[Attempt],
+        report: impl Fn(Vec<Attempt>) -> F,
+    ) {
         if !self.read(LockTable::rules).tracks_attempts() {
             return;
         }
-        for attempts in self.split_by_work(attempts, |it| it.lease) {
-            if attempts.iter().any(|it| self.is_lease_heavy(it.lease)) {
-                self.throttles.changes.pause().await;
-            }
-            self.propose_report(attempts.to_vec(), state).await;
-        }
+        let parts = self.read(|table| split_by_work(table, attempts));
+        let paced = stream::iter(parts)
+            .enumerate()
+            .then(|(number, part)| async move {
+                if number > 0 {
+                    sleep(MAX_TURN).await;
+                }
+                if part.iter().any(|it| self.is_lease_heavy(it.lease)) {
+                    self.throttles.changes.pause().await;
+                }
+                part
+            });
+        paced.for_each_concurrent(MAX_PARTS_IN_FLIGHT, report).await;
     }
 
     async fn propose_report(&self, attempts: Vec<Attempt>, state: AttemptState) {
@@ -113,4 +139,25 @@ impl Service {
             sleep(RETRY_PAUSE).await;
         }
     }
+}
+
+/// Splits a report, because it takes each request out of all its queues. The largest leases come last.
+fn split_by_work(table: &LockTable, attempts: &[Attempt]) -> Vec<Vec<Attempt>> {
+    let mut attempts = attempts.to_vec();
+    attempts.sort_by_key(|it| it.lease);
+    let by_lease = attempts.chunk_by(|one, other| one.lease == other.lease);
+    let mut leases = Vec::from_iter(by_lease.map(|it| (table.work_of_lease(it[0].lease), it)));
+    leases.sort_by_key(|(work, _)| *work);
+    let (mut parts, mut sum) = (Vec::<Vec<Attempt>>::new(), 0);
+    for (work, attempts) in leases {
+        sum += work;
+        match parts.last_mut() {
+            Some(part) if sum <= MAX_WORK_AT_ONCE => part.extend(attempts),
+            _ => {
+                parts.push(attempts.to_vec());
+                sum = work;
+            }
+        }
+    }
+    parts
 }

@@ -1,4 +1,4 @@
-//! Lets heavy commands and reads wait for their [turn](crate::throttle), and splits the commands that can be split.
+//! Lets heavy commands and reads wait for their [turn](crate::throttle).
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Service;
 use crate::http::problem::Failure;
-use crate::throttle::{MAX_WORK_AT_ONCE, is_heavy};
+use crate::throttle::is_heavy;
 
 /// If a command takes longer, the next one need not wait for it. Otherwise distant nodes would get little done.
-const MAX_TURN: Duration = Duration::from_millis(25);
+pub(super) const MAX_TURN: Duration = Duration::from_millis(25);
 
 /// The turn of a command. It ends when this is dropped, or after [`MAX_TURN`].
 pub(super) type CommandTurn = AbortOnDropHandle<()>;
@@ -71,27 +71,6 @@ impl Service {
     ) -> Result<R, Failure> {
         self.build_response(u64::MAX, principal, deadline, build)
             .await
-    }
-
-    /// Splits what one command would name. A command ends the overdue leases that it names, however large they are.
-    pub(super) fn split_by_work<'a, T>(
-        &self,
-        items: &'a [T],
-        lease_of: impl Fn(&T) -> LeaseId,
-    ) -> Vec<&'a [T]> {
-        let (mut parts, mut start, mut sum) = (Vec::new(), 0, 0);
-        self.read(|table| {
-            for (index, item) in items.iter().enumerate() {
-                let work = table.work_of_lease(lease_of(item));
-                if sum > 0 && sum + work > MAX_WORK_AT_ONCE {
-                    parts.push(&items[start..index]);
-                    (start, sum) = (index, 0);
-                }
-                sum += work;
-            }
-        });
-        parts.extend((sum > 0).then(|| &items[start..]));
-        parts
     }
 
     pub(super) fn is_lease_heavy(&self, lease: LeaseId) -> bool {

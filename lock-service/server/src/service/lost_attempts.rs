@@ -22,9 +22,6 @@ use super::attempts::TIME_TO_RETURN;
 /// How often all attempts are visited. An attempt that two searches find without its HTTP request is lost, so this must
 /// be longer than a client has to repeat its request.
 const SEARCH_INTERVAL: Duration = TIME_TO_RETURN.saturating_mul(2);
-const ATTEMPTS_PER_REPORT: usize = 1_000;
-/// The pause between two reports, which leaves room for other proposals.
-const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Service {
     /// Reports the attempts at lost nodes while this node leads. Never returns.
@@ -53,7 +50,7 @@ impl Service {
                     .map(|(attempt, _)| attempt)
                     .collect();
                 drop(table);
-                self.report_lost(attempts).await;
+                self.report_attempts(&attempts, AttemptState::Lost).await;
             }
             lost_before = lost;
         }
@@ -74,17 +71,9 @@ impl Service {
                 .collect();
             let positions = found.iter().map(|attempt| attempt.position).collect();
             found.retain(|attempt| found_before.contains(&attempt.position));
-            self.report_lost(found).await;
+            self.report_attempts(&found, AttemptState::Lost).await;
             found_before = positions;
             sleep(SEARCH_INTERVAL).await;
-        }
-    }
-
-    async fn report_lost(&self, mut attempts: Vec<Attempt>) {
-        attempts.sort_by_cached_key(|it| self.is_lease_heavy(it.lease));
-        for attempts in attempts.chunks(ATTEMPTS_PER_REPORT) {
-            self.report_attempts(attempts, AttemptState::Lost).await;
-            sleep(REPORT_PAUSE).await;
         }
     }
 }

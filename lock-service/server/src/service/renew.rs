@@ -25,31 +25,14 @@ impl Service {
         ttl_ms / if is_slow { 6 } else { 3 }
     }
 
-    /// Renews leases. Returns one answer for each lease, in the order of `leases`.
+    /// Renews leases in one command. Returns one answer for each lease, in the order of `leases`.
     pub async fn renew(
         &self,
         leases: &[LeaseId],
         principal: Option<&Principal>,
         deadline: StdInstant,
     ) -> Result<Vec<Renewal>, Failure> {
-        let mut renewals = Vec::new();
-        for part in self.split_by_work(leases, |lease| *lease) {
-            match self.renew_part(part.to_vec(), principal, deadline).await {
-                Ok(renewed) => renewals.extend(renewed),
-                Err(failure) if renewals.is_empty() => return Err(failure),
-                // The failure must not say that nothing was applied.
-                Err(_) => return Err(ProposeError::Unknown.into()),
-            }
-        }
-        Ok(renewals)
-    }
-
-    async fn renew_part(
-        &self,
-        leases: Vec<LeaseId>,
-        principal: Option<&Principal>,
-        deadline: StdInstant,
-    ) -> Result<Vec<Renewal>, Failure> {
+        let leases = leases.to_vec();
         let command = Command::Renew { leases };
         let _turn = self.wait_to_propose(&command, principal, deadline).await?;
         let trace = current_context();
