@@ -155,7 +155,15 @@ impl SelfMembership {
             self.bootstrap.mark_added();
             self.last_member_at = self.last_member_at.max(committed.version);
             let (cluster, others) = (self.coordinator.identity.cluster, self.other_addresses());
-            self.bootstrap.follow_members(cluster, others).await?;
+            tokio::select! {
+                biased;
+                followed = self.bootstrap.follow_members(cluster, others) => followed?,
+                // The write can hang, and this node is then likely to be replaced.
+                version = self.wait_for_removal() => {
+                    self.leave(version).await;
+                    return Ok(CHECK_INTERVAL);
+                }
+            }
             let is_joining = *self.state.borrow() == State::Joining;
             if is_joining {
                 self.state.send_replace(State::Member);
@@ -175,10 +183,7 @@ impl SelfMembership {
         }
         let membership = self.coordinator.status().membership;
         if let Some(version) = self.find_removal(&membership).await {
-            if self.coordinator.raft.is_leader() {
-                self.coordinator.step_down_after_removal().await;
-            }
-            self.record_removal(version).await;
+            self.leave(version).await;
             return Ok(CHECK_INTERVAL);
         }
         let Some(known) = membership.members.get(&me) else {
@@ -368,8 +373,22 @@ impl SelfMembership {
         None
     }
 
-    /// A node is often removed because of its disk. Without the mark, it learns of its removal again at its next start.
-    async fn record_removal(&mut self, version: MembershipVersion) {
+    async fn wait_for_removal(&self) -> MembershipVersion {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let membership = self.coordinator.status().membership;
+            if let Some(version) = self.find_removal(&membership).await {
+                return version;
+            }
+        }
+    }
+
+    /// Steps down, marks the data directory, and reports the removal.
+    async fn leave(&self, version: MembershipVersion) {
+        if self.coordinator.raft.is_leader() {
+            self.coordinator.step_down_after_removal().await;
+        }
+        // A node is often removed because of its disk. Without the mark, it learns of its removal again at its next start.
         let marked = self
             .bootstrap
             .change_identity(|identity| identity.removed = true);
