@@ -229,6 +229,11 @@ impl Client {
     /// [`Error::Refused`] with `lease_ended` or `lease_not_found` if there is nothing left to renew.
     /// After [`Error::Unknown`] the lease may have been renewed; do not rely on it.
     pub async fn renew(&self, lease: &LeaseSecret) -> Result<Renewed, Error> {
+        let places = &self.transport.manual_renewals;
+        let turn = self.transport.wait_for_turn(places, self.request_timeout);
+        let _turn = turn
+            .await
+            .map_err(|failures| Error::Unavailable { failures })?;
         self.renewal_call().renew_one(lease, |_| true).await
     }
 

@@ -24,8 +24,9 @@ use crate::{AttemptFailure, Clock, Endpoint, Error};
 
 /// The longest answer that is read, in bytes. A full page of locks with the largest values fits.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
-/// The limit for concurrent calls, and so for their connections. Further calls wait inside the client. Releases and
-/// other calls each have this limit. Renewals have none, because each turn would cost them the time of a commit.
+/// The limit for concurrent calls, and so for their connections. Further calls wait inside the client. Releases, the
+/// program's own renewals, and other calls each have this limit. Automatic renewals have none, because each turn would
+/// cost them the time of a commit.
 const MAX_CALLS: usize = 32;
 /// After this time without an answer, the client assumes that a request waits in a queue, if the request allows that.
 /// The request then no longer counts for [`MAX_CALLS`].
@@ -219,6 +220,7 @@ pub(crate) struct Transport {
     pub(crate) calls: Semaphore,
     /// Limits the concurrent releases, cancels and revocations, so that they never wait behind other calls.
     pub(crate) repeatable_calls: Semaphore,
+    pub(crate) manual_renewals: Semaphore,
 }
 
 impl Transport {
@@ -240,6 +242,7 @@ impl Transport {
             recovered: Notify::new(),
             calls: Semaphore::new(MAX_CALLS),
             repeatable_calls: Semaphore::new(MAX_CALLS),
+            manual_renewals: Semaphore::new(MAX_CALLS),
             clock,
             endpoints,
         })
