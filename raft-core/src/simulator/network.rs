@@ -5,7 +5,7 @@
 //! The network also plays the kernels: it accepts connections for a paused process, and delivers what a process has
 //! written before it ended. Buffers have no limit, and there are no keepalive probes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -152,6 +152,8 @@ impl Links {
 struct State {
     next_id: u64,
     pipes: BTreeMap<PipeId, Pipe>,
+    /// The pipes that may have writes in flight. Thousands of others can be idle.
+    busy_pipes: BTreeSet<PipeId>,
     listeners: BTreeMap<(Host, Port), Backlog>,
     links: Links,
     late_requests: u64,
@@ -187,6 +189,7 @@ impl State {
         };
         let arrival = now() + self.links.latency(pipe.link, undisturbed);
         pipe.in_flight.push_back((arrival, data));
+        self.busy_pipes.insert(id);
         Ok(())
     }
 }
@@ -198,7 +201,10 @@ impl Network {
     /// Delivers what is due.
     pub fn deliver(&self) {
         let state = &mut *self.0.lock();
-        for (id, pipe) in &mut state.pipes {
+        state.busy_pipes.retain(|id| {
+            let Some(pipe) = state.pipes.get_mut(id) else {
+                return false;
+            };
             while let Some((arrival, data)) = pipe.in_flight.front()
                 && now() >= pipe.continues_at.max(*arrival)
                 && !state.links.is_blocked(
@@ -214,7 +220,8 @@ impl Network {
                 pipe.in_flight.pop_front();
                 pipe.wake_reader();
             }
-        }
+            !pipe.in_flight.is_empty()
+        });
     }
 
     pub fn set_latency(&self, limit_ms: u64) {
