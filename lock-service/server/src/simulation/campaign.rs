@@ -48,6 +48,24 @@ pub fn run_child(clients: impl AsyncFnOnce(Arc<World>) + Send + 'static) {
     assert_eq!(outcome.violation, None);
 }
 
+/// The body of a test that must pass with each of these seeds.
+pub fn test_seeds(
+    seeds: impl Iterator<Item = u64>,
+    clients: impl AsyncFnOnce(Arc<World>) + Send + 'static,
+) {
+    if is_child() {
+        return run_child(clients);
+    }
+    // The test runner names each thread after its test.
+    let thread = std::thread::current();
+    let runs = run_seeds(thread.name().unwrap(), seeds).for_each(async |run| {
+        println!("seed {}", run.seed);
+        run.assert_passed();
+    });
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().unwrap().block_on(runs);
+}
+
 /// Runs the test with this name on all cores. Returns the runs in the order of their seeds.
 pub fn run_seeds(test: &str, seeds: impl Iterator<Item = u64>) -> impl Stream<Item = Run> + Unpin {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node takes a client that has closed its connection this soon for one that still reads.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
+const TRACED_BYTES: usize = 2_000;
 
 /// Whether a node can still take the unanswered request of this connection for that of a client that is there. This is
 /// the case that the guarantee about delayed requests leaves out.
@@ -37,6 +39,14 @@ pub async fn until_none_may_run_late(connections: &[SocketState]) {
     while connections.iter().any(may_run_late) {
         sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// The beginning of a body, for the trace.
+fn shorten(body: &Value) -> String {
+    let mut start = Cursor::new([0; TRACED_BYTES]);
+    let is_whole = serde_json::to_writer(&mut start, body).is_ok();
+    let text = String::from_utf8_lossy(&start.get_ref()[..start.position() as usize]);
+    format!("{text}{}", if is_whole { "" } else { "..." })
 }
 
 #[derive(Debug)]
@@ -104,6 +114,8 @@ pub struct HttpClient {
     pub node: usize,
     /// The value of `palisade-timeout-ms`.
     pub time_limit: Option<Duration>,
+    /// Whether the body of a success stays a string, for a client that decodes it by itself.
+    pub keeps_text: bool,
     idle_connections: Arc<Mutex<BTreeMap<usize, Connection>>>,
 }
 
@@ -115,6 +127,7 @@ impl HttpClient {
             token,
             node: random::one_of(&NODES),
             time_limit: None,
+            keeps_text: false,
             idle_connections: Arc::default(),
         }
     }
@@ -137,17 +150,21 @@ impl HttpClient {
         body: &Value,
     ) -> Option<Response> {
         let (name, node) = (&self.name, self.node);
-        note(format_args!("{name} -> n{node}: {path} {body}"));
+        note(format_args!("{name} -> n{node}: {path} {}", shorten(body)));
         match self.exchange(unanswered, path, body).await {
             Ok(response) => {
                 note(format_args!(
                     "{name} <- n{node}: {} {}",
-                    response.status, response.body
+                    response.status,
+                    shorten(&response.body)
                 ));
                 if let Some(position) = response.position("position") {
                     self.world.judge().record_position(position);
                 }
-                if response.status == 400 || response.status == 500 {
+                // A client may learn in this way how many leases fit into one renewal.
+                let is_invalid =
+                    response.status == 400 && !response.text("detail").contains("too many locks");
+                if is_invalid || response.status == 500 {
                     self.world
                         .judge()
                         .fail(format!("{path} {body} is answered with {response:?}"));
@@ -229,8 +246,12 @@ impl HttpClient {
         self.idle_connections
             .lock()
             .insert(self.node, (connection, socket));
-        let body =
-            serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into());
+        let text = || String::from_utf8_lossy(&body).into();
+        let body = if self.keeps_text && status == 200 {
+            text()
+        } else {
+            serde_json::from_slice(&body).unwrap_or_else(|_| text())
+        };
         Ok(Response {
             status,
             headers,

@@ -6,9 +6,9 @@
 //! included are TLS and the limits of connections.
 //!
 //! ```text
+//! tests, search, progress              the random search: with faults, and with large sizes
 //! scripts                              known sequences of faults
 //! scripted                             the cluster and the clients, as scripts see them
-//! tests, search                        the random search
 //! campaign, run                        many seeds; one seed
 //! faults                               what goes wrong in the random search
 //! lock_client, session_client,         the clients, which tell the judge what they were told
@@ -28,6 +28,7 @@ mod job_client;
 mod judge;
 mod lock_client;
 mod node;
+mod progress;
 mod queue_order;
 mod reader;
 mod redis;

@@ -1,16 +1,18 @@
 use std::env;
 
 use futures::StreamExt;
-use property_tests::{cases, seed};
+use property_tests::{cases, seed, seeds};
 
-use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds};
+use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds, test_seeds};
 use super::faults::Faults;
+use super::progress::{Plan, check_progress};
 use super::search::search;
 
 /// The test that runs the random search.
 const SEARCH: &str = "simulation::tests::service_keeps_its_promises_under_faults";
 /// The seeds of `make test`.
 const QUICK: u32 = 10;
+const QUICK_PROGRESS: u32 = 2;
 /// A campaign of at least this many seeds must reach every rare state, unless its faults are chosen.
 const CAMPAIGN: u64 = 20;
 /// A campaign that has missed a rare state runs up to this many further seeds.
@@ -57,6 +59,13 @@ async fn service_keeps_its_promises_under_faults() {
         coverage.is_complete() || !must_cover,
         "a rare state was never reached"
     );
+}
+
+#[test]
+fn leases_and_places_last_at_any_size() {
+    test_seeds(seeds(QUICK_PROGRESS), async |world| {
+        check_progress(world, Plan::random()).await
+    });
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use itertools::Itertools;
 use lock_api::path;
 use raft_core::simulator::clock::TICK;
 use raft_core::simulator::clock::note;
@@ -11,7 +12,7 @@ use raft_core::simulator::network::{Disturbance, DisturbedLink, Host, Link};
 use tokio::time::sleep;
 
 use super::client::Client;
-use super::{Value, eventually, until};
+use super::{Value, eventually, millis, until};
 use crate::settings::config::ServeArgs;
 use crate::simulation::redis::RedisConnection;
 use crate::simulation::world::{NODES, World, initial_settings, settings};
@@ -21,6 +22,13 @@ pub fn others(node: usize) -> [usize; 2] {
     [(node + 1) % 3, (node + 2) % 3]
 }
 
+/// What takes so many milliseconds.
+#[derive(Clone, Copy)]
+pub enum Slow {
+    Syncs(u64),
+    RoundTrips(u64),
+}
+
 /// Nodes are numbered from 0. The name of node 0 is `n0`.
 pub struct Cluster {
     pub(super) world: Arc<World>,
@@ -28,6 +36,19 @@ pub struct Cluster {
 
 impl Cluster {
     pub(super) async fn begin(world: Arc<World>, nodes: usize) -> Self {
+        Self::begin_with(world, nodes, |own| own.check_invariants = Some(true)).await
+    }
+
+    /// Three nodes for a very large table. To check its invariants after each command would take hours.
+    pub async fn begin_large(world: Arc<World>, max_in_flight: Option<usize>) -> Self {
+        Self::begin_with(world, NODES.len(), |own| {
+            own.memory_limit = Some(16 << 30);
+            own.max_in_flight_proposals = max_in_flight;
+        })
+        .await
+    }
+
+    async fn begin_with(world: Arc<World>, nodes: usize, change: impl Fn(&mut ServeArgs)) -> Self {
         let cluster = Self { world };
         for node in 0..nodes {
             cluster.configure(node, |own| {
@@ -39,7 +60,7 @@ impl Cluster {
                     3 => initial_settings(node),
                     _ => panic!("a script begins with one node or with three"),
                 };
-                own.check_invariants = Some(true);
+                change(own);
             });
         }
         cluster.restart(0..nodes).await;
@@ -252,6 +273,27 @@ impl Cluster {
     ) -> Vec<DisturbedLink> {
         let (a, b) = (Host::Node(a), Host::Node(b));
         self.disturb(&[(a, b), (b, a)], disturbance)
+    }
+
+    /// Links stay slow until the result is dropped, and disks until they are set again.
+    #[must_use]
+    pub fn slow_down(&self, nodes: &[usize], slow: Slow) -> Vec<DisturbedLink> {
+        match slow {
+            Slow::Syncs(ms) => {
+                nodes
+                    .iter()
+                    .for_each(|node| self.set_disk(*node, Disk::Slow(millis(ms))));
+                Vec::new()
+            }
+            Slow::RoundTrips(ms) => {
+                let pairs = self.running().into_iter().array_combinations();
+                let pairs = pairs.filter(|pair| pair.iter().any(|node| nodes.contains(node)));
+                let delay = Disturbance::Delays(millis(ms / 2));
+                pairs
+                    .flat_map(|pair| self.disturb_between(pair, delay))
+                    .collect()
+            }
+        }
     }
 
     fn disturb(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {

@@ -23,7 +23,6 @@ mod real_client;
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use property_tests::seeds;
 use tokio::time::timeout;
 
@@ -35,8 +34,8 @@ pub use test_support::{Acquire, Load, holder};
 pub use tokio::time::sleep;
 
 pub use self::client::{Client, Grant};
-pub use self::cluster::{Cluster, others};
-use super::campaign::{is_child, run_child, run_seeds};
+pub use self::cluster::{Cluster, Slow, others};
+use super::campaign::test_seeds;
 pub use super::http::Response;
 pub use super::redis::{OBTAIN, RELEASE, RedisConnection};
 pub use super::system_calls::set_date_back;
@@ -66,20 +65,10 @@ pub fn script_with_seeds(
     nodes: usize,
     story: impl AsyncFnOnce(&Cluster) + Send + 'static,
 ) {
-    if is_child() {
-        return run_child(async move |world| {
-            let cluster = Cluster::begin(world, nodes).await;
-            within(TIME_LIMIT, "the script ends", story(&cluster)).await;
-        });
-    }
-    // The test runner names each thread after its test.
-    let thread = std::thread::current();
-    let runs = run_seeds(thread.name().unwrap(), seeds).for_each(async |run| {
-        println!("seed {}", run.seed);
-        run.assert_passed();
+    test_seeds(seeds, async move |world| {
+        let cluster = Cluster::begin(world, nodes).await;
+        within(TIME_LIMIT, "the script ends", story(&cluster)).await;
     });
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().build().unwrap().block_on(runs);
 }
 
 /// Asserts that `work` ends in time.

@@ -18,7 +18,8 @@ use crate::simulation::world::ADMIN_TOKEN;
 impl Cluster {
     /// A client with the default settings, which knows all running nodes. The judge is not told of its locks.
     pub fn real_client(&self) -> lock_client::Client {
-        let http = HttpClient::new(self.world.clone(), "holder".to_owned(), Some(ADMIN_TOKEN));
+        let mut http = HttpClient::new(self.world.clone(), "holder".to_owned(), Some(ADMIN_TOKEN));
+        http.keeps_text = true;
         let endpoints = self.running().into_iter().map(endpoint);
         let builder = lock_client::Client::builder().endpoints(endpoints);
         builder
@@ -93,7 +94,10 @@ impl Exchange for Network {
             {
                 Some(response) => Ok(WireReply::complete(
                     response.status,
-                    response.body.to_string(),
+                    match response.body {
+                        Value::String(text) => text,
+                        problem => problem.to_string(),
+                    },
                 )),
                 None => Err(NoReply {
                     may_have_arrived: true,

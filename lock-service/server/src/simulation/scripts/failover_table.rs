@@ -9,7 +9,6 @@ use itertools::Itertools;
 use lock_client::LockGuard;
 use property_tests::cases;
 use raft_core::simulator::clock::note;
-use raft_core::simulator::network::DisturbedLink;
 use raft_core::simulator::random;
 
 use crate::simulation::scripted::*;
@@ -29,12 +28,6 @@ enum Fault {
     PlannedStop,
     Crash,
     Hang,
-}
-
-#[derive(Clone, Copy)]
-enum Slow {
-    Syncs(u64),
-    RoundTrips(u64),
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -75,9 +68,9 @@ fn assert_row(row: &'static str, slow: Slow, nodes: Nodes) {
             others.rotate_left(random::number(0..2) as usize);
             let holders = hold_locks(cluster, ttl).await;
             let slow_links = match nodes {
-                Nodes::All => slow_down(cluster, &all, slow),
-                Nodes::Leader => slow_down(cluster, &[leader], slow),
-                _ => slow_down(cluster, &others[others.len() - 1..], slow),
+                Nodes::All => cluster.slow_down(&all, slow),
+                Nodes::Leader => cluster.slow_down(&[leader], slow),
+                _ => cluster.slow_down(&others[others.len() - 1..], slow),
             };
             sleep(SLOW_TIME + random::millis(0..1_000)).await;
             if matches!(fault, Fault::PlannedStop) {
@@ -140,26 +133,6 @@ async fn hold_locks(cluster: &Cluster, longest: Duration) -> Vec<LockGuard> {
     .await
 }
 
-#[must_use]
-fn slow_down(cluster: &Cluster, nodes: &[usize], slow: Slow) -> Vec<DisturbedLink> {
-    match slow {
-        Slow::Syncs(ms) => {
-            nodes
-                .iter()
-                .for_each(|node| cluster.set_disk(*node, Disk::Slow(millis(ms))));
-            Vec::new()
-        }
-        Slow::RoundTrips(ms) => {
-            let pairs = cluster.running().into_iter().array_combinations();
-            let pairs = pairs.filter(|pair| pair.iter().any(|node| nodes.contains(node)));
-            let delay = Disturbance::Delays(millis(ms / 2));
-            pairs
-                .flat_map(|pair| cluster.disturb_between(pair, delay))
-                .collect()
-        }
-    }
-}
-
 /// Sends overlapping acquires, and begins `fault` after the first grant. Returns the longest time between two grants,
 /// when an acquire from after the fault has been granted.
 async fn measure_gap(client: Client, fault: impl Future<Output = ()>) -> Duration {
@@ -209,7 +182,7 @@ fn leader_may_not_stop_if_a_lease_with_the_default_ttl_might_not_survive() {
         let leader = cluster.leader().await;
         let client = cluster.at(leader);
         let stop = async || client.view().await["verdict"]["stops"][leader].take();
-        let _slow = slow_down(cluster, &NODES, Slow::Syncs(1_200));
+        let _slow = cluster.slow_down(&NODES, Slow::Syncs(1_200));
         let held = client
             .granted(&Acquire::new("job").with("ttl_ms", 15_000))
             .await;

@@ -10,6 +10,7 @@ mod heavy_requests;
 mod jobs;
 mod late_messages;
 mod leadership;
+mod many_locks;
 mod membership;
 mod memory;
 mod observing;
