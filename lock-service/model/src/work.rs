@@ -10,6 +10,8 @@ use crate::{Acquire, Command, LeaseId, LockName, Position, RequestId};
 const NAMES_PER_LOCK: u64 = 64;
 /// The same for the names that a renewal lists.
 const LISTED_NAMES_PER_LOCK: u64 = 32;
+/// The same for the names of a repeated acquire, which its node sorts, hashes and looks up.
+const REPEATED_NAMES_PER_LOCK: u64 = 4;
 
 impl LockTable {
     /// The work of the command itself. The grants and expiries that it causes have their own limit for each entry.
@@ -46,7 +48,7 @@ impl LockTable {
         let lease = self.leases.get(&acquire.lease);
         let is_waiting = lease.is_some_and(|it| it.waiting(&acquire.request).is_some());
         if is_waiting && !self.is_client_away(acquire.lease, acquire.request) {
-            names.div_ceil(NAMES_PER_LOCK)
+            names.div_ceil(REPEATED_NAMES_PER_LOCK)
         } else {
             names
         }

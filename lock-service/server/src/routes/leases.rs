@@ -51,7 +51,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
         }
     }
     let (principal, deadline) = (call.caller.principal(), call.options.deadline());
-    let renewals = service.renew(&leases, principal.as_ref(), deadline).await?;
+    let (renewals, turn) = service.renew(&leases, principal.as_ref(), deadline).await?;
     let holds = renewals
         .iter()
         .flat_map(|it| &it.result)
@@ -61,6 +61,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     }
     let throttles = service.throttles.clone();
     let built = spawn_blocking(move || {
+        let _turn = turn;
         throttles
             .renewals
             .measure(|| answer_renewals(&call, renewals))

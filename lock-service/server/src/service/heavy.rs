@@ -1,5 +1,6 @@
 //! Lets heavy commands and reads wait for their [turn](crate::throttle).
 
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use lock_model::{Command, LeaseId, LockTable, Principal};
@@ -9,13 +10,35 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Service;
 use crate::http::problem::Failure;
-use crate::throttle::is_heavy;
+use crate::throttle::{MAX_WORK_AT_ONCE, Turn, is_heavy};
 
 /// If a command takes longer, the next one need not wait for it. Otherwise distant nodes would get little done.
 pub(super) const MAX_TURN: Duration = Duration::from_millis(25);
 
-/// The turn of a command. It ends when this is dropped, or after [`MAX_TURN`].
-pub(super) type CommandTurn = AbortOnDropHandle<()>;
+/// The turn of a command. It ends when this is dropped, or after [`MAX_TURN`] for each [`MAX_WORK_AT_ONCE`] of its work.
+pub(super) struct CommandTurn {
+    turn: Weak<Turn>,
+    _timer: AbortOnDropHandle<()>,
+}
+
+impl CommandTurn {
+    fn new(turn: Turn, work: u64) -> Self {
+        let turn = Arc::new(turn);
+        let limit = MAX_TURN * (work / MAX_WORK_AT_ONCE).max(1) as u32;
+        Self {
+            turn: Arc::downgrade(&turn),
+            _timer: AbortOnDropHandle::new(tokio::spawn(async move {
+                sleep(limit).await;
+                drop(turn);
+            })),
+        }
+    }
+
+    /// Lifts the time limit, for work that follows the commit. `None` if the turn is over.
+    pub(super) fn keep(self) -> Option<Arc<Turn>> {
+        self.turn.upgrade()
+    }
+}
 
 impl Service {
     /// Returns at once if the command is light. Keep the result until the command is applied.
@@ -32,10 +55,7 @@ impl Service {
         let throttle = self.throttles.of(command);
         // The box keeps the futures of light requests small.
         let turn = Box::pin(throttle.wait_for_turn(principal, work, deadline)).await?;
-        Ok(Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            sleep(MAX_TURN).await;
-            drop(turn);
-        }))))
+        Ok(Some(CommandTurn::new(turn, work)))
     }
 
     /// Calls `build` with a copy of the lock table. If `work` is heavy, `build` waits for its turn, and runs on another

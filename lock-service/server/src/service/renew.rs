@@ -1,5 +1,6 @@
 //! Renews leases, and proposes a renewal again if it is not confirmed in time.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -7,9 +8,11 @@ use lock_model::{Command, EntryOutcome, LeaseId, Principal, Renewal, Response};
 use raft_core::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::heavy::CommandTurn;
 use super::{Service, unexpected};
 use crate::http::problem::Failure;
 use crate::telemetry::traces::current_context;
+use crate::throttle::Turn;
 
 /// Renewals that are not confirmed within this time are proposed again, so that one lost message causes no longer
 /// delay. The time doubles after every timeout.
@@ -25,23 +28,24 @@ impl Service {
         ttl_ms / if is_slow { 6 } else { 3 }
     }
 
-    /// Renews leases in one command. Returns one answer for each lease, in the order of `leases`.
+    /// Renews leases in one command. Returns one answer for each lease, in the order of `leases`. Keep the turn until
+    /// the response is built, which is most of the work.
     pub async fn renew(
         &self,
         leases: &[LeaseId],
         principal: Option<&Principal>,
         deadline: StdInstant,
-    ) -> Result<Vec<Renewal>, Failure> {
+    ) -> Result<(Vec<Renewal>, Option<Arc<Turn>>), Failure> {
         let leases = leases.to_vec();
         let command = Command::Renew { leases };
-        let _turn = self.wait_to_propose(&command, principal, deadline).await?;
+        let turn = self.wait_to_propose(&command, principal, deadline).await?;
         let trace = current_context();
         let propose = async || {
             let proposed = self.node.propose_traced(&command, deadline, trace);
             Ok(proposed.await?.response)
         };
         match commit_renewals(propose, deadline.into()).await?.response {
-            Response::Renewed(renewals) => Ok(renewals),
+            Response::Renewed(renewals) => Ok((renewals, turn.and_then(CommandTurn::keep))),
             other => Err(unexpected(&other)),
         }
     }
