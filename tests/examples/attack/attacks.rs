@@ -120,6 +120,11 @@ pub const ATTACKS: &[Attack] = &[
         ..DEFAULTS
     },
     Attack {
+        name: "64 clients renew 250,000 locks at once",
+        begin: |target| Box::pin(heavy::renew_many_locks(target, 64)),
+        ..DEFAULTS
+    },
+    Attack {
         name: "64 clients run new jobs, each of which leaves a history",
         begin: |target| Box::pin(heavy::create_histories(target, 64)),
         ..DEFAULTS

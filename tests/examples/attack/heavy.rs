@@ -162,6 +162,14 @@ pub async fn renew_many_leases(target: Target, clients: usize) -> JoinSet<()> {
     )
 }
 
+/// Names one large lease as often as a renewal allows.
+pub async fn renew_many_locks(target: Target, clients: usize) -> JoinSet<()> {
+    let held = acquire(&lock_list("", "exclusive"));
+    ask(target.node(0), path::ACQUIRE, &held).await;
+    let renewal = json!({"leases": vec![&held["lease"]; 250]});
+    repeat(&target, clients, &[post_json(path::RENEW, &renewal)])
+}
+
 /// Runs a job that has not run before, so that its lock gets a history.
 async fn run_job(connection: &mut RawConnection, lock: String) -> io::Result<()> {
     let lease = new_secret();
