@@ -42,12 +42,18 @@ impl LockTable {
         lease.map_or(0, |it| it.holds.len() + it.waits.len()) as u64
     }
 
+    /// Whether this request already waits, and is neither overdue nor skipped.
+    pub fn is_in_queue(&self, acquire: &Acquire) -> bool {
+        let lease = self.live_lease(acquire.lease);
+        let waiting = lease.and_then(|it| it.waiting(&acquire.request));
+        let wait = waiting.and_then(|it| self.waits.get(&it.queued_position));
+        wait.is_some_and(|it| !self.is_past(it.deadline) && !it.is_client_away())
+    }
+
     /// The repeat of a request that is still in its queues changes no lock.
     fn work_of_acquire(&self, acquire: &Acquire) -> u64 {
         let names = acquire.locks.len() as u64;
-        let lease = self.leases.get(&acquire.lease);
-        let is_waiting = lease.is_some_and(|it| it.waiting(&acquire.request).is_some());
-        if is_waiting && !self.is_client_away(acquire.lease, acquire.request) {
+        if self.is_in_queue(acquire) {
             names.div_ceil(REPEATED_NAMES_PER_LOCK)
         } else {
             names

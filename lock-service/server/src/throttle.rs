@@ -37,6 +37,8 @@ pub struct Throttles {
     pub reads: Throttle,
     pub changes: Throttle,
     pub releases: Throttle,
+    /// Acquires that are in their queues already. A late repeat lets others overtake its waiter.
+    pub repeats: Throttle,
     /// A late renewal costs its holder the lock, so these pause the least.
     pub renewals: Throttle,
 }
@@ -48,6 +50,7 @@ impl Default for Throttles {
             reads: Throttle::new(8),
             changes: Throttle::new(8),
             releases: Throttle::new(8),
+            repeats: Throttle::new(8),
             renewal_bodies: Throttle::new(2),
             renewals: Throttle::new(2),
         }

@@ -52,7 +52,12 @@ impl Service {
         if !is_heavy(work) {
             return Ok(None);
         }
-        let throttle = self.throttles.of(command);
+        let throttle = match command.acquire() {
+            Some(acquire) if self.read(|table| table.is_in_queue(acquire)) => {
+                &self.throttles.repeats
+            }
+            _ => self.throttles.of(command),
+        };
         // The box keeps the futures of light requests small.
         let turn = Box::pin(throttle.wait_for_turn(principal, work, deadline)).await?;
         Ok(Some(CommandTurn::new(turn, work)))

@@ -22,6 +22,8 @@ use super::world::World;
 const KEY: &str = "key";
 /// How long the machines are slow. This is twice as long as a lease or a place lasts without a renewal.
 const SLOW_TIME: Duration = seconds(60);
+/// A node whose round trips suddenly grow can look lost at first.
+const SETTLE_TIME: Duration = seconds(15);
 /// No correct run needs this long to get its locks and places.
 const SET_UP_LIMIT: Duration = seconds(120);
 
@@ -43,12 +45,16 @@ pub async fn check_progress(world: Arc<World>, plan: Plan) {
 
     let _slow = [Slow::Syncs(plan.sync_ms), Slow::RoundTrips(plan.trip_ms)]
         .map(|slow| cluster.slow_down(&plan.slow_nodes, slow));
-    let crash = async {
+    let meanwhile = async {
+        // The waiters at a lost node may be overtaken.
         if plan.has_crash {
             sleep(random::millis(6_000..20_000)).await;
             cluster.kill([leader]).await;
+        } else {
+            sleep(SETTLE_TIME).await;
+            waiters::start_latecomer(&world, &plan);
         }
     };
-    tokio::join!(crash, sleep(SLOW_TIME));
+    tokio::join!(meanwhile, sleep(SLOW_TIME));
     waiters::check_queue(&world, &cluster, &plan).await;
 }

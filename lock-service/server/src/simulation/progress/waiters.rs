@@ -33,8 +33,11 @@ pub async fn queue_up(world: &Arc<World>, cluster: &Cluster, plan: &Plan) {
             sleep(millis(500)).await;
         }
     }
-    // A later request gets one of the free locks as soon as its waiter is skipped. After a crash, that is allowed.
-    if plan.waiters.locks > 1 && !plan.has_crash {
+}
+
+/// This request gets one of the free locks as soon as its waiter is skipped.
+pub fn start_latecomer(world: &Arc<World>, plan: &Plan) {
+    if plan.waiters.locks > 1 {
         let numbers = (0..plan.waiters.count).rev().take(MAX_BATCH);
         let free = Value::from_iter(numbers.map(|number| format!("waiter/{number}/1")));
         let body = json!({"one_of": free});

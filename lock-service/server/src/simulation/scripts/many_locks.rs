@@ -66,7 +66,10 @@ fn many_large_waiters_keep_their_places() {
 
 #[test]
 fn large_waiters_that_repeat_their_requests_together_are_not_overtaken() {
-    assert_progress(|plan| (plan.waiters, plan.repeat_after) = (size(100, 520), seconds(20)));
+    assert_progress(|plan| {
+        (plan.leavers, plan.waiters) = (size(40, 520), size(100, 520));
+        plan.repeat_after = seconds(20);
+    });
 }
 
 #[test]
