@@ -34,9 +34,9 @@ mod versions;
 
 use lock_model::*;
 
-use outdated::unwrapped;
 use quotas::principal_of;
 use settings::check_settings;
+use time::unwrapped;
 
 pub use attempts::Attempts;
 /// The types of commands and responses.

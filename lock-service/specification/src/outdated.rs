@@ -4,20 +4,10 @@ use lock_model::*;
 
 use crate::numbers::after;
 use crate::state::Thing;
-use crate::time::acquire_of;
+use crate::time::{acquire_of, unwrapped};
 use crate::{Specification, ensure};
 
 const LIFETIME_MS: u64 = 15_000;
-
-/// The command that runs in the end.
-pub(crate) fn unwrapped(command: &Command) -> &Command {
-    match command {
-        Command::IfUnchanged { command, .. } | Command::IfRepeated { command } => {
-            unwrapped(command)
-        }
-        _ => command,
-    }
-}
 
 fn things_of(command: &Command) -> Vec<Thing> {
     vec![match command.clone() {

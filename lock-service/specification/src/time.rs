@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use lock_model::*;
 
-use crate::outdated::unwrapped;
 use crate::{Specification, Wait};
 
 /// An item that ends at a deadline.
@@ -175,6 +174,16 @@ impl Specification {
                 }
             }
         }
+    }
+}
+
+/// The command that runs in the end.
+pub(crate) fn unwrapped(command: &Command) -> &Command {
+    match command {
+        Command::IfUnchanged { command, .. } | Command::IfRepeated { command } => {
+            unwrapped(command)
+        }
+        _ => command,
     }
 }
 
