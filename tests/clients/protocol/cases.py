@@ -428,10 +428,17 @@ def leases_with_very_different_ttls_share_no_request(user: User) -> None:
 def full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> None:
     """The leases fill six requests, which get no answer. With this TTL, requests that took turns would need minutes."""
     count, ttl_ms = 120, 300_000
-    grant = change(renew_after_ms=ttl_ms // 20)
-    user.open(lambda request, answer: HANG if request.path == RENEW else grant(request, answer))
+    unanswered: set[str] = set()
+
+    def hang(request: Request, answer: Json) -> Answer:
+        unanswered.update(leases_of(request))
+        return HANG
+
+    # An acquire that was repeated returns only after a renewal, so these must be answered until all locks are held.
+    user.open(change(renew_after_ms=ttl_ms // 20))
     user.take(count, ttl_ms, **{"and": LONG_NAMES})
-    eventually("all are sent", lambda: len({lease for it in user.nodes.to(RENEW) for lease in leases_of(it)}) == count)
+    user.nodes.script = always(RENEW, hang)
+    eventually("all are sent", lambda: len(unanswered) == count)
     most = max(len(leases_of(request)) for request in user.nodes.to(RENEW))
     assert most * sum(map(len, LONG_NAMES)) <= 1 << 20, f"a node would refuse {most} leases"
 
