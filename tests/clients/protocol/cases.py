@@ -60,8 +60,8 @@ class User:
         """The work succeeds, or with `fails` it ends with an error of the kind "work"."""
         return self.program.ask("once", name="a", run="v7", ttl_ms=LONG_TTL_MS, timeout_ms=0, **options)
 
-    def take(self, count: int, ttl_ms: int, **options: Any) -> None:
-        answer = self.ok("take", count=count, prefix="many/", ttl_ms=ttl_ms, **options)
+    def take(self, count: int, ttl_ms: int, prefix: str = "many/", **options: Any) -> None:
+        answer = self.ok("take", count=count, prefix=prefix, ttl_ms=ttl_ms, **options)
         assert answer["errors"] == 0, answer
 
     def node_of_a_read(self) -> int:
@@ -436,7 +436,9 @@ def full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> No
 
     # An acquire that was repeated returns only after a renewal, so these must be answered until all locks are held.
     user.open(change(renew_after_ms=ttl_ms // 20))
-    user.take(count, ttl_ms, **{"and": LONG_NAMES})
+    # Many such acquires at once would time out on each other's work.
+    for number in range(count // 2):
+        user.take(2, ttl_ms, f"many/{number}/", **{"and": LONG_NAMES})
     user.nodes.script = always(RENEW, hang)
     eventually("all are sent", lambda: len(unanswered) == count)
     most = max(len(leases_of(request)) for request in user.nodes.to(RENEW))
