@@ -8,7 +8,7 @@ PARTS ?=
 SEED ?=
 # Of `make release` and `make bench-peers`: a folder of programs, instead of compiling those of the package.
 PROGRAMS ?=
-# Of `make bench-peers`: see `tests/speed/peers/run --help`.
+# Of `make bench-peers`: see `tests/benchmarks/peers/run --help`.
 OPTIONS ?=
 
 # rustup installs cargo there, and a shell that was open before does not know yet.
@@ -73,7 +73,7 @@ check: lint
 	@scripts/set-up check
 	cargo fmt --all --check
 	scripts/version --check
-	tests/planted-bugs/run check
+	tests/campaigns/planted-bugs/run check
 	cargo deny --locked check --hide-inclusion-graph bans licenses sources
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --no-deps --locked --quiet --features raft-core/simulation
@@ -95,7 +95,7 @@ programs:
 test: programs
 	RUST_TEST_THREADS=$$((2 * $$(nproc))) cargo test --workspace --locked --no-fail-fast
 	'$(target_dir)/debug/examples/counter'
-	tests/console/test-console '$(target_dir)/debug'
+	tests/black_box/test-console '$(target_dir)/debug'
 	tests/compatibility/check-interfaces '$(target_dir)/debug' --without rust $(client_interfaces)
 
 .PHONY: test-clients test-library test-protocols test-deployment
@@ -109,10 +109,10 @@ test-library: programs
 	tests/compatibility/test-library '$(target_dir)'
 test-protocols: programs
 	@scripts/set-up clients
-	tests/openapi/schemathesis '$(target_dir)/debug/palisaded'
-	tests/schedules/run '$(target_dir)/debug'
-	tests/workload-tokens/run '$(target_dir)/debug'
-	tests/redis-clients/test-redis-clients '$(target_dir)/debug/palisaded' -q test_generated_commands.py test_generated_scripts.py
+	tests/protocols/openapi/schemathesis '$(target_dir)/debug/palisaded'
+	tests/protocols/schedules/run '$(target_dir)/debug'
+	tests/protocols/workload-tokens/run '$(target_dir)/debug'
+	tests/protocols/redis-clients/test-redis-clients '$(target_dir)/debug/palisaded' -q test_generated_commands.py test_generated_scripts.py
 test-deployment: programs
 	@scripts/set-up package deploy
 	tests/deployment/test-set-up
@@ -151,7 +151,7 @@ earlier_names = attack find-old-bugs fuzz jepsen simulate soak test-kubernetes t
     test-speed test-upgrade
 .PHONY: $(earlier_names) find-bugs
 find-bugs: programs
-	$(seed) PALISADE_SIMULATION_FAULTS=any tests/planted-bugs/run simulation $(BUG)
+	$(seed) PALISADE_SIMULATION_FAULTS=any tests/campaigns/planted-bugs/run simulation $(BUG)
 $(earlier_names): set-up
 	$(seed) $(if $(FROM),UPGRADE_FROM='$(FROM)') $(if $(SECONDS),FUZZ_SECONDS='$(SECONDS)') \
 	    $(if $(SIMULATIONS),PALISADE_CASES='$(SIMULATIONS)') tests/campaigns/run $(parts)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// input is a row of a table in tests/inputs. These tables list the forms in which people save and type settings.
+// input is a row of a table in tests/support/inputs. These tables list the forms in which people save and type settings.
 type input struct {
 	Case, Text, Error, Secret string
 	Where                     []string
@@ -19,7 +19,7 @@ type input struct {
 // forEachInput calls use for each row of the table that applies to the place named by where. use gets the input, and
 // returns the value that the client reads from it, or nil if nothing was given.
 func forEachInput(t *testing.T, table, where string, use func(t *testing.T, text string) (any, error)) {
-	text, err := os.ReadFile(filepath.Join("../../tests/inputs", table+".json"))
+	text, err := os.ReadFile(filepath.Join("../../tests/support/inputs", table+".json"))
 	if err != nil {
 		t.Fatal(err)
 	}

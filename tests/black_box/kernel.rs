@@ -182,7 +182,7 @@ async fn node_whose_fsync_hangs_ends_after_sigterm() {
         .await;
 }
 
-/// `tests/operations/nights` has this case with real packets, too.
+/// `tests/campaigns/operations/nights` has this case with real packets, too.
 #[tokio::test]
 async fn small_mtu_blocks_only_connections_with_large_messages() {
     let mut cluster = Cluster::builder(3).prepare();

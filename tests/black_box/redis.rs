@@ -1,4 +1,4 @@
-//! Tests the Redis port with a minimal client. `tests/redis-clients/test-redis-clients` tests real Redis clients.
+//! Tests the Redis port with a minimal client. `tests/protocols/redis-clients/test-redis-clients` tests real Redis clients.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Tests workloads' own tokens with stored keys, and access tokens that expire. `tests/workload-tokens` has a real issuer.
+//! Tests workloads' own tokens with stored keys, and access tokens that expire. `tests/protocols/workload-tokens` has a real issuer.
 
 use std::time::Instant;
 

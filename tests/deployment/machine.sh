@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Empty systems of this machine's distribution, in namespaces. Loads tests/common.sh.
+# Empty systems of this machine's distribution, in namespaces. Loads tests/support/common.sh.
 
-# shellcheck source=tests/common.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
+# shellcheck source=tests/support/common.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../support/common.sh"
 
 needs_machines() {
     [[ $(id -u) -eq 0 ]] || skip "it takes root"

@@ -16,13 +16,13 @@ use std::io::{self, Read};
 
 use lock_model::{self as model, Command, Entry, EntryOutcome, LockTable, Timestamp};
 use lock_specification::{Specification, difference};
-use property_tests::seeds;
 use raft_core::simulation::{
     Run, Subject, crash_all_repeatedly, cut_one_way_repeatedly, inject_random_faults,
     propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
     send_snapshots_to_troubled_followers, stop_a_leader_that_has_applied_nothing,
 };
 use raft_core::{EntryContext, MachineError, NodeId, SnapshotWriter, StateMachine};
+use test_support::properties::seeds;
 use workload::Workload;
 
 /// The lock table, replicated as in `palisaded`.

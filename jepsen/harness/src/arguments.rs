@@ -186,7 +186,7 @@ pub(crate) enum Language {
 /// Show that the harness finds planted bugs, and finds nothing without them
 #[derive(Debug, Args)]
 #[command(after_help = "\
-This needs a build with planted bugs. In Palisade's source, `tests/planted-bugs/run build` makes one.
+This needs a build with planted bugs. In Palisade's source, `tests/campaigns/planted-bugs/run build` makes one.
 
 Exit status:
   0  every bug was found, and nothing without a bug

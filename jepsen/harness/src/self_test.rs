@@ -134,7 +134,7 @@ fn find_sibling_program(name: &str) -> Result<PathBuf> {
         Ok(path)
     } else {
         Err(anyhow!(
-            "{} does not exist; build it with `tests/planted-bugs/run build` in Palisade's source, \
+            "{} does not exist; build it with `tests/campaigns/planted-bugs/run build` in Palisade's source, \
              and name it with --binary",
             path.display()
         ))

@@ -15,7 +15,7 @@ from unittest import mock
 import palisade
 from palisade._settings import tls_context
 
-TABLES = Path(__file__).parents[3] / "tests/inputs"
+TABLES = Path(__file__).parents[3] / "tests/support/inputs"
 
 
 class Inputs(unittest.TestCase):

@@ -1,4 +1,4 @@
-/** Parses endpoints, access tokens and CA files. tests/inputs lists the spellings and encodings that are accepted. */
+/** Parses endpoints, access tokens and CA files. tests/support/inputs lists the spellings and encodings that are accepted. */
 
 import { createPrivateKey, X509Certificate, type KeyObject } from "node:crypto";
 import { closeSync, openSync, readSync } from "node:fs";

@@ -1,4 +1,4 @@
-/** Tests how the client parses settings, with the tables in tests/inputs that the clients of all languages share. */
+/** Tests how the client parses settings, with the tables in tests/support/inputs that the clients of all languages share. */
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -35,7 +35,7 @@ after(() => {
  * `defaultResult`.
  */
 function check(table: string, place: string, read: (input: Buffer) => unknown, defaultResult?: unknown): void {
-  const rows = JSON.parse(readFileSync(new URL(`../../../../tests/inputs/${table}`, import.meta.url), "utf8")) as Row[];
+  const rows = JSON.parse(readFileSync(new URL(`../../../../tests/support/inputs/${table}`, import.meta.url), "utf8")) as Row[];
   for (const row of rows.filter(({ where }) => where?.includes(place) ?? true)) {
     const input = row.base64 === undefined ? Buffer.from(row.text ?? "") : Buffer.from(row.base64, "base64");
     const { error, secret } = row;

@@ -1,5 +1,5 @@
 //! Reads access tokens from files and texts, in all the forms in which editors, shells and other tools save them.
-//! `tests/inputs/access-tokens.json` has the rules.
+//! `tests/support/inputs/access-tokens.json` has the rules.
 
 use std::io::{self, Read};
 use std::path::Path;

@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn endpoints_are_read_as_in_the_shared_table() {
-        let table = include_str!("../../../tests/inputs/endpoints.json");
+        let table = include_str!("../../../tests/support/inputs/endpoints.json");
         for row in rows(table, "program") {
             let client = Client::builder().endpoints([row.text()]).build();
             row.check(endpoints_of(client));
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn access_tokens_are_read_as_in_the_shared_table() {
-        let table = include_str!("../../../tests/inputs/access-tokens.json");
+        let table = include_str!("../../../tests/support/inputs/access-tokens.json");
         for row in rows(table, "variable") {
             let variables = [("PALISADE_ENDPOINTS", "a"), ("PALISADE_TOKEN", row.text())];
             let read = match complete(&variables).unwrap().bearer_token {
@@ -374,7 +374,7 @@ mod tests {
                 _ => Ok(Value::Null),
             }
         };
-        let table = include_str!("../../../tests/inputs/file-names.json");
+        let table = include_str!("../../../tests/support/inputs/file-names.json");
         for row in rows(table, "variable") {
             row.check(read(&row));
         }

@@ -202,7 +202,7 @@ mod tests {
     fn stored_clusters_are_read_as_in_the_shared_table() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("clusters.json");
-        let table = include_str!("../../../tests/inputs/clusters-files.json");
+        let table = include_str!("../../../tests/support/inputs/clusters-files.json");
         for row in rows(table, "file") {
             std::fs::write(&path, &row.content).unwrap();
             let stored = StoredClusters::read(&path);

@@ -71,7 +71,7 @@ mod retry;
 mod session;
 mod session_grants;
 #[cfg(test)]
-#[path = "../../../tests/inputs/rows.rs"]
+#[path = "../../../tests/support/inputs/rows.rs"]
 mod shared_inputs;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -34,7 +34,7 @@ mod service;
 mod settings;
 mod setup;
 #[cfg(test)]
-#[path = "../../../tests/inputs/rows.rs"]
+#[path = "../../../tests/support/inputs/rows.rs"]
 mod shared_inputs;
 #[cfg(test)]
 mod simulation;

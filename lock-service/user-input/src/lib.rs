@@ -1,6 +1,6 @@
 //! Reads files, text, paths, lists, durations and certificates as people type and save them: with quotes, with byte-order
 //! marks, in UTF-16, or with line ends of another system. [`printable`] makes text from users safe to show on a
-//! terminal. `tests/inputs/README.md` says which forms all programs and clients accept.
+//! terminal. `tests/support/inputs/README.md` says which forms all programs and clients accept.
 //!
 //! Error messages never quote a file, because the file could contain a secret.
 

@@ -111,7 +111,7 @@ mod tests {
     fn certificates_with_key_accepts_any_order() {
         let (ca, own, key) = issue();
         let expected = read(own.as_bytes(), key.as_bytes()).unwrap();
-        // `tests/inputs/ca-files.json` has more ways to save PEM.
+        // `tests/support/inputs/ca-files.json` has more ways to save PEM.
         let [escaped, escaped_key] = [&own, &key].map(|text| text.replace('\n', "\\n"));
         let found = read(escaped.as_bytes(), escaped_key.as_bytes());
         assert_eq!(found.as_ref(), Ok(&expected));

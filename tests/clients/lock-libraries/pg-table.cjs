@@ -1,5 +1,5 @@
 // Acquires rows of a table of leases with pg, as lines of JSON say: see jepsen/harness/src/clients/README.md.
-// tests/speed/peers/postgres.py creates the table.
+// tests/benchmarks/peers/postgres.py creates the table.
 const { createInterface } = require("node:readline");
 const { Client } = require("pg");
 

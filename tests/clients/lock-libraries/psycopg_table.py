@@ -1,6 +1,6 @@
 """Acquires rows of a table of leases with psycopg, on requests in JSON lines. See jepsen/harness/src/clients/README.md.
 
-tests/speed/peers/postgres.py creates the table. With `poll_ms`, `lock` tries again at this interval.
+tests/benchmarks/peers/postgres.py creates the table. With `poll_ms`, `lock` tries again at this interval.
 """
 
 import json

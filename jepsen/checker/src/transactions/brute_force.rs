@@ -243,7 +243,7 @@ fn history(all: &[Transaction]) -> History {
 fn check_transactions_agrees_with_brute_force() {
     // For each number of levels: how many histories are allowed by exactly so many.
     let mut found = [0; Isolation::VARIANTS.len() + 1];
-    for seed in property_tests::seeds(30_000) {
+    for seed in test_support::properties::seeds(30_000) {
         let all = random_transactions(&mut StdRng::seed_from_u64(seed));
         let report = check_transactions(&history(&all)).unwrap();
         if report.transactions == 0 {

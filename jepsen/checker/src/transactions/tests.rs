@@ -169,7 +169,7 @@ impl Database {
 }
 
 proptest! {
-    #![proptest_config(property_tests::config(300))]
+    #![proptest_config(test_support::properties::config(300))]
 
     #[test]
     fn check_transactions_accepts_what_the_isolation_allows(seed: u64, turns in 1..600_usize) {

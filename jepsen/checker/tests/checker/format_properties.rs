@@ -3,11 +3,11 @@
 use itertools::Itertools;
 use jepsen_checker::format::{Format, write_edn, write_json_lines};
 use jepsen_checker::{Event, EventKind, FailMeaning, History, Process, Value};
-use property_tests::{config, damaged};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use strum::VariantArray;
+use test_support::properties::{config, damaged};
 
 use crate::fuzzing::check_history;
 
@@ -134,7 +134,8 @@ fn any_example() -> impl Strategy<Value = (Format, Vec<u8>)> {
     ];
     let mut examples = Vec::new();
     for (format, folder) in folders {
-        let files = std::fs::read_dir(format!("../../tests/fuzz/seeds/{folder}")).unwrap();
+        let files =
+            std::fs::read_dir(format!("../../tests/campaigns/fuzz/seeds/{folder}")).unwrap();
         for path in files.map(|file| file.unwrap().path()).sorted() {
             let text = std::fs::read(&path).unwrap();
             let read = format.read_with(&text, FailMeaning::DidNotHappen, None, None);

@@ -1,4 +1,4 @@
-//! What must hold for any bytes in a history. `tests/fuzz` compiles this file too.
+//! What must hold for any bytes in a history. `tests/campaigns/fuzz` compiles this file too.
 
 use allocation_counter::measure;
 use jepsen_checker::format::Format;

@@ -18,7 +18,7 @@ mod world;
 
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::{Budget, History, Report, Verdict};
-use property_tests::seeds;
+use test_support::properties::seeds;
 
 fn check(kind: world::Kind, history: &History) -> Report {
     let model: AnyModel = kind.trim_start_matches("unique-").parse().unwrap();

@@ -1,4 +1,4 @@
-//! Tests that `palisade` reads access tokens and file names as the shared tables in `tests/inputs/` specify.
+//! Tests that `palisade` reads access tokens and file names as the shared tables in `tests/support/inputs/` specify.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -12,9 +12,9 @@ use crate::fake_server::{FakeServer, problem};
 use crate::shared_inputs::rows;
 use crate::support::{palisade_of, stderr};
 
-const ACCESS_TOKENS: &str = include_str!("../../../../tests/inputs/access-tokens.json");
-const FILE_NAMES: &str = include_str!("../../../../tests/inputs/file-names.json");
-const CA_FILES: &str = include_str!("../../../../tests/inputs/ca-files.json");
+const ACCESS_TOKENS: &str = include_str!("../../../../tests/support/inputs/access-tokens.json");
+const FILE_NAMES: &str = include_str!("../../../../tests/support/inputs/file-names.json");
+const CA_FILES: &str = include_str!("../../../../tests/support/inputs/ca-files.json");
 
 /// Starts a cluster that refuses every request, so that each command ends quickly.
 fn cluster() -> FakeServer {

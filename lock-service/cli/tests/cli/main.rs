@@ -9,7 +9,7 @@ mod inputs;
 mod lock;
 mod login;
 mod loss;
-#[path = "../../../../tests/inputs/rows.rs"]
+#[path = "../../../../tests/support/inputs/rows.rs"]
 mod shared_inputs;
 mod support;
 mod terminal;

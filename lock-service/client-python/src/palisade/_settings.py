@@ -1,4 +1,4 @@
-"""Reads what people configure, in the forms in which they type and save it. tests/inputs lists these forms."""
+"""Reads what people configure, in the forms in which they type and save it. tests/support/inputs lists these forms."""
 
 from __future__ import annotations
 

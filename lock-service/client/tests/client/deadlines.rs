@@ -138,7 +138,7 @@ mod real_time {
 }
 
 fn assert_one_holder(default_cases: u32) {
-    let seeds: Vec<u64> = property_tests::seeds(default_cases).collect();
+    let seeds: Vec<u64> = test_support::properties::seeds(default_cases).collect();
     let mut all = Seen::default();
     for seed in &seeds {
         // Rates within 1% of each other, which is what is assumed of real machines.

@@ -1,4 +1,4 @@
-//! What must hold for any bytes in the snapshot of a lock table. `tests/fuzz` compiles this file too.
+//! What must hold for any bytes in the snapshot of a lock table. `tests/campaigns/fuzz` compiles this file too.
 
 use allocation_counter::measure;
 use lock_model::LockTable;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lock_model::{Command, Entry, EntryOutcome, Event, EventKind, LockTable, Principal, Timestamp};
-use property_tests::{cases, seed};
+use test_support::properties::{cases, seed};
 
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 use crate::reads::check_reads;

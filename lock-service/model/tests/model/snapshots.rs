@@ -3,10 +3,10 @@
 use std::io::{self, Read};
 
 use lock_model::LockTable;
-use property_tests::{config, damaged, split};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
+use test_support::properties::{config, damaged, split};
 
 use crate::fuzzing::check_lock_table;
 use crate::judged::encode;

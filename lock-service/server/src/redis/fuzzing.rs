@@ -1,4 +1,4 @@
-//! What must hold for any bytes that a Redis client sends. The property tests and `tests/fuzz` call these checks.
+//! What must hold for any bytes that a Redis client sends. The property tests and `tests/campaigns/fuzz` call these checks.
 
 use allocation_counter::measure;
 use bytes::BytesMut;

@@ -774,7 +774,7 @@ mod tests {
 
     #[test]
     fn from_file_reads_numbers_like_the_shared_table() {
-        let table = include_str!("../../../../tests/inputs/whole-numbers.json");
+        let table = include_str!("../../../../tests/support/inputs/whole-numbers.json");
         for row in rows(table, "setting") {
             let lines = format!("snapshot_after_bytes = {}", row.text());
             let read = from_file(&lines).map(|config| config.node.snapshot_after_bytes);

@@ -36,7 +36,7 @@ pub fn is_child() -> bool {
 
 /// Runs the seed that the environment names. Prints the trace, the nodes' logs and the outcome.
 pub fn run_child(clients: impl AsyncFnOnce(Arc<World>) + Send + 'static) {
-    let seed = property_tests::seed();
+    let seed = test_support::properties::seed();
     let folder = tempfile::tempdir().unwrap();
     env::set_current_dir(&folder).unwrap();
     // The first recorder of metrics calibrates a clock, which would never end on virtual time.

@@ -1,7 +1,7 @@
 use std::env;
 
 use futures::StreamExt;
-use property_tests::{cases, seed, seeds};
+use test_support::properties::{cases, seed, seeds};
 
 use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds, test_seeds};
 use super::faults::Faults;

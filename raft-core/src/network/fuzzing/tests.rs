@@ -3,11 +3,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use openraft::Membership;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use property_tests::{config, damaged, split};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::Index;
+use test_support::properties::{config, damaged, split};
 use tokio_util::io::StreamReader;
 
 use super::*;

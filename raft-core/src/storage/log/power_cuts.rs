@@ -169,7 +169,7 @@ async fn use_log_until_power_cut() {
     let Ok(directory) = std::env::var(DIRECTORY) else {
         return;
     };
-    let mut random = StdRng::seed_from_u64(property_tests::seed());
+    let mut random = StdRng::seed_from_u64(test_support::properties::seed());
     let mut log = LogStore::open(Path::new(&directory), SyncPolicy::Always).unwrap();
     let mut state = read_state(&mut log).await;
     print_line(&Line::Found(state.clone()));
@@ -297,7 +297,7 @@ fn work_until_killed(cut: &Cut, seed: u64, run_time: Duration) -> (ExitStatus, V
 
 /// Cuts the power of one log at least `cuts` times, and until more than `cuts` steps were acknowledged.
 fn run(cuts: u32, fsync: Fsync) -> anyhow::Result<()> {
-    let mut random = StdRng::seed_from_u64(property_tests::seed());
+    let mut random = StdRng::seed_from_u64(test_support::properties::seed());
     let folder = tempfile::tempdir().unwrap();
     let cut = Cut::begin(folder.path().join("log"), folder.path().join("kept"))
         .unwrap()
@@ -367,7 +367,7 @@ fn run(cuts: u32, fsync: Fsync) -> anyhow::Result<()> {
 
 #[test]
 fn power_cuts_lose_no_acknowledged_entry_or_vote() {
-    run(property_tests::cases(DEFAULT_CUTS), Fsync::Honest).unwrap();
+    run(test_support::properties::cases(DEFAULT_CUTS), Fsync::Honest).unwrap();
 }
 
 /// Shows that the test above can fail: without syncs, entries are lost.

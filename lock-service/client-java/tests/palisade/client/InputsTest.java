@@ -19,7 +19,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestFactory;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Tests how the client parses settings, with the tables in tests/inputs that the clients of all languages share. */
+/** Tests how the client parses settings, with the tables in tests/support/inputs that the clients of all languages share. */
 final class InputsTest {
     @TempDir
     Path folder;
@@ -31,7 +31,7 @@ final class InputsTest {
 
     /** Creates a test for each row of the table that applies to {@code where}: a file, a variable or the program. */
     private static Stream<DynamicTest> rows(String table, String where, Reader reader) throws Exception {
-        List<Map<String, Object>> rows = Json.objects(Json.read(Files.readString(Path.of("../../tests/inputs", table + ".json"))));
+        List<Map<String, Object>> rows = Json.objects(Json.read(Files.readString(Path.of("../../tests/support/inputs", table + ".json"))));
         return rows.stream()
                 .filter(row -> !(row.get("where") instanceof List<?> places) || places.contains(where))
                 .map(row -> DynamicTest.dynamicTest(where + ": " + row.get("case"), () -> check(row, reader)));

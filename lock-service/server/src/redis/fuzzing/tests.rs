@@ -1,8 +1,8 @@
 use itertools::Itertools;
-use property_tests::{config, damaged, split};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use test_support::properties::{config, damaged, split};
 
 use super::super::protocol::Version;
 use super::*;

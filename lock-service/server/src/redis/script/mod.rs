@@ -10,7 +10,7 @@
 //!
 //! Only a small part of Lua 5.1 is supported: a script cannot define functions, change tables or run for long. It has
 //! access only to the commands that its caller provides. **What is supported behaves as in Redis, and the rest is
-//! refused.** `tests/redis-clients/test_generated_scripts.py` compares the two.
+//! refused.** `tests/protocols/redis-clients/test_generated_scripts.py` compares the two.
 
 mod interpreter;
 mod lexer;

@@ -23,7 +23,7 @@ mod real_client;
 
 use std::time::Duration;
 
-use property_tests::seeds;
+use test_support::properties::seeds;
 use tokio::time::timeout;
 
 pub use raft_core::simulator::clock::now;

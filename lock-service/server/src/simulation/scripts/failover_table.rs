@@ -7,9 +7,9 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use itertools::Itertools;
 use lock_client::LockGuard;
-use property_tests::cases;
 use raft_core::simulator::clock::note;
 use raft_core::simulator::random;
+use test_support::properties::cases;
 
 use crate::simulation::scripted::*;
 

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use lock_api::path;
-use property_tests::seeds;
+use test_support::properties::seeds;
 
 use crate::simulation::campaign::test_seeds;
 use crate::simulation::progress::{Plan, Size, check_progress};

@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
 use openraft::Membership;
-use property_tests::{config, damaged};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use test_support::properties::{config, damaged};
 
 use super::super::{BackupInfo, restore, write};
 use super::*;

@@ -1,8 +1,8 @@
-use property_tests::{config, damaged};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use rocksdb::{DB, DBCompressionType, Options};
+use test_support::properties::{config, damaged};
 
 use super::super::tests::database_file;
 use super::super::wal_damage::BLOCK_BYTES;

@@ -1,6 +1,0 @@
-#![no_main]
-
-#[path = "../../../lock-service/model/tests/model/fuzzing.rs"]
-mod fuzzing;
-
-libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzzing::check_lock_table(input));

@@ -1,0 +1,246 @@
+"""Each case has its own cluster and issuers. tests/protocols/workload-tokens/run starts this script."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import textwrap
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+from client_program import ROOT
+from cluster import PATIENCE, SHORT_TTL, eventually, free_ports
+from lab import CREDENTIALS, KEY, NODES, Lab, send, wait_for_expiry
+
+# A node asks an issuer at most once in this many seconds.
+FETCH_INTERVAL = 2
+
+
+def sidecar_leads_with_an_expired_token_and_finds_a_new_one(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def is_leader() -> bool:
+        return send(f"http://{address}/is-leader")[0] == 200
+
+    sidecar = lab.outlive_token(
+        f"exec palisade sidecar --election deploy/prod --id one --http {address} --ttl {SHORT_TTL}s", is_leader
+    )
+    until = time.monotonic() + SHORT_TTL
+    while time.monotonic() < until:
+        assert is_leader()
+        time.sleep(0.2)
+
+    lab.administer("force-release deploy/prod --now --yes")
+    eventually("the sidecar learns of its loss", lambda: not is_leader())
+    assert not lab.read_lock()["holders"]
+    lab.token_file.write_text(lab.issuer.issue())
+    eventually("the sidecar leads again", is_leader)
+    sidecar.terminate()
+    assert sidecar.wait(PATIENCE) == 0
+
+
+def command_outlives_its_token_and_the_leader(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    command = lab.outlive_token(
+        "exec palisade lock deploy/prod --record --ttl 30s -- sh -c 'touch begun; read line'",
+        (lab.folder / "begun").exists,
+    )
+    status = json.loads(lab.administer("status --json"))
+    lab.cluster.kill(int(status["leader"]["name"][1:]))
+    lab.administer("lock another --wait 50s -- true")
+
+    remaining: list[int] = []
+
+    def is_renewed() -> bool:
+        time.sleep(0.5)
+        remaining.append(lab.read_lock()["holders"][0]["remaining_ms"])
+        return remaining[-1] > min(remaining) + 2000
+
+    eventually("the new leader renews the lease", is_renewed)
+    command.communicate(b"go on\n", PATIENCE)
+    assert command.returncode == 0
+    assert lab.read_results() == ["succeeded"]
+    assert not lab.read_lock()["holders"]
+
+
+def waiter_keeps_its_place_with_an_expired_token(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    lab.administer("acquire deploy/prod --file admin.hold")
+    # As in GitLab, the token is in a variable. The waiter knows one node, so it must repeat its request there.
+    # With this TTL, its retries reach the longest time limit that a node accepts.
+    waiter = lab.outlive_token(
+        "export PALISADE_TOKEN=$(cat $PALISADE_TOKEN_FILE); unset PALISADE_TOKEN_FILE\n"
+        f"exec palisade lock deploy/prod --record --wait 1h --ttl 2m --endpoints {lab.cluster.urls[0]} -- true",
+        lambda: lab.read_lock()["queue"],
+    )
+    place = lab.read_lock()["queue"][0]["queued_position"]
+    lab.cluster.kill(0)
+    lab.cluster.restart(0)
+    eventually("the waiter is back", lambda: not lab.read_lock()["queue"][0].get("away"))
+    assert lab.read_lock()["queue"][0]["queued_position"] == place
+    lab.administer("release --file admin.hold")
+    assert waiter.wait(PATIENCE) == 0
+    assert lab.read_results() == ["succeeded"]
+
+
+def recipe_for_github_goes_on_after_its_token_has_expired(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    page = (ROOT / "docs/recipes/pipeline.md").read_text()
+    acquire, deploy, release = (textwrap.dedent(step) for step in re.findall(r"run: \|\n((?: {10}.*\n)+)", page))
+
+    class Runner(BaseHTTPRequestHandler):
+        """Stands for the address at which a job of GitHub Actions asks for its token."""
+
+        def do_GET(self) -> None:
+            assert (self.path, self.headers["authorization"]) == ("/?api-version=2.0&audience=palisade", "Bearer job")
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps({"value": lab.token_file.read_text()}).encode())
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    runner = lab.enter_context(HTTPServer(("127.0.0.1", 0), Runner))
+    threading.Thread(target=runner.serve_forever).start()
+    lab.callback(runner.shutdown)
+    lab.run("touch variables; echo 'echo \"$1\" >deployed' >deploy; chmod +x deploy")
+    lab.environment |= {
+        "ACTIONS_ID_TOKEN_REQUEST_URL": f"http://127.0.0.1:{runner.server_port}/?api-version=2.0",
+        "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "job",
+        "RUNNER_TEMP": str(lab.folder),
+        "GITHUB_ENV": "variables",
+    }
+
+    first_step = lab.outlive_token(f"unset PALISADE_TOKEN_FILE\n{acquire}", lambda: lab.read_lock()["holders"])
+    assert first_step.wait(PATIENCE) == 0
+    variables = dict(line.split("=", 1) for line in (lab.folder / "variables").read_text().splitlines())
+    fencing_token = lab.read_lock()["holders"][0]["token"]
+    lab.run(deploy, **variables)
+    assert int((lab.folder / "deployed").read_text()) == fencing_token
+    lab.run(release.replace("${{ job.status }}", "success"), **variables)
+    assert lab.read_results() == ["succeeded"]
+    assert not lab.read_lock()["holders"]
+
+
+def keys_of_both_kinds_outlast_the_issuer_and_a_restart(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY, "ES256-second")
+    eventually("all nodes fetch the keys before anybody needs them", lambda: lab.issuer.count_fetches() >= len(NODES))
+    tokens = [lab.issuer.issue(KEY), lab.issuer.issue("ES256-second")]
+    of_unknown_key = lab.issuer.issue(header={"kid": "unknown"})
+    expired = lab.issuer.issue(seconds=1)
+    lab.assert_accepted(tokens[0])
+
+    lab.issuer.close()
+    lab.restart_all_nodes()
+    for token in tokens:
+        lab.assert_accepted(token)
+    wait_for_expiry(expired)
+    status, problem = lab.acquire(0, expired)
+    assert status == 401 and "exp" in problem["detail"], problem
+    # Another node might know this key.
+    status, problem = lab.acquire(0, of_unknown_key)
+    assert status == 503 and problem["retryable"], problem
+
+
+def new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    old = lab.issuer.issue()
+    lab.assert_accepted(old)
+    hold = lab.run("palisade acquire deploy/prod --record", PALISADE_TOKEN=old).strip()
+
+    lab.issuer.start("RS256-next")
+    lab.assert_accepted(lab.issuer.issue("RS256-next"))
+    lab.restart_all_nodes()
+    for node in NODES:
+        status, problem = lab.acquire(node, old)
+        assert status == 401, problem
+        lab.run(f"palisade renew --endpoints {lab.cluster.urls[node]}", PALISADE_TOKEN=old, PALISADE_HOLD=hold)
+    lab.run("palisade release --result success", PALISADE_TOKEN=old, PALISADE_HOLD=hold)
+    assert lab.read_results() == ["succeeded"]
+
+
+def unknown_keys_cause_few_fetches(lab: Lab) -> None:
+    begun = time.monotonic()
+    lab.trust(lab.issuer, KEY)
+    until = time.monotonic() + 2 * FETCH_INTERVAL
+
+    def send_tokens(client: int) -> None:
+        for number in range(100):
+            token = lab.issuer.issue(header={"kid": f"unknown-{client}-{number}"})
+            status, problem = lab.acquire(client % len(NODES), token)
+            assert status in (401, 503), problem
+            if time.monotonic() > until:
+                break
+
+    with ThreadPoolExecutor(30) as threads:
+        list(threads.map(send_tokens, range(30)))
+    fetches = lab.issuer.count_fetches()
+    assert fetches <= len(NODES) * (1 + (time.monotonic() - begun) / FETCH_INTERVAL), fetches
+    lab.assert_accepted(lab.issuer.issue())
+
+
+def addresses_in_a_token_are_not_fetched(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    lab.other.start("RS256-foreign")
+    lab.assert_accepted(lab.issuer.issue())
+    header = {"jku": f"{lab.other.url}/jwks", "x5u": f"{lab.other.url}/certificate"}
+    forged = lab.other.issue("RS256-foreign", header=header, claims={"iss": lab.issuer.url})
+    for token in (forged, lab.other.issue("RS256-foreign")):
+        eventually("the token is refused", lambda token=token: lab.acquire(0, token)[0] == 401)
+    assert lab.other.requests() == []
+
+
+def credentials_and_ca_serve_only_their_issuer(lab: Lab) -> None:
+    for issuer, sent in ((lab.issuer, f"Bearer {CREDENTIALS}"), (lab.other, None)):
+        lab.trust(issuer, KEY)
+        lab.assert_accepted(issuer.issue())
+        assert {request.get("authorization") for request in issuer.requests()} == {sent}
+
+    warning = lab.trust(lab.untrusted, KEY)
+    assert "certificate" in warning and "--issuer-ca" in warning, warning
+    assert "certificate" in lab.administer("token list 2>&1")
+    status, problem = lab.acquire(0, lab.untrusted.issue())
+    assert status == 503, problem
+    assert lab.untrusted.requests() == []
+
+
+# The longest first.
+CASES = [
+    sidecar_leads_with_an_expired_token_and_finds_a_new_one,
+    command_outlives_its_token_and_the_leader,
+    waiter_keeps_its_place_with_an_expired_token,
+    new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold,
+    keys_of_both_kinds_outlast_the_issuer_and_a_restart,
+    unknown_keys_cause_few_fetches,
+    recipe_for_github_goes_on_after_its_token_has_expired,
+    credentials_and_ca_serve_only_their_issuer,
+    addresses_in_a_token_are_not_fetched,
+]
+
+
+def run_case(case: Callable[[Lab], None]) -> bool:
+    begun = time.monotonic()
+    with Lab() as lab:
+        lab.start()
+        try:
+            case(lab)
+            lab.assert_no_secret_is_logged()
+        except Exception:
+            print(f"FAILED   {case.__name__}\n{lab.read_logs()}\n{traceback.format_exc()}", flush=True)
+            return False
+    print(f"ok       {case.__name__} ({time.monotonic() - begun:.0f} s)", flush=True)
+    return True
+
+
+if __name__ == "__main__":
+    chosen = [case for case in CASES if sys.argv[1] in case.__name__]
+    # The cases mostly wait.
+    with ThreadPoolExecutor(3) as threads:
+        results = list(threads.map(run_case, chosen))
+    sys.exit(0 if results and all(results) else 1)
