@@ -240,7 +240,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         }
         let replay = Replay::new(self.machines.clone(), self.invariants.clone(), world.log());
         let judges = self.new_judges.iter().map(|new| new()).collect();
-        let looks_for_clock = is_first || in_cluster.is_some();
+        let has_cluster_failed = in_cluster.is_some();
         let (machines, commands) = (self.machines.clone(), world.log());
         let before_raise = world.state().applied_before_raise.unwrap_or(commands.len());
         let log = UpgradeLog {
@@ -250,7 +250,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         run_with_limit(world, self.time_limit, move || {
             // In this order, so that a mistake of the new build alone is not blamed on the upgrade.
             old.iter().try_for_each(|old| old.check_commands(&log))?;
-            replay.check(judges, looks_for_clock)?;
+            replay.check(judges, is_first, has_cluster_failed)?;
             old.iter()
                 .try_for_each(|old| old.check_states(&machines, &log))
         });

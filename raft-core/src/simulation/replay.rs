@@ -17,6 +17,9 @@ use crate::machine::{EntryContext, StateMachine};
 const COMPARE_EVERY: usize = 25;
 /// Long enough for a clock that counts whole seconds.
 const CLOCK_PAUSE: Duration = Duration::from_millis(1_010);
+/// How many further twins must agree before a difference gets another cause than chance. A run ends at its first
+/// difference, so its log may have only one random choice, and twins often make the same.
+const TWIN_ROUNDS: usize = 24;
 const SHOWN_COMMANDS: usize = 10;
 const DETERMINISM_ADVICE: &str = "Look for a clock, random numbers, the order of a hash map, or data that is shared \
                                   between machines";
@@ -82,8 +85,14 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
         }
     }
 
-    /// Runs all checks. Looking for a clock takes a second, so it is done only on request, or to explain a difference.
-    pub fn check(mut self, judges: Vec<Judge<M>>, looks_for_clock: bool) -> Result<(), Violation> {
+    /// Runs all checks. Looking for a clock takes a second, so it is done only in the first run, or to explain a
+    /// difference.
+    pub fn check(
+        mut self,
+        judges: Vec<Judge<M>>,
+        is_first_run: bool,
+        has_cluster_failed: bool,
+    ) -> Result<(), Violation> {
         let first = self.check_rules(judges)?;
         self.check_twins()?;
         let restored = [
@@ -93,7 +102,11 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
         ]
         .into_iter()
         .try_for_each(|way| self.check_restoring(way));
-        if looks_for_clock || restored.is_err() {
+        let must_explain = has_cluster_failed || restored.is_err();
+        if must_explain {
+            (0..TWIN_ROUNDS).try_for_each(|_| self.check_twins())?;
+        }
+        if must_explain || is_first_run {
             self.check_later(&first)?;
         }
         restored
