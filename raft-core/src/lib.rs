@@ -48,11 +48,11 @@ mod sessions;
 pub mod simulated_host;
 #[cfg(feature = "simulation")]
 pub mod simulation;
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub mod simulator;
 mod status;
 mod storage;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod testbed;
 mod timing;
 mod trace;
 mod types;

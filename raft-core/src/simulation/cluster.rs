@@ -18,8 +18,8 @@ use super::world::World;
 use crate::consensus::pending::Applied;
 use crate::error::{ProposeError, ReadError};
 use crate::node::Node;
-use crate::simulator::clock::{TICK, note};
-use crate::simulator::hosts::{NODES, NodeHost, Program, Simulator, Wanted, peer_address};
+use crate::testbed::clock::{TICK, note};
+use crate::testbed::hosts::{NODES, NodeHost, Program, Testbed, Wanted, peer_address};
 use crate::types::NodeId;
 
 pub(super) const PROPOSE_LIMIT: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub(super) struct Builds {
 
 pub(super) struct Cluster {
     pub world: Arc<World>,
-    pub simulator: Arc<Simulator>,
+    pub testbed: Arc<Testbed>,
     pub answers: Mutex<Answers>,
     builds: Builds,
     /// The nodes that start with the new build.
@@ -49,7 +49,7 @@ impl Cluster {
     pub fn new(world: Arc<World>, builds: Builds, folder: PathBuf) -> Arc<Self> {
         Arc::new(Self {
             world,
-            simulator: Arc::default(),
+            testbed: Arc::default(),
             answers: Mutex::default(),
             builds,
             upgraded: Mutex::default(),
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     pub async fn kill(&self, node: usize) {
-        self.simulator.host(node).wanted = Wanted::Killed;
+        self.testbed.host(node).wanted = Wanted::Killed;
         sleep(TICK).await;
     }
 
@@ -114,7 +114,7 @@ impl Cluster {
 
     pub async fn start_all(&self) {
         for node in NODES {
-            self.simulator.host(node).wanted = Wanted::Running;
+            self.testbed.host(node).wanted = Wanted::Running;
         }
         for node in NODES {
             self.process(node).await;
@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Waits until a node considers itself the leader, and returns that node.
     pub async fn leader(&self) -> usize {
-        eventually(|| self.simulator.leader()).await
+        eventually(|| self.testbed.leader()).await
     }
 
     /// Proposes the next command at a node, and records what its client is told.

@@ -13,7 +13,7 @@ use super::replica::{Command, Replica};
 use super::violation::Violation;
 use super::world::{Place, World};
 use crate::machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
-use crate::simulator::clock::note;
+use crate::testbed::clock::note;
 
 /// The number of a command of `after_election` or `before_handover`, which no client has proposed.
 pub(super) const OWN_COMMAND: u64 = 0;

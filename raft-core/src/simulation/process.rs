@@ -16,8 +16,8 @@ use crate::config::{Config, Start};
 use crate::consensus::pending::Applied;
 use crate::error::ProposeError;
 use crate::node::Node;
-use crate::simulator::clock::note;
-use crate::simulator::hosts::{NODES, NodeHost, peer_address};
+use crate::testbed::clock::note;
+use crate::testbed::hosts::{NODES, NodeHost, peer_address};
 use crate::types::Member;
 
 /// A node that has started, as other processes see it.

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use super::cluster::{Builds, Cluster};
 use super::violation::{Cause, Violation, catch, check};
 use super::world::World;
-use crate::simulator::clock::trace_with;
-use crate::simulator::random;
+use crate::testbed::clock::trace_with;
+use crate::testbed::random;
 
 /// The limit of virtual time. No correct run needs this much.
 const MAX_VIRTUAL_TIME: Duration = Duration::from_secs(600);
@@ -68,7 +68,7 @@ pub(super) fn simulate(
             shared.world.violation(late);
         }
     };
-    cluster.simulator.run(
+    cluster.testbed.run(
         clients,
         |host| cluster.clone().program(host),
         || !world.state().violations.is_empty(),

@@ -7,9 +7,9 @@ use strum::IntoEnumIterator;
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, PROPOSE_LIMIT};
-use crate::simulator::faults::{Fault, links_to_peers, reversed};
-use crate::simulator::hosts::NODES;
-use crate::simulator::random;
+use crate::testbed::faults::{Fault, links_to_peers, reversed};
+use crate::testbed::hosts::NODES;
+use crate::testbed::random;
 
 const CLIENTS: usize = 4;
 /// The maximum number of new leaders while messages are lost in one direction.
@@ -109,7 +109,7 @@ async fn inject_any_fault(cluster: &Cluster, node: usize) {
         .filter(|fault| *fault != Fault::HoldClientLinks)
         .collect();
     let (fault, duration) = (random::one_of(&faults), random::millis(50..1_500));
-    cluster.simulator.inject(fault, node, duration).await;
+    cluster.testbed.inject(fault, node, duration).await;
 }
 
 async fn inject_random_faults(cluster: &Cluster, rounds: usize) {
@@ -132,7 +132,7 @@ async fn crash_all(cluster: &Cluster, rounds: usize) {
         sleep(random::millis(0..1_000)).await;
         let cut_power = |node| {
             let down = random::millis(2..300);
-            cluster.simulator.inject(Fault::PowerCut, node, down)
+            cluster.testbed.inject(Fault::PowerCut, node, down)
         };
         join_all(NODES.map(cut_power)).await;
         cluster.check_service().await;
@@ -146,7 +146,7 @@ async fn cut_one_way(cluster: &Cluster, rounds: usize) {
         let mut links = links_to_peers(cluster.leader().await);
         links.truncate(random::one_of(&[1, 2]));
         let links = random::one_of(&[reversed(&links), links]);
-        let _cut = cluster.simulator.hold_back(&links);
+        let _cut = cluster.testbed.hold_back(&links);
         let terms_before = cluster.world.state().leaders.len();
         for _ in 0..10 {
             cluster.check_service().await;

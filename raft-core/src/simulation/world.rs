@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::violation::{Cause, Violation, check};
 use crate::machine::EntryContext;
-use crate::simulator::clock::note;
+use crate::testbed::clock::note;
 
 /// A command's log index, and its number in the entry.
 pub(super) type Place = (u64, u32);

@@ -1,4 +1,4 @@
-//! The faults of the random search: those of the simulator, and the requests of an administrator. Several run at the same
+//! The faults of the random search: those of the testbed, and the requests of an administrator. Several run at the same
 //! time, each at a random node and for a random time.
 
 use std::sync::Arc;
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use lock_api::TokenHash;
-use raft_core::simulator::clock::note;
-use raft_core::simulator::faults::Fault;
-use raft_core::simulator::random::{self, chance};
+use raft_core::testbed::clock::note;
+use raft_core::testbed::faults::Fault;
+use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
 use strum::{EnumIter, EnumString};
 use tokio::time::{sleep, timeout};
@@ -78,12 +78,12 @@ impl Nemesis {
             | Fault::PowerCutOfAll => NODES.to_vec(),
             _ => vec![node],
         };
-        let simulator = &self.world.simulator;
-        self.excuse(&troubled, simulator.inject(fault, node, random_duration()))
+        let testbed = &self.world.testbed;
+        self.excuse(&troubled, testbed.inject(fault, node, random_duration()))
             .await;
         // If the node still leads when its links recover, it may lose a peer that reconnects late.
         if matches!(fault, Fault::Isolate | Fault::HoldRepliesToLeader)
-            && simulator.leader() == Some(node)
+            && testbed.leader() == Some(node)
         {
             self.excuse(&NODES, async {}).await;
         }
@@ -110,7 +110,7 @@ impl Nemesis {
                 return node;
             }
         }
-        let leader = self.world.simulator.leader().filter(|leader| {
+        let leader = self.world.testbed.leader().filter(|leader| {
             fault == Fault::HoldRepliesToLeader || (self.targets.contains(leader) && chance(0.3))
         });
         leader.unwrap_or_else(|| random::one_of(&self.targets))

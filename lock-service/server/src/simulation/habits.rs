@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::simulator::random;
+use raft_core::testbed::random;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {

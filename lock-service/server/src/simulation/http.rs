@@ -11,9 +11,9 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use raft_core::simulator::clock::{note, now};
-use raft_core::simulator::network::{Host, SocketState};
-use raft_core::simulator::random;
+use raft_core::testbed::clock::{note, now};
+use raft_core::testbed::network::{Host, SocketState};
+use raft_core::testbed::random;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -267,7 +267,7 @@ impl HttpClient {
         {
             return Ok(connection);
         }
-        let network = &self.world.simulator.network;
+        let network = &self.world.testbed.network;
         let socket = network
             .connect(Host::Clients, Host::Node(self.node), HTTP_PORT)
             .await?;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::simulator::clock::now;
-use raft_core::simulator::random::{self, chance};
+use raft_core::testbed::clock::now;
+use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

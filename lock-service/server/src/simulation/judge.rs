@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_core::simulator::clock::now;
+use raft_core::testbed::clock::now;
 use serde_json::Value;
 
 use super::queue_order::{Position, QueueOrder, Request};
@@ -259,7 +259,7 @@ impl Judge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_core::simulator::clock::advance_clock;
+    use raft_core::testbed::clock::advance_clock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::LeaseSecret;
-use raft_core::simulator::clock::{note, now};
-use raft_core::simulator::hosts::Wanted;
-use raft_core::simulator::random::{self, chance};
+use raft_core::testbed::clock::{note, now};
+use raft_core::testbed::hosts::Wanted;
+use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

@@ -1,4 +1,4 @@
-//! Runs whole nodes and their clients on the simulator of `raft-core`: under random faults, or as a script says. The same
+//! Runs whole nodes and their clients on the testbed of `raft-core`: under random faults, or as a script says. The same
 //! seed gives the same run, to the last byte.
 //!
 //! The nodes are the production code, from their settings and their start on: HTTP and Redis protocol, routes, access
@@ -17,7 +17,7 @@
 //! http, redis, habits                  what the clients share
 //! node                                 `palisaded` on a simulated host
 //! world, judge, queue_order, runs      what all share; the promises
-//! system_calls                         the simulator's time, and seeded randomness, for all code
+//! system_calls                         the testbed's time, and seeded randomness, for all code
 //! ```
 
 mod campaign;

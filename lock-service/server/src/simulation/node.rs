@@ -4,9 +4,9 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::simulator::clock::note;
-use raft_core::simulator::hosts::{NodeHost, Program};
-use raft_core::simulator::network::{Host, Port, SocketListener, SocketState};
+use raft_core::testbed::clock::note;
+use raft_core::testbed::hosts::{NodeHost, Program};
+use raft_core::testbed::network::{Host, Port, SocketListener, SocketState};
 use raft_core::{Config, Node, StartError};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -103,7 +103,7 @@ struct Machine {
 
 impl Machine {
     fn listen(&self, port: Port) -> SocketListener {
-        let network = &self.world.simulator.network;
+        let network = &self.world.testbed.network;
         network.listen(Host::Node(self.host.node), port)
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::bail;
-use raft_core::simulator::clock::now;
+use raft_core::testbed::clock::now;
 
 /// After a fault has ended, the cluster may need this long to notice that the node is back.
 const RECOVERY: Duration = Duration::from_secs(3);

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use raft_core::simulator::clock::note;
-use raft_core::simulator::network::{Host, Socket, SocketState};
+use raft_core::testbed::clock::note;
+use raft_core::testbed::network::{Host, Socket, SocketState};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::world::{ADMIN_TOKEN, REDIS_PORT, World};
@@ -27,7 +27,7 @@ pub struct RedisConnection {
 impl RedisConnection {
     pub async fn open(world: &World, client: &str, node: usize) -> io::Result<Self> {
         let socket = world
-            .simulator
+            .testbed
             .network
             .connect(Host::Clients, Host::Node(node), REDIS_PORT);
         let mut connection = Self {

@@ -9,9 +9,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::simulator::clock::{note, now};
-use raft_core::simulator::network::SocketState;
-use raft_core::simulator::random::{self, chance};
+use raft_core::testbed::clock::{note, now};
+use raft_core::testbed::network::SocketState;
+use raft_core::testbed::random::{self, chance};
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;

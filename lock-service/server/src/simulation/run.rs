@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_core::simulator::clock::trace_with;
+use raft_core::testbed::clock::trace_with;
 use serde::{Deserialize, Serialize};
 
 use super::node::program;
@@ -26,7 +26,7 @@ pub fn run(seed: u64, clients: impl AsyncFnOnce(Arc<World>) + 'static) -> Outcom
     let world = Arc::new(World::default());
     trace_with(|line| println!("{line}"));
     let shared = world.clone();
-    world.simulator.run(
+    world.testbed.run(
         async move { clients(shared).await },
         |host| program(world.clone(), host),
         || world.judge().violation.is_some(),
@@ -34,7 +34,7 @@ pub fn run(seed: u64, clients: impl AsyncFnOnce(Arc<World>) + 'static) -> Outcom
     let mut reached = world.reached.lock().clone();
     reached.insert(
         RareState::RequestArrivesAfterClientGaveUp,
-        world.simulator.network.late_requests(),
+        world.testbed.network.late_requests(),
     );
     let judge = world.judge();
     Outcome {

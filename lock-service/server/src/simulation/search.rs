@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::simulator::clock::{note, now};
-use raft_core::simulator::faults::Fault;
-use raft_core::simulator::network::{FAR_MS, NEAR_MS};
-use raft_core::simulator::random;
+use raft_core::testbed::clock::{note, now};
+use raft_core::testbed::faults::Fault;
+use raft_core::testbed::network::{FAR_MS, NEAR_MS};
+use raft_core::testbed::random;
 use rand::seq::IteratorRandom;
 use serde_json::json;
 use strum::IntoEnumIterator;
@@ -44,7 +44,7 @@ pub async fn search(world: Arc<World>, faults: Option<Faults>) {
     let faults = faults.unwrap_or_else(choose_faults);
     // Long ways keep short-lived states alive for longer.
     world
-        .simulator
+        .testbed
         .network
         .set_latency(random::one_of(&[NEAR_MS, FAR_MS]));
     for node in NODES {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_core::simulator::random;
+use raft_core::testbed::random;
 use serde_json::{Value, json};
 
 use super::http::HttpClient;

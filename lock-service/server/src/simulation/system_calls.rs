@@ -1,4 +1,4 @@
-//! Gives all code in the simulation's thread the simulator's time, and seeded randomness.
+//! Gives all code in the simulation's thread the testbed's time, and seeded randomness.
 //!
 //! This test program defines two functions of the C library itself. So the replacements reach all code: `Instant::now`,
 //! `rand`, the order of hash maps, and the choices of `tokio::select!`. Other threads get the kernel's answers.
@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
 use std::time::Duration;
 
-use raft_core::simulator::{clock, random};
+use raft_core::testbed::{clock, random};
 use sha2::{Digest, Sha256};
 
 /// What all clocks show when a simulation begins: a day in 2027.

@@ -7,13 +7,13 @@ use std::sync::{Arc, Weak};
 use lock_api::TokenHash;
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::Node;
-use raft_core::simulator::clock::note;
-use raft_core::simulator::hosts::{HostState, MACHINES, Simulator, Wanted, peer_address};
-use raft_core::simulator::network::Port;
+use raft_core::testbed::clock::note;
+use raft_core::testbed::hosts::{HostState, MACHINES, Testbed, Wanted, peer_address};
+use raft_core::testbed::network::Port;
 use strum::{EnumIter, IntoStaticStr};
 use tokio::sync::watch;
 
-pub use raft_core::simulator::hosts::NODES;
+pub use raft_core::testbed::hosts::NODES;
 
 use super::judge::Judge;
 use crate::replica::machine::LockMachine;
@@ -83,7 +83,7 @@ pub struct NodeState {
 
 #[derive(Default)]
 pub struct World {
-    pub simulator: Arc<Simulator>,
+    pub testbed: Arc<Testbed>,
     judge: Mutex<Judge>,
     nodes: [Mutex<NodeState>; MACHINES],
     /// The newest access token of the clients. They read it like a file.
@@ -103,7 +103,7 @@ impl World {
     }
 
     pub fn host(&self, node: usize) -> MutexGuard<'_, HostState> {
-        self.simulator.host(node)
+        self.testbed.host(node)
     }
 
     pub fn raft(&self, node: usize) -> Option<Arc<Node<LockMachine>>> {
@@ -132,6 +132,6 @@ impl World {
     }
 
     pub fn is_deposed_leader(&self, node: usize) -> bool {
-        self.simulator.leading_term(node).is_some() && self.simulator.leader() != Some(node)
+        self.testbed.leading_term(node).is_some() && self.testbed.leader() != Some(node)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use raft_core::simulator::random;
+use raft_core::testbed::random;
 
 use super::KEY;
 use super::plan::Plan;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::path;
-use raft_core::simulator::clock::note;
-use raft_core::simulator::random;
+use raft_core::testbed::clock::note;
+use raft_core::testbed::random;
 
 pub use self::plan::{Plan, Size};
 use super::scripted::*;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lock_api::{DEFAULT_TTL_MS, MAX_HTTP_WAIT_MS};
 use lock_model::{Quota, Settings};
-use raft_core::simulator::random;
+use raft_core::testbed::random;
 
 use crate::simulation::scripted::{NODES, millis};
 

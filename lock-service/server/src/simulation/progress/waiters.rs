@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::{MAX_BATCH, path};
-use raft_core::simulator::random;
+use raft_core::testbed::random;
 
 use super::KEY;
 use super::plan::{Plan, Size};

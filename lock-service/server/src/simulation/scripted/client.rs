@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::path;
-use raft_core::simulator::clock::now;
+use raft_core::testbed::clock::now;
 use test_support::Writer;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

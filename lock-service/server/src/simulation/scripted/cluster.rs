@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use itertools::Itertools;
 use lock_api::path;
-use raft_core::simulator::clock::TICK;
-use raft_core::simulator::clock::note;
-use raft_core::simulator::faults::{links_to_peers, reversed};
-use raft_core::simulator::hosts::{Disk, MACHINES, Wanted, peer_address};
-use raft_core::simulator::network::{Disturbance, DisturbedLink, Host, Link};
+use raft_core::testbed::clock::TICK;
+use raft_core::testbed::clock::note;
+use raft_core::testbed::faults::{links_to_peers, reversed};
+use raft_core::testbed::hosts::{Disk, MACHINES, Wanted, peer_address};
+use raft_core::testbed::network::{Disturbance, DisturbedLink, Host, Link};
 use tokio::time::sleep;
 
 use super::client::Client;
@@ -98,17 +98,12 @@ impl Cluster {
 
     /// Waits for a leader.
     pub async fn leader(&self) -> usize {
-        eventually("a node leads", async || self.world.simulator.leader()).await
+        eventually("a node leads", async || self.world.testbed.leader()).await
     }
 
     /// Waits for a leader other than `old`.
     pub async fn leader_after(&self, old: usize) -> usize {
-        let new = async || {
-            self.world
-                .simulator
-                .leader()
-                .filter(|leader| *leader != old)
-        };
+        let new = async || self.world.testbed.leader().filter(|leader| *leader != old);
         eventually("another node leads", new).await
     }
 
@@ -297,7 +292,7 @@ impl Cluster {
     }
 
     fn disturb(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {
-        self.world.simulator.network.disturb_all(links, disturbance)
+        self.world.testbed.network.disturb_all(links, disturbance)
     }
 
     /// What the node has logged since its last start.

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command};
-use raft_core::simulator::clock::note;
-use raft_core::simulator::random;
+use raft_core::testbed::clock::note;
+use raft_core::testbed::random;
 
 use super::Cluster;
 use crate::offline::restore::restore;

@@ -26,9 +26,9 @@ use std::time::Duration;
 use test_support::properties::seeds;
 use tokio::time::timeout;
 
-pub use raft_core::simulator::clock::now;
-pub use raft_core::simulator::hosts::{Disk, NODES};
-pub use raft_core::simulator::network::Disturbance;
+pub use raft_core::testbed::clock::now;
+pub use raft_core::testbed::hosts::{Disk, NODES};
+pub use raft_core::testbed::network::Disturbance;
 pub use serde_json::{Value, json};
 pub use test_support::{Acquire, Load, holder};
 pub use tokio::time::sleep;

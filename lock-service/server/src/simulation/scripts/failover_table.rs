@@ -7,8 +7,8 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use itertools::Itertools;
 use lock_client::LockGuard;
-use raft_core::simulator::clock::note;
-use raft_core::simulator::random;
+use raft_core::testbed::clock::note;
+use raft_core::testbed::random;
 use test_support::properties::cases;
 
 use crate::simulation::scripted::*;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use lock_api::path;
-use raft_core::simulator::network::DisturbedLink;
+use raft_core::testbed::network::DisturbedLink;
 
 use crate::simulation::scripted::*;
 

@@ -65,7 +65,7 @@ pub struct HostState {
 
 /// What the nodes, the clients and the faults of one run share.
 #[derive(Default)]
-pub struct Simulator {
+pub struct Testbed {
     pub network: Network,
     hosts: [Mutex<HostState>; MACHINES],
 }
@@ -87,7 +87,7 @@ struct Running {
     around_turn: AroundTurn,
 }
 
-impl Simulator {
+impl Testbed {
     pub fn host(&self, node: usize) -> MutexGuard<'_, HostState> {
         self.hosts[node].lock()
     }
@@ -142,7 +142,7 @@ impl Simulator {
         let host = Arc::new(NodeHost {
             node,
             sigterm: CancellationToken::new(),
-            simulator: self.clone(),
+            testbed: self.clone(),
             peers: self.network.listen(Host::Node(node), PEER_PORT),
         });
         let program = start(host.clone());
@@ -180,7 +180,7 @@ impl Simulator {
 pub struct NodeHost {
     pub node: usize,
     pub sigterm: CancellationToken,
-    simulator: Arc<Simulator>,
+    testbed: Arc<Testbed>,
     peers: SocketListener,
 }
 
@@ -195,17 +195,17 @@ impl NodeHost {
         // Both would depend on the real disk.
         (config.sync, config.free_space_floor_bytes) = (SyncPolicy::Never, 0);
         let node = Arc::new(Node::start_simulated(config, self.clone(), machine, stamper).await?);
-        self.simulator.host(self.node).raft = Some(Arc::<Node<M>>::downgrade(&node));
+        self.testbed.host(self.node).raft = Some(Arc::<Node<M>>::downgrade(&node));
         Ok(node)
     }
 }
 
 impl SimulatedHost for NodeHost {
     fn connect(&self, address: &str) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
-        let to = self.simulator.node_at(address);
+        let to = self.testbed.node_at(address);
         Box::pin(async move {
             let to = Host::Node(to.ok_or(ErrorKind::ConnectionRefused)?);
-            let network = &self.simulator.network;
+            let network = &self.testbed.network;
             let socket = network.connect(Host::Node(self.node), to, PEER_PORT);
             Ok(Box::new(socket.await?) as Box<dyn Socket>)
         })
@@ -216,7 +216,7 @@ impl SimulatedHost for NodeHost {
     }
 
     fn wait_for_disk(&self) -> BoxFuture<'_, ()> {
-        let disk = || self.simulator.host(self.node).disk;
+        let disk = || self.testbed.host(self.node).disk;
         Box::pin(async move {
             let sync = match disk() {
                 Disk::Slow(sync) => sync,

@@ -1,4 +1,4 @@
-//! The faults that the simulator can inject into a cluster of three nodes. Several can run at the same time.
+//! The faults that the testbed can inject into a cluster of three nodes. Several can run at the same time.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use strum::{EnumIter, EnumString};
 use tokio::time::sleep;
 
 use super::clock::{note, now};
-use super::hosts::{Disk, NODES, Simulator, Wanted};
+use super::hosts::{Disk, NODES, Testbed, Wanted};
 use super::network::{Disturbance, DisturbedLink, Host, Link};
 use super::random::{self, chance};
 
@@ -68,7 +68,7 @@ fn in_any_direction(links: Vec<Link>) -> Vec<Link> {
     random::one_of(&[links, back, both.clone(), both])
 }
 
-impl Simulator {
+impl Testbed {
     /// Injects a fault for about `duration`, and returns when it is over.
     pub async fn inject(&self, fault: Fault, node: usize, duration: Duration) {
         note(format_args!(
