@@ -36,8 +36,9 @@ mod setup;
 #[cfg(test)]
 #[path = "../../../tests/support/inputs/rows.rs"]
 mod shared_inputs;
-#[cfg(test)]
-mod simulation;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulated;
 mod start;
 mod status;
 mod telemetry;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::clock::{TICK, advance_clock, note};
-use super::network::{Host, Network, PEER_PORT, SocketListener};
+use super::network::{Host, Network, PEER_PORT, Port, SocketListener};
 use super::process::Process;
 use super::random;
 use crate::config::{Config, SyncPolicy};
@@ -185,6 +185,10 @@ pub struct NodeHost {
 }
 
 impl NodeHost {
+    pub fn listen(&self, port: Port) -> SocketListener {
+        self.testbed.network.listen(Host::Node(self.node), port)
+    }
+
     /// Like [`Node::open`].
     pub async fn open<M: StateMachine>(
         self: &Arc<Self>,

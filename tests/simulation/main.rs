@@ -1,0 +1,47 @@
+//! Runs whole nodes and their clients on the testbed of `raft-core`: under random faults, or as a script says. The same
+//! seed gives the same run, to the last byte.
+//!
+//! The nodes are the production code, from their settings and their start on: HTTP and Redis protocol, routes, access
+//! tokens, waiters, attempts, the lock model, and `raft-core` with its peer protocol, bootstrap and snapshots. Not
+//! included are TLS and the limits of connections.
+//!
+//! ```text
+//! searches, search, progress           the random search: with faults, and with large sizes
+//! scripts                              known sequences of faults
+//! scripted                             the cluster and the clients, as scripts see them
+//! campaign, run                        many seeds; one seed
+//! faults                               what goes wrong in the random search
+//! lock_client, session_client,         the clients, which tell the judge what they were told
+//! redis_client, job_client,
+//! reader, settings
+//! http, redis, habits                  what the clients share
+//! node                                 `palisaded` on a simulated host
+//! world, judge, queue_order, runs      what all share; the promises
+//! system_calls                         the testbed's time, and seeded randomness, for all code
+//! ```
+
+#![cfg(test)]
+
+mod campaign;
+mod faults;
+mod habits;
+mod http;
+mod job_client;
+mod judge;
+mod lock_client;
+mod node;
+mod progress;
+mod queue_order;
+mod reader;
+mod redis;
+mod redis_client;
+mod run;
+mod runs;
+mod scripted;
+mod scripts;
+mod search;
+mod searches;
+mod session_client;
+mod settings;
+mod system_calls;
+mod world;

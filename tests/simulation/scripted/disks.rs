@@ -1,0 +1,93 @@
+//! What operators and their tools do with data directories: snapshots of disks, backups and restores.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Command};
+use lock_service::simulated::{Verdict, back_up, restore, verify};
+use raft_core::testbed::clock::note;
+use raft_core::testbed::random;
+
+use super::Cluster;
+
+/// The files of a node at one moment.
+pub struct DiskSnapshot {
+    node: usize,
+    folder: PathBuf,
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_folder(&from, &to);
+        } else {
+            fs::copy(from, to).unwrap();
+        }
+    }
+}
+
+/// Reads the arguments of a command of `palisaded`.
+fn parse<A: Args>(line: &str) -> A {
+    note(format_args!("script: {line}"));
+    let matches = A::augment_args(Command::default()).get_matches_from(line.split_whitespace());
+    A::from_arg_matches(&matches).unwrap()
+}
+
+impl Cluster {
+    fn data_dir(&self, node: usize) -> PathBuf {
+        self.world.node(node).settings.data_dir.clone().unwrap()
+    }
+
+    /// Deletes the data of a node that is down.
+    pub fn wipe(&self, node: usize) {
+        assert!(!self.running().contains(&node), "n{node} still runs");
+        fs::remove_dir_all(self.data_dir(node)).unwrap();
+    }
+
+    /// Like [`Self::wipe`], and deletes what the node has recorded beside its data directory, as on a new machine.
+    pub fn wipe_machine(&self, node: usize) {
+        self.wipe(node);
+        fs::remove_dir_all(self.data_dir(node).with_extension("cluster")).unwrap();
+    }
+
+    /// The node may be running.
+    pub fn snapshot_disk(&self, node: usize) -> DiskSnapshot {
+        let folder = PathBuf::from(random::hex());
+        copy_folder(&self.data_dir(node), &folder);
+        DiskSnapshot { node, folder }
+    }
+
+    /// The snapshot's node must be down.
+    pub fn roll_back(&self, snapshot: &DiskSnapshot) {
+        note(format_args!("script: disk of n{} goes back", snapshot.node));
+        self.wipe(snapshot.node);
+        copy_folder(&snapshot.folder, &self.data_dir(snapshot.node));
+    }
+
+    /// Runs `palisaded backup` on a snapshot of the node's disk, and returns the name of the backup.
+    pub fn back_up(&self, node: usize) -> String {
+        let (data, backup) = (self.snapshot_disk(node).folder, random::hex());
+        let line = format!("backup --data-dir {} {backup}", data.display());
+        back_up(&parse(&line), &mut Vec::new()).unwrap();
+        backup
+    }
+
+    /// Runs `palisaded restore` for a node without data. The administrator keeps its access token.
+    pub fn restore(&self, backup: &str, node: usize) {
+        let data = self.data_dir(node);
+        let data = data.display();
+        let line = format!("restore --backup {backup} --data-dir {data} --keep-tokens admin");
+        restore(&parse(&line)).unwrap();
+    }
+
+    /// Runs `palisaded verify` for a node that is down. Returns the verdict, and the report as JSON.
+    pub fn verify(&self, node: usize) -> (Verdict, String) {
+        let line = format!("verify --json --data-dir {}", self.data_dir(node).display());
+        let mut report = Vec::new();
+        let verdict = verify(&parse(&line), &mut report).unwrap();
+        (verdict, String::from_utf8(report).unwrap())
+    }
+}
