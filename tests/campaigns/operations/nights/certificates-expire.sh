@@ -11,5 +11,7 @@ within 10 "one node may fail" status_says "may fail 1 more node"
 echo +20y >offset
 within 20 "status names the certificates" status_says "tls      "
 within 10 "no node may fail" status_says "may fail 0 more nodes"
-if status_says "network  "; then fail "status blames the network"; fi
+# A node learns of each peer's certificate only at its next attempt to connect there.
+blames_only_certificates() { status_says "tls      " && ! status_says "network  "; }
+within 10 "status does not blame the network" blames_only_certificates
 if palisade members may-stop a >/dev/null; then fail "a node may stop"; fi
