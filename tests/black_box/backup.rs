@@ -133,26 +133,3 @@ async fn restore_keeps_the_lead_of_an_earlier_token_floor() {
         highest = token;
     }
 }
-
-#[tokio::test]
-async fn restore_waits_for_delays_and_an_earlier_restore() {
-    let held_back_minutes = async |cluster: &Cluster| {
-        let ready = cluster.http(0).get("/readyz").await.expect(200);
-        ready["held_back_ms"].as_u64().unwrap().div_ceil(600_000) * 10
-    };
-    let old = Cluster::builder(1).start().await;
-    let http = old.http(0);
-    let limits = json!({"ttl_max_ms": 600_000});
-    http.post(path::SETTINGS, &limits).await.expect(200);
-    for (field, ms, minutes) in [
-        ("minimum_hold_ms", 1_200_000, 20),
-        ("lock_delay_ms", 1_800_000, 40),
-    ] {
-        Acquire::new(field).with(field, ms).granted(&http).await;
-        let restored = start_restored(&back_up(&http, old.folder()).await, "").await;
-        assert_eq!(held_back_minutes(&restored).await, minutes, "{field}");
-    }
-    let once = start_restored(&back_up(&http, old.folder()).await, "--hold-ms 7200000").await;
-    let twice = start_restored(&back_up(&once.http(0), once.folder()).await, "").await;
-    assert_eq!(held_back_minutes(&twice).await, 120);
-}

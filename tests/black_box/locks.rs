@@ -1,15 +1,11 @@
-//! Tests locks and leases over HTTP. Each route must pass its fields to the lock table and report the outcome. Clients
-//! and nodes that disappear must leave nothing behind. The model's tests cover the rules of locks, and the scripts of the
-//! simulation cover how long all this takes.
-
-use std::time::Duration;
+//! Tests locks and leases over HTTP. Each route must pass its fields to the lock table and report the outcome. The
+//! model's tests cover the rules of locks. The scripts of the simulation cover time, and nodes that disappear.
 
 use lock_api::path;
 use serde_json::{Value, json};
 use tests::raw::{RawConnection, post_json};
 use tests::{
-    Acquire, Cluster, Http, SendAcquire, eventually, holder, new_secret, others, position, queue,
-    secret_id, until,
+    Acquire, Cluster, Http, SendAcquire, eventually, holder, new_secret, position, queue, secret_id,
 };
 
 use crate::storage_faults::files;
@@ -223,25 +219,6 @@ async fn permits_and_delays_reach_the_lock_table() {
     two_of(3).granted(&two).await;
 }
 
-/// No client writes while the lease runs out, so only the node's own timer can expire it.
-#[tokio::test]
-async fn lock_of_a_silent_holder_is_free_after_its_ttl() {
-    let cluster = Cluster::pooled().await;
-    let http = cluster.http(0);
-    let held = Acquire::new("job").ttl_ms(2_000).granted(&http).await;
-    let is_free = async || http.lock("job").await["holders"] == json!([]);
-    until("the lock is lost", is_free).await;
-    // Cluster time has whole milliseconds, and a timestamp may be rounded down.
-    let lasted = held.sent.elapsed() + Duration::from_millis(2);
-    assert!(lasted >= Duration::from_secs(2), "{lasted:?}");
-    let problem = held
-        .renew(&cluster.http(1))
-        .await
-        .expect_problem(409, "lease_ended")
-        .to_string();
-    assert!(problem.contains("expired"), "{problem}");
-}
-
 /// Without this limit, a request with 36 KB of lease secrets would get a response of 100 MB.
 #[tokio::test]
 async fn renewals_with_too_many_locks_for_one_response_are_refused() {
@@ -303,42 +280,6 @@ async fn wait_without_ids_ends_with_its_connection() {
     }
     held.release(&http).await.expect(200);
     named.granted(&cluster.http(2)).await;
-}
-
-/// Waits until the lock has this many waiters whose clients are away.
-async fn wait_until_away(http: &Http, count: usize) {
-    until("the clients are away", async || {
-        let lock = http.lock("job").await;
-        let queue = lock["queue"].as_array().unwrap();
-        queue.iter().filter(|waiter| waiter["away"] == true).count() == count
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn clients_that_leave_a_dead_node_have_their_old_places() {
-    const DEAD: usize = 100;
-    let mut cluster = Cluster::start().await;
-    let lost = cluster.leader().await;
-    let [one, two] = others(lost).map(|node| cluster.http(node));
-    let held = Acquire::new("job").granted(&one).await;
-    let waiters = [(); DEAD].map(|()| Acquire::new("job").wait_ms(600_000));
-    let mut connections = Vec::new();
-    for waiter in &waiters {
-        connections.push(send_and_hold(&cluster, lost, &waiter.body).await);
-    }
-    wait_until_queued(&one, DEAD).await;
-    let next = Acquire::new("job").wait_ms(600_000).queue_up(&one).await;
-    cluster.kill9(lost);
-    wait_until_away(&one, DEAD).await;
-    // One client returns. The other clients stay away, and must not delay the clients that still wait.
-    let back = waiters[DEAD / 2].queue_up(&two).await;
-    wait_until_away(&one, DEAD - 1).await;
-    held.release(&two).await.expect(200);
-    let granted = back.await.unwrap();
-    assert!(!next.is_finished(), "two hold the lock");
-    granted.release(&two).await.expect(200);
-    next.await.unwrap();
 }
 
 #[tokio::test]

@@ -17,8 +17,6 @@ pub struct Granted {
     pub position: Position,
     /// Where the request joined the queue.
     pub queued_position: Position,
-    /// When the request that was granted was sent.
-    pub sent: Instant,
 }
 
 #[allow(
@@ -55,11 +53,10 @@ impl SendAcquire for Acquire {
     async fn granted(&self, http: &Http) -> Granted {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let sent = Instant::now();
             let reply = self.send(http).await;
             // A node without a leader does not keep the request open, so send it again.
             if !matches!(reply.code(), "still_waiting" | "no_leader") {
-                return Granted::new(self, sent, &reply.expect(200));
+                return Granted::new(self, &reply.expect(200));
             }
             assert!(Instant::now() < deadline, "not granted: {}", reply.body);
         }
@@ -69,11 +66,10 @@ impl SendAcquire for Acquire {
         // A plain loop: async closures in `eventually` would tie this future to one task.
         let deadline = Instant::now() + PATIENCE;
         for http in nodes.iter().cycle() {
-            let sent = Instant::now();
             let reply = http.try_post(lock_api::path::ACQUIRE, &self.body).await;
             match reply {
                 Ok(reply) if reply.body["retryable"] != true => {
-                    return Granted::new(self, sent, &reply.expect(200));
+                    return Granted::new(self, &reply.expect(200));
                 }
                 Ok(reply) => assert!(Instant::now() < deadline, "never granted: {}", reply.body),
                 Err(error) => assert!(Instant::now() < deadline, "never granted: {error:?}"),
@@ -119,7 +115,7 @@ impl SendAcquire for Acquire {
 }
 
 impl Granted {
-    fn new(request: &Acquire, sent: Instant, body: &Value) -> Self {
+    fn new(request: &Acquire, body: &Value) -> Self {
         assert_eq!(body["granted"], true, "{body}");
         assert_eq!(body["lock"], request.lock(), "{body}");
         assert_eq!(body["lease"], request.lease(), "{body}");
@@ -129,7 +125,6 @@ impl Granted {
             token: body["token"].as_u64().expect("a token"),
             position: position(&body["position"]),
             queued_position: position(&body["queued_position"]),
-            sent,
         }
     }
 
