@@ -85,6 +85,9 @@ pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionRe
 pub use status::{
     ClusterView, Health, MemberHealth, MemberStatus, NodeProgress, Report, Role, Sickness, Status,
 };
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub use testbed as simulator;
 pub use timing::Delay;
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};
