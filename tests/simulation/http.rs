@@ -161,10 +161,7 @@ impl HttpClient {
                 if let Some(position) = response.position("position") {
                     self.world.judge().record_position(position);
                 }
-                // A client may learn in this way how many leases fit into one renewal.
-                let is_invalid =
-                    response.status == 400 && !response.text("detail").contains("too many locks");
-                if is_invalid || response.status == 500 {
+                if matches!(response.status, 400 | 500) {
                     self.world
                         .judge()
                         .fail(format!("{path} {body} is answered with {response:?}"));
