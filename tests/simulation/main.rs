@@ -45,3 +45,7 @@ mod session_client;
 mod settings;
 mod system_calls;
 mod world;
+
+/// As in `palisaded`. It is also faster than the system's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

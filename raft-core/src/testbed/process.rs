@@ -4,15 +4,17 @@
 
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep};
 
 use super::clock::{TICK, now};
 
 pub(super) struct Process {
-    /// `None` only while the process is dropped.
-    main: Option<LocalBoxFuture<'static, ()>>,
+    /// A set of one, because a set polls only futures that were woken. In most ticks, nothing happens.
+    main: FuturesUnordered<LocalBoxFuture<'static, ()>>,
     runtime: Runtime,
     /// The moment of the start, on the clock of the run and on that of this runtime.
     started: (Duration, Instant),
@@ -24,7 +26,7 @@ impl Process {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
         Self {
-            main: Some(main),
+            main: FuturesUnordered::from_iter([main]),
             started: (now(), runtime.block_on(async { Instant::now() })),
             runtime,
         }
@@ -32,7 +34,6 @@ impl Process {
 
     /// Runs all tasks until they wait. Returns `false` if `main` has ended. Call this at most once in a tick.
     pub fn run_tick(&mut self) -> bool {
-        let main = self.main.as_mut().unwrap();
         let present = self.started.1 + (now() - self.started.0);
         self.runtime.block_on(async {
             let missed = present - Instant::now();
@@ -43,7 +44,7 @@ impl Process {
             tokio::select! {
                 biased;
                 () = sleep(TICK) => true,
-                () = main => false,
+                _ = self.main.next() => false,
             }
         })
     }
@@ -53,6 +54,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         // Destructors may spawn tasks, which never run.
         let _runtime = self.runtime.enter();
-        self.main = None;
+        self.main.clear();
     }
 }
