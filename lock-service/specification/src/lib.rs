@@ -1,5 +1,4 @@
-//! The rules of locks, written as plainly as possible. Tests compare the lock model, the simulated cluster and real
-//! nodes with these rules.
+//! The rules of locks, written as plainly as possible. Tests compare the lock model and real nodes with these rules.
 //!
 //! This crate follows `docs/internals/rules.md` section by section, and knows all model versions. It shares the types
 //! of commands and responses with the lock model, but none of the code for the rules: `clippy.toml` forbids calls of

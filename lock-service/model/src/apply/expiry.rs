@@ -80,7 +80,7 @@ impl Transition<'_> {
         self.meets_overdue_items && !(may_continue && self.only_continues(command))
     }
 
-    /// Whether the command only extends, ends or repeats what live leases have. Such a command gets no new lock.
+    /// Whether the command only extends, ends or repeats what live leases have.
     fn only_continues(&self, command: &Command) -> bool {
         let is_live = |id: LeaseId| self.table.live_lease(id).is_some();
         match command.inner() {

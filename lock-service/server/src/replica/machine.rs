@@ -27,8 +27,10 @@ pub fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
     }
 }
 
+/// The lock table as the state machine of the Raft group.
 #[derive(Debug)]
 pub struct LockMachine {
+    /// The replicated state. The other fields belong to this node.
     pub table: LockTable,
     context: NodeContext,
     counters: EventCounters,
@@ -37,7 +39,7 @@ pub struct LockMachine {
 }
 
 impl LockMachine {
-    pub fn new(context: NodeContext) -> Self {
+    pub(crate) fn new(context: NodeContext) -> Self {
         Self {
             table: LockTable::new(),
             context,
@@ -46,7 +48,7 @@ impl LockMachine {
         }
     }
 
-    pub fn watched_locks(&self) -> &WatchedLocks {
+    pub(crate) fn watched_locks(&self) -> &WatchedLocks {
         &self.context.watched_locks
     }
 

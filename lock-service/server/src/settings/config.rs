@@ -347,7 +347,7 @@ impl ServeArgs {
             })
     }
 
-    pub fn with_config_file(path: &Path) -> Self {
+    pub(crate) fn with_config_file(path: &Path) -> Self {
         Self {
             config: Some(path.to_owned()),
             ..Self::default()
@@ -355,7 +355,7 @@ impl ServeArgs {
     }
 
     /// Merges the flags with the file and the defaults, and validates the result.
-    pub fn resolve(self) -> anyhow::Result<ServeConfig> {
+    pub(crate) fn resolve(self) -> anyhow::Result<ServeConfig> {
         // Add the settings of the file, and then the defaults.
         let file = match &self.config {
             None => Self::default(),
