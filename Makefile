@@ -33,7 +33,8 @@ help:
 	@echo '  make set-up           install what building needs; the other targets do this themselves'
 	@echo 'What a change must pass (.ci/run runs all of these):'
 	@echo '  make check            formatting, versions, lints and licences; make fix repairs what it can'
-	@echo '  make test             the Rust tests, the console, and the interfaces of the programs'
+	@echo '  make test             the three products with real processes, the scripts of the simulation, the console and the handbook'
+	@echo '  make test-internals   unit tests, examples in comments, and the long simulations with a few seeds'
 	@echo '  make test-clients     the clients for Python, Go, TypeScript and Java'
 	@echo '  make test-library     raft-core as a package, and the interfaces of the Rust libraries'
 	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules; an issuer of tokens'
@@ -84,19 +85,39 @@ fix: set-up
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
-# One build for all tests. With fewer packages or targets, cargo would choose other features, and compile again.
+# One build for all tests, with the examples that they start. With fewer packages, cargo would choose other features, and
+# compile again.
 .PHONY: programs
 programs:
 	@scripts/set-up test
-	cargo build --workspace --all-targets --locked
+	cargo build --workspace --locked --bins --test '*' $(addprefix --example=,counter kv kv-2 fenced_file tour judge_client)
 
 # Tests of whole clusters mostly wait, so there are twice as many threads as CPUs.
-.PHONY: test
+threads = RUST_TEST_THREADS=$$((2 * $$(nproc)))
+test_programs = cargo test --workspace --locked --no-fail-fast --test '*'
+long_simulations = searches:: failover_table:: log::
+
+# The scripts only compute, so they get the time in which the other two parts wait.
+.PHONY: test test-products test-scripts test-console
 test: programs
-	RUST_TEST_THREADS=$$((2 * $$(nproc))) cargo test --workspace --locked --no-fail-fast
+	@echo 'Three groups of tests run side by side. Each prints its results when it has ended.'
+	@$(MAKE) --jobs=3 --keep-going --output-sync --no-print-directory --old-file=programs test-products test-scripts test-console
+test-products: programs
+	$(threads) $(test_programs) -- $(addprefix --skip=,scripts:: $(long_simulations))
 	'$(target_dir)/debug/examples/counter'
+test-scripts: programs
+	nice $(test_programs) -- scripts:: $(addprefix --skip=,$(long_simulations))
+test-console: programs
 	tests/black_box/test-console '$(target_dir)/debug'
 	tests/compatibility/check-interfaces '$(target_dir)/debug' --without rust $(client_interfaces)
+
+# The Rust tests that `make test` leaves out.
+.PHONY: test-internals
+test-internals: programs
+	$(threads) cargo unit-tests --locked --no-fail-fast
+	cargo test --workspace --locked --no-fail-fast --doc
+	cargo test --workspace --locked --no-fail-fast --example=fenced_file --example=test_your_code
+	$(test_programs) -- $(long_simulations)
 
 .PHONY: test-clients test-library test-protocols test-deployment
 test-clients: programs

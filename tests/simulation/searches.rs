@@ -12,7 +12,7 @@ use super::search::search;
 
 /// The test that runs the random search.
 const SEARCH: &str = "searches::service_keeps_its_promises_under_faults";
-/// The seeds of `make test`.
+/// The seeds of `make test-internals`.
 const QUICK: u32 = 10;
 const QUICK_PROGRESS: u32 = 2;
 /// A campaign of at least this many seeds must reach every rare state, unless its faults are chosen.
