@@ -40,8 +40,8 @@ help:
 	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules; an issuer of tokens'
 	@echo '  make test-deployment  the chart, the manifests, the package, the static program, the recipes for cron, systemd and CI, and set-up'
 	@echo 'Long tests and benchmarks, for an idle machine:'
-	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat"
-	@echo '  make list-campaigns   the parts'
+	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat, CAMPAIGN_LENGTH=5 for a night"
+	@echo '  make list-campaigns   the parts, and their expected minutes'
 	@echo '  make package-test     installs the optimised package in an empty system'
 	@echo '  make bench-peers      compares Palisade with PostgreSQL and etcd on this machine, and writes docs/performance.md'
 	@echo 'Record what must keep working:'
@@ -173,6 +173,7 @@ earlier_names = attack find-old-bugs fuzz jepsen simulate soak test-kubernetes t
 .PHONY: $(earlier_names) find-bugs
 find-bugs: programs
 	$(seed) PALISADE_SIMULATION_FAULTS=any tests/campaigns/planted-bugs/run simulation $(BUG)
+$(earlier_names): export CAMPAIGN_LENGTH ?= 5
 $(earlier_names): set-up
 	$(seed) $(if $(FROM),UPGRADE_FROM='$(FROM)') $(if $(SECONDS),FUZZ_SECONDS='$(SECONDS)') \
 	    $(if $(SIMULATIONS),PALISADE_CASES='$(SIMULATIONS)') tests/campaigns/run $(parts)

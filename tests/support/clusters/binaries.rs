@@ -31,8 +31,8 @@ pub fn bin_dir() -> PathBuf {
         .find(|folder| folder.join("palisaded").is_file())
         .unwrap_or_else(|| {
             panic!(
-                "palisaded is not in {candidates:?}; build the programs first: cargo build \
-                 --workspace --all-targets (or name their folder in PALISADE_BIN_DIR)"
+                "palisaded is not in {candidates:?}; build the programs first: make programs \
+                 (or name their folder in PALISADE_BIN_DIR)"
             )
         })
         .clone()
