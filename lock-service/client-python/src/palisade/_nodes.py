@@ -115,7 +115,7 @@ class Nodes:
 
     def record_success(self, node: Node) -> None:
         node.record_success()
-        self._retries_left = min(self._retries_left + 1, MAX_RETRY_BURST)
+        self._retries_left += 1  # `take_retry` applies the limit.
 
     def record_failure(self, node: Node, sent: float, failure: NoAnswer) -> None:
         node.record_failure(sent, failure)
@@ -141,8 +141,11 @@ class Nodes:
     def take_retry(self) -> bool:
         """Returns whether the budget allows another attempt, and counts it."""
         time = now()
-        self._retries_left = min(self._retries_left + (time - self._refilled_at) * RETRIES_PER_SECOND, MAX_RETRY_BURST)
-        self._refilled_at = time
+        # From here on, call no function, not even `min`. CPython switches threads at calls, and could lose an update.
+        elapsed, self._refilled_at = time - self._refilled_at, time
+        self._retries_left += elapsed * RETRIES_PER_SECOND
+        if self._retries_left > MAX_RETRY_BURST:
+            self._retries_left = MAX_RETRY_BURST
         if self._retries_left < 1:
             return False
         self._retries_left -= 1
