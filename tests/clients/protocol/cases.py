@@ -27,7 +27,10 @@ RELEASES = ("/v1/release", "/v1/leases/revoke")
 OTHER_ID = "0" * 32
 # The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
 LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
-LONG_NAMES = [str(number).ljust(500, "x") for number in range(100)]
+# No client reports a timeout of a release sooner.
+RELEASE_TIMEOUT_MS = 4_500
+# Each has 500 bytes, but fewer characters.
+LONG_NAMES = [str(number).ljust(320, "x") + "€" * 60 for number in range(100)]
 LOCK_HELD = problem(409, "lock_held")
 STILL_WAITING = problem(409, "still_waiting", True, granted=False)
 
@@ -162,6 +165,20 @@ def slow_cluster_gets_a_long_attempt_at_a_node_that_has_answered(user: User) -> 
     number, node = next((number, node) for number, (node, ms) in enumerate(attempts) if ms >= 2_000)
     assert node in slow_nodes, f"the long attempt went to the silent node: {attempts}"
     assert number < 6, f"two rounds have failed before it: {attempts}"
+
+
+@case(without="rust java python python-sync")
+def single_address_is_asked_twice_before_attempts_get_longer(user: User) -> None:
+    """It may be a load balancer. The other clients lengthen their attempts in other steps."""
+    user.open(always("/v1/fence", lambda request, answer: Answer("<html>") if request.timeout_ms < 1_800 else None))
+
+    def read_limits() -> list[int]:
+        before = len(user.nodes.requests)
+        user.node_of_a_read()
+        return [request.timeout_ms for request in user.nodes.requests[before:]]
+
+    # On a busy machine, an attempt can end before it has arrived.
+    eventually("a call makes two short attempts", lambda: read_limits() == [900, 900, 1_800])
 
 
 @case(nodes=3)
@@ -442,7 +459,7 @@ def full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> No
     user.nodes.script = always(RENEW, hang)
     eventually("all are sent", lambda: len(unanswered) == count)
     most = max(len(leases_of(request)) for request in user.nodes.to(RENEW))
-    assert most * sum(map(len, LONG_NAMES)) <= 1 << 20, f"a node would refuse {most} leases"
+    assert most * len("".join(LONG_NAMES).encode()) <= 1 << 20, f"a node would refuse {most} leases"
 
 
 @case()
@@ -647,6 +664,14 @@ def run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
     assert not user.nodes.to(FINISH)
 
 
+@case(without="rust java typescript")
+def old_cluster_is_named_as_the_reason_why_a_job_is_refused(user: User) -> None:
+    """The other clients pass on the node's own words."""
+    user.open(always(START, reply(problem(404, "not_found"))))
+    answer = user.once()
+    assert answer.get("error") == "refused" and "upgrade its nodes" in answer["message"], answer
+
+
 @case()
 def once_believes_no_grant_without_an_attempt(user: User) -> None:
     def forget_attempt(request: Request, answer: Json) -> None:
@@ -771,18 +796,48 @@ def hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) -> No
     assert user.count_held() == 1
 
 
+# All nodes run in this process. With several bursts at once, they answer too late, and retries add to their load.
+ONE_BURST = threading.Lock()
+
+
+def take_many(user: User) -> None:
+    user.nodes.script = always(ACQUIRE, change(renew_after_ms=LONG_TTL_MS // 3))
+    with ONE_BURST:
+        user.take(400, LONG_TTL_MS)
+
+
+def served(user: User, *paths: str) -> list[Request]:
+    return [request for request in user.nodes.to(*paths) if request.node != user.nodes.silent_node]
+
+
+def give_many_back(user: User) -> int:
+    """Returns how many releases have failed. Only one whose time is over may fail, or continue in the background. That
+    happens on a busy machine: TypeScript returns after 2 s, and Go reports an error after 5 s."""
+
+    def are_released() -> bool:
+        return len({request.body["lease"] for request in served(user, *RELEASES)}) == 400
+
+    with ONE_BURST:
+        answer = user.ok("give_back")
+    assert answer["errors"] == 0 or answer["longest_ms"] >= RELEASE_TIMEOUT_MS, answer
+    assert are_released() or answer["longest_ms"] >= 1_500, f"a release has not waited for its answer: {answer}"
+    eventually("all are released", are_released)
+    return int(answer["errors"])
+
+
 def cycle_many(user: User) -> tuple[list[Request], int]:
     """Takes 400 locks at once and gives them back. Returns the requests for that, and how many failed or were repeated
-    at a working node. That happens on a busy machine, where a release continues in the background after 5 s."""
-    user.nodes.script = always(ACQUIRE, change(renew_after_ms=LONG_TTL_MS // 3))
-    user.take(400, LONG_TTL_MS)
-    errors = user.ok("give_back")["errors"]
+    at a working node."""
+    take_many(user)
+    errors = give_many_back(user)
+    return user.nodes.to(ACQUIRE, *RELEASES), errors + len(served(user, ACQUIRE, *RELEASES)) - 2 * 400
 
-    def served(*paths: str) -> list[Request]:
-        return [request for request in user.nodes.to(*paths) if request.node != user.nodes.silent_node]
 
-    eventually("all are released", lambda: len({request.body["lease"] for request in served(*RELEASES)}) == 400)
-    return user.nodes.to(ACQUIRE, *RELEASES), errors + len(served(ACQUIRE, *RELEASES)) - 2 * 400
+def count_first_calls_at_silent_node(user: User, *paths: str) -> int:
+    """Counts until the client gives one up, because a busy machine can rightly send it back to that node later. Waits
+    do not count: each needs a connection of its own, and Rust's first acquire is already a wait."""
+    first = user.nodes.requests[: min(user.nodes.abandoned_after, default=None)]
+    return sum(it.node == user.nodes.silent_node and it.path in paths and not it.body.get("wait_ms") for it in first)
 
 
 @case()
@@ -805,6 +860,16 @@ def many_calls_pass_dead_nodes_and_later_calls_avoid_them(user: User) -> None:
     _, repeats = cycle_many(user)
     late = [request for request in user.nodes.to(*RELEASES) if request.node == silent]
     assert not late or repeats, len(late)
+    assert (count := count_first_calls_at_silent_node(user, ACQUIRE)) <= 100, count
+
+
+@case(nodes=2)
+def few_of_many_releases_go_to_a_node_that_has_fallen_silent(user: User) -> None:
+    user.open(healthy)
+    take_many(user)
+    user.nodes.silent_node = user.node_of_a_read()
+    give_many_back(user)
+    assert (count := count_first_calls_at_silent_node(user, *RELEASES)) <= 100, count
 
 
 @case()
@@ -837,6 +902,27 @@ def token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
         user.ok("unlock")
         user.hold()
         assert {request.headers["authorization"] for request in user.nodes.requests} == {"Bearer first"}
+
+
+@case()
+def wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User) -> None:
+    rejections = itertools.count(1)
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "token")
+        file.write_text("first")
+
+        def reject_old_token(request: Request, answer: Json) -> Answer | None:
+            if request.headers["authorization"] == "Bearer second":
+                return None
+            if next(rejections) == 3:
+                file.write_text("second")
+            return problem(401, "unauthenticated")
+
+        # On a busy machine, the client can miss an answer. It must have seen that its token was accepted.
+        accepted = iter([STILL_WAITING] * 5)
+        script = if_waiting(lambda request, answer: next(accepted, None) or reject_old_token(request, answer))
+        user.open(script, token_file=str(file))
+        user.hold(timeout_ms=50_000)
 
 
 @case()
@@ -881,14 +967,24 @@ def lock_that_is_held_back_is_waited_for(user: User) -> None:
     user.hold(timeout_ms=50_000)
 
 
-@case(nodes=3, without="rust")
+@case(nodes=2, without="rust")
 def many_calls_that_fail_together_do_not_flood_the_cluster(user: User) -> None:
-    user.open(always(ACQUIRE, reply(problem(503, "overloaded", True, retry_after_ms=1))), request_timeout_ms=2_000)
-    began = time.monotonic()
+    """Each answer earns a retry, so the cancels fail too. And a retry after an attempt of a second is free, so the
+    calls have less time than that."""
+    arrivals: list[float] = []
+
+    def refuse(request: Request, answer: Json) -> Answer:
+        if request.path == ACQUIRE:
+            arrivals.append(time.monotonic())
+        return problem(503, "overloaded", True, retry_after_ms=1)
+
+    user.open(healthy, request_timeout_ms=900)
+    eventually("the program has warmed up", lambda: "ok" in user.program.ask("fence", name="a", token=7))
+    user.nodes.script, began = refuse, time.monotonic()
     assert user.ok("take", count=40, prefix="many/", ttl_ms=LONG_TTL_MS)["errors"] == 40
-    # One request for each call and node, and the retry budget: 30 at once, and then 10 a second. Python's threads share
-    # it without a mutex, so they can get a few more. Without a budget, each call would make several rounds.
-    assert len(user.nodes.to(ACQUIRE)) <= 40 * 3 + 30 + 10 * (time.monotonic() - began) + 40
+    # One request for each call and node, and the retry budget: 30 at once, and then 10 a second.
+    count, seconds = len(arrivals), max(arrivals, default=began) - began
+    assert count <= 40 * 2 + 30 + 10 * seconds + 1, (count, seconds)
 
 
 OK = b"HTTP/1.1 200 OK\r\n"

@@ -131,6 +131,8 @@ class Nodes:
         """The node that responses name as the leader. Without one, they are those of nodes before 0.4.0."""
         self.silent_node: int | None = None
         """The node that answers nothing, not even health checks."""
+        self.abandoned_after: list[int] = []
+        """For each request that the client has given up at the silent node, how many requests had arrived by then."""
         self.health_checks: list[Request] = []
         self.connections = itertools.count()
         self.first_known_connection = 0
@@ -151,7 +153,8 @@ class Nodes:
         """Returns the files of a CA, and of a certificate and its key that serve both the nodes and a client."""
         ca, ca_key, certificate, key = (f"{self.folder.name}/{name}" for name in ("ca", "ca-key", "certificate", "key"))
         new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes".split()
-        leaf = "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1,DNS:node.invalid".split()
+        names = "IP:127.0.0.1,DNS:localhost,DNS:node.invalid"
+        leaf = f"-addext basicConstraints=CA:FALSE -addext subjectAltName={names}".split()
         for options in (
             ["-subj", "/CN=CA", "-out", ca, "-keyout", ca_key],
             ["-subj", "/CN=node", "-out", certificate, "-keyout", key, "-CA", ca, "-CAkey", ca_key, *leaf],
@@ -250,6 +253,8 @@ class Handler(BaseHTTPRequestHandler):
         answer = nodes.answer(request)
         if answer is HANG:
             request.end = self.wait_for_end()
+            if request.node == nodes.silent_node:
+                nodes.abandoned_after.append(len(nodes.requests))
         if answer is HANG or answer is DROP:
             self.close_connection = True
             return

@@ -86,6 +86,7 @@ func main() {
 	}
 	var running sync.WaitGroup
 	lines := bufio.NewScanner(os.Stdin)
+	lines.Buffer(nil, 1<<20) // A request can have many long names.
 	for lines.Scan() {
 		var r request
 		if err := json.Unmarshal(lines.Bytes(), &r); err != nil {
