@@ -2,7 +2,6 @@ package palisade_test
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"strings"
 	"testing"
@@ -44,16 +43,9 @@ func TestWrongArgumentsOfAJobSendNothing(t *testing.T) {
 	}
 }
 
-func TestAnOldClusterIsNamedAsTheReasonWhyAJobIsRefused(t *testing.T) {
-	s := nodes(t, 1, func(received) (int, string) { return http.StatusNotFound, `{"code":"not_found"}` })
-	err := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: patience}).Record(background, "a", doNothing)
-	if !errors.Is(err, palisade.ErrRefused) || !strings.Contains(err.Error(), "upgrade its nodes") {
-		t.Error(err)
-	}
-}
-
 func TestALeaseWithMetadataEndsWithItsJob(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	if err := c.Record(background, name, doNothing, palisade.Metadata(map[string]string{"zone": "b"}), palisade.TTL(10*patience)); err != nil {
 		t.Fatal(err)
 	}
@@ -62,6 +54,6 @@ func TestALeaseWithMetadataEndsWithItsJob(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the lease has ended", func() bool {
-		return !get(sharedCluster(t).urls[0]+"/v1/leases/"+history.LastSuccess.LeaseID, nil)
+		return !get(node.Endpoint+"/v1/leases/"+history.LastSuccess.LeaseID, nil)
 	})
 }

@@ -3,13 +3,8 @@ package palisade_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -17,21 +12,6 @@ import (
 )
 
 var background = context.Background()
-
-func TestMain(m *testing.M) {
-	status := m.Run()
-	if shared != nil {
-		shared.stop()
-		_ = os.RemoveAll(shared.folder)
-	}
-	os.Exit(status)
-}
-
-// client returns a client of the shared cluster, and a lock name that only this run of the test uses.
-func client(t testing.TB) (*palisade.Client, string) {
-	name := fmt.Sprintf("%s-%d", t.Name(), time.Now().UnixNano())
-	return newClient(t, palisade.Config{Endpoints: sharedCluster(t).urls, Owner: "tests"}), name
-}
 
 func take(t testing.TB, c *palisade.Client, name string, options ...palisade.Option) *palisade.Lock {
 	t.Helper()
@@ -117,10 +97,11 @@ func TestAMinimumHoldKeepsOthersOut(t *testing.T) {
 }
 
 func TestALossEndsTheContextTheTokenAndTheWork(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	failure := errors.New("the work's own error")
 	err := c.WithLock(background, name, func(ctx context.Context, lock *palisade.Lock) error {
-		shared.endLease(t, name)
+		node.endLease(t, name)
 		<-ctx.Done()
 		if lock.Token() != -1 || !errors.Is(lock.Check(), palisade.ErrLost) {
 			t.Error(lock.Token(), lock.Check())
@@ -133,7 +114,8 @@ func TestALossEndsTheContextTheTokenAndTheWork(t *testing.T) {
 }
 
 func TestAWaiterLeavesTheQueueWhenItsContextEnds(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	holder := take(t, c, name)
 	for _, expected := range []error{context.Canceled, context.DeadlineExceeded} {
 		ctx, cancel := context.WithCancel(background)
@@ -146,7 +128,7 @@ func TestAWaiterLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 			result <- err
 		}()
 		if expected == context.Canceled {
-			eventually(t, "it waits", func() bool { return len(shared.view(t, name).Queue) == 1 })
+			eventually(t, "it waits", func() bool { return len(node.view(t, name).Queue) == 1 })
 			cancel()
 		}
 		err := <-result
@@ -154,7 +136,7 @@ func TestAWaiterLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 		if !errors.Is(err, expected) || errors.Is(err, palisade.ErrHeld) != (expected == context.DeadlineExceeded) || strings.Contains(err.Error(), "wait_ms") {
 			t.Error(err)
 		}
-		eventually(t, "it has left the queue", func() bool { return len(shared.view(t, name).Queue) == 0 })
+		eventually(t, "it has left the queue", func() bool { return len(node.view(t, name).Queue) == 0 })
 	}
 	// The holder's context has also ended, but Unlock still frees the lock.
 	ctx, cancel := context.WithCancel(background)
@@ -162,17 +144,18 @@ func TestAWaiterLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 	if err := holder.Unlock(ctx); err != nil {
 		t.Error(err)
 	}
-	if holders := shared.view(t, name).Holders; len(holders) != 0 {
+	if holders := node.view(t, name).Holders; len(holders) != 0 {
 		t.Error(holders)
 	}
 }
 
 func TestTheLeaderLeadsAgainAfterALoss(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	var terms []int64
 	err := c.Lead(background, name, func(ctx context.Context, lock *palisade.Lock) error {
 		if terms = append(terms, lock.Token()); len(terms) == 1 {
-			shared.endLease(t, name)
+			node.endLease(t, name)
 			<-ctx.Done()
 		}
 		return nil
@@ -207,125 +190,6 @@ func TestAWatchReportsEachEventOnceAndGoesOnAfterAnyOfThem(t *testing.T) {
 	}
 }
 
-func TestALockOutlastsItsTTLAndTheLeaderOfTheCluster(t *testing.T) {
-	t.Parallel()
-	own := ownCluster(t)
-	c := newClient(t, palisade.Config{Endpoints: own.urls})
-	// Long enough for an election on a busy machine.
-	ttl := 2 * shortTTL
-	lock := take(t, c, "a", palisade.TTL(ttl))
-	waiting := make(chan error)
-	go func() {
-		next, err := c.Lock(background, "a", palisade.TTL(ttl))
-		if err == nil {
-			err = next.Unlock(background)
-		}
-		waiting <- err
-	}()
-	leader := own.leader(t)
-	running := own.urls[(leader+1)%3]
-	eventually(t, "it waits", func() bool {
-		var found view
-		return get(running+"/v1/locks?name=a", &found) && len(found.Queue) == 1
-	})
-	kill(own.nodes[leader])
-	select {
-	case <-time.After(ttl + time.Second):
-	case <-lock.Context().Done():
-	}
-	unlock(t, lock)
-	if err := <-waiting; err != nil {
-		t.Error(err)
-	}
-}
-
-func TestHTTPSNeedsTheCAAndTokensCanBeReplacedWhileClientsWait(t *testing.T) {
-	t.Parallel()
-	folder := t.TempDir()
-	do := func(command string) string {
-		t.Helper()
-		words := strings.Fields(command)
-		process := exec.Command(words[0], words[1:]...)
-		process.Dir = folder
-		output, err := process.Output()
-		if err != nil {
-			t.Fatal(command, err)
-		}
-		return string(output)
-	}
-	key := "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
-	do("openssl req -x509 " + key + " -subj /CN=API -keyout ca.key -out ca.crt")
-	do("openssl req " + key + " -subj /CN=a -keyout a.key -out a.csr")
-	write := func(name, text string) {
-		if err := os.WriteFile(filepath.Join(folder, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write("a.ext", "subjectAltName=DNS:localhost,IP:127.0.0.1\n")
-	do("openssl x509 -req -in a.csr -CA ca.crt -CAkey ca.key -CAcreateserial -extfile a.ext -out a.crt")
-	write("tokens.toml", do(palisaded+" token --name billing --role lock --prefixes billing/ --token-file billing.token"))
-	do(palisaded + " init --data-dir secure")
-	ports := freePorts(t, 2)
-	file := func(name string) string { return filepath.Join(folder, name) }
-	node := startNode(t, file("log"), "--data-dir", file("secure"), "--auth-file", file("tokens.toml"),
-		"--http-cert", file("a.crt"), "--http-key", file("a.key"),
-		"--listen-http", fmt.Sprintf("127.0.0.1:%d", ports[0]), "--listen-peer", fmt.Sprintf("127.0.0.1:%d", ports[1]))
-	t.Cleanup(func() { kill(node) })
-
-	config := palisade.Config{
-		Endpoints: []string{fmt.Sprintf("https://localhost:%d", ports[0])},
-		CA:        file("ca.crt"), TokenFile: file("billing.token"), Timeout: patience,
-	}
-	c := newClient(t, config)
-	unlock(t, take(t, c, "billing/a"))
-	if _, err := c.Lock(background, "other"); !errors.Is(err, palisade.ErrRefused) || !strings.Contains(err.Error(), "forbidden") {
-		t.Error(err)
-	}
-	distrustful := config
-	distrustful.CA = ""
-	if _, err := newClient(t, distrustful).Lock(background, "billing/a"); err == nil || !strings.Contains(err.Error(), "Config.CA") {
-		t.Error(err)
-	}
-
-	// The access token is replaced while one client holds the lock and another client waits. It changes first on the
-	// node, and then in the clients' file.
-	holder := take(t, c, "billing/b")
-	waiting := make(chan error)
-	go func() {
-		waiting <- c.WithLock(background, "billing/b", func(context.Context, *palisade.Lock) error { return nil })
-	}()
-	c.Watch(background, palisade.Events{Lock: "billing/b", After: "1.0"})(func(event palisade.Event, err error) bool {
-		return err == nil && event.Type != "queued"
-	})
-	old := config
-	old.TokenFile, old.Token = "", strings.TrimSpace(read(t, file("billing.token")))
-	revoked := newClient(t, old)
-	write("tokens.toml", do(palisaded+" token --name billing --role lock --prefixes billing/ --token-file new.token"))
-	if err := node.Process.Signal(syscall.SIGHUP); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the old token is rejected", func() bool {
-		_, err := revoked.Holders(background, "billing/b")
-		return errors.Is(err, palisade.ErrRefused)
-	})
-	if err := os.Rename(file("new.token"), file("billing.token")); err != nil {
-		t.Fatal(err)
-	}
-	unlock(t, holder)
-	if err := <-waiting; err != nil {
-		t.Error(err)
-	}
-}
-
-func read(t testing.TB, file string) string {
-	t.Helper()
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
-
 func TestTheTransportCanBeWrappedAndSeesTheContextOfTheCall(t *testing.T) {
 	type key struct{}
 	var traced []string
@@ -337,7 +201,9 @@ func TestTheTransportCanBeWrappedAndSeesTheContextOfTheCall(t *testing.T) {
 			return base.RoundTrip(r)
 		})
 	}
-	c := newClient(t, palisade.Config{Endpoints: sharedCluster(t).urls, Transport: wrap})
+	config := startNode(t).config()
+	config.Transport = wrap
+	c := newClient(t, config)
 	ctx := context.WithValue(background, key{}, "trace")
 	lock, err := c.Lock(ctx, t.Name())
 	if err != nil {

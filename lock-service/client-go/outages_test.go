@@ -94,7 +94,8 @@ func TestATaskThatAlreadyHoldsTheLockDoesNotWaitForItself(t *testing.T) {
 }
 
 func TestATaskDoesNotWaitForItsOwnPermitsOrBehindAWriter(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	isToldSo := func(err error) {
 		t.Helper()
 		var refused *palisade.Error
@@ -118,7 +119,7 @@ func TestATaskDoesNotWaitForItsOwnPermitsOrBehindAWriter(t *testing.T) {
 		_, err := c.Lock(ctx, name+"/shared")
 		writer <- err
 	}()
-	eventually(t, "the writer waits", func() bool { return len(shared.view(t, name+"/shared").Queue) == 1 })
+	eventually(t, "the writer waits", func() bool { return len(node.view(t, name+"/shared").Queue) == 1 })
 	_, err = c.Lock(reader.Context(), name+"/shared", palisade.Shared(), palisade.Wait(5*time.Second))
 	isToldSo(err)
 	cancel()
@@ -133,7 +134,7 @@ func (detached) Done() <-chan struct{} { return nil }
 func (detached) Err() error            { return nil }
 
 // expectWait expects that the request queues for name, and gets its locks once the blocker is unlocked.
-func expectWait(t *testing.T, name string, blocker *palisade.Lock, request func() (*palisade.Lock, error)) {
+func (n realNode) expectWait(t *testing.T, name string, blocker *palisade.Lock, request func() (*palisade.Lock, error)) {
 	t.Helper()
 	result := make(chan error, 1)
 	go func() {
@@ -143,7 +144,7 @@ func expectWait(t *testing.T, name string, blocker *palisade.Lock, request func(
 		}
 		result <- err
 	}()
-	eventually(t, "it waits", func() bool { return len(result) > 0 || len(shared.view(t, name).Queue) == 1 })
+	eventually(t, "it waits", func() bool { return len(result) > 0 || len(n.view(t, name).Queue) == 1 })
 	unlock(t, blocker)
 	if err := <-result; err != nil {
 		t.Error(err)
@@ -151,15 +152,17 @@ func expectWait(t *testing.T, name string, blocker *palisade.Lock, request func(
 }
 
 func TestAContextThatOutlivesTheHoldWaitsForTheLock(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	holder := take(t, c, name)
-	expectWait(t, name, holder, func() (*palisade.Lock, error) { return c.Lock(detached{holder.Context()}, name) })
+	node.expectWait(t, name, holder, func() (*palisade.Lock, error) { return c.Lock(detached{holder.Context()}, name) })
 }
 
 func TestAReaderMayWaitForItsSharedLockTogetherWithAnother(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	reader, other := take(t, c, name, palisade.Shared()), take(t, c, name+"/other")
-	expectWait(t, name+"/other", other, func() (*palisade.Lock, error) {
+	node.expectWait(t, name+"/other", other, func() (*palisade.Lock, error) {
 		return c.Lock(reader.Context(), name, palisade.Shared(), palisade.And(name+"/other"))
 	})
 	unlock(t, reader)
@@ -195,12 +198,13 @@ func TestACancelledLockIsNotInTheWayOfTheNext(t *testing.T) {
 }
 
 func TestTheLossOfAnotherLockDoesNotRestartTheLeader(t *testing.T) {
-	c, name := client(t)
+	node := startNode(t)
+	c, name := node.client(t)
 	terms := 0
 	err := c.Lead(background, name, func(ctx context.Context, _ *palisade.Lock) error {
 		terms++
 		return c.WithLock(ctx, name+"/other", func(ctx context.Context, _ *palisade.Lock) error {
-			shared.endLease(t, name+"/other")
+			node.endLease(t, name+"/other")
 			<-ctx.Done()
 			return nil
 		}, palisade.TTL(shortTTL))
@@ -242,9 +246,11 @@ func TestAStandbyLearnsWhoLeads(t *testing.T) {
 }
 
 func TestAForgottenLockIsReportedAndFreedWhenItsContextEnds(t *testing.T) {
-	_, name := client(t)
+	node, name := startNode(t), t.Name()
 	lines := make(chan string, 10)
-	c := newClient(t, palisade.Config{Endpoints: shared.urls, Log: func(line ...any) { lines <- fmt.Sprint(line...) }})
+	config := node.config()
+	config.Log = func(line ...any) { lines <- fmt.Sprint(line...) }
+	c := newClient(t, config)
 	ctx, cancel := context.WithCancel(background)
 	if _, err := c.Lock(ctx, name); err != nil {
 		t.Fatal(err)
@@ -258,9 +264,9 @@ func TestAForgottenLockIsReportedAndFreedWhenItsContextEnds(t *testing.T) {
 			return false
 		}
 	})
-	if len(shared.view(t, name).Holders) != 1 {
+	if len(node.view(t, name).Holders) != 1 {
 		t.Error("a program that runs with the lock for ever has lost it")
 	}
 	cancel()
-	eventually(t, "it is free", func() bool { return len(shared.view(t, name).Holders) == 0 })
+	eventually(t, "it is free", func() bool { return len(node.view(t, name).Holders) == 0 })
 }

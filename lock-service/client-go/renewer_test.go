@@ -1,7 +1,6 @@
 package palisade_test
 
 import (
-	"fmt"
 	"net/http"
 	"runtime"
 	"strings"
@@ -39,23 +38,6 @@ func (s *script) timesRenewed() map[any]int {
 		}
 	}
 	return times
-}
-
-func TestLeasesWithManyLongNamesAreRenewed(t *testing.T) {
-	c, name := client(t)
-	var locks []*palisade.Lock
-	for lease := 0; lease < 36; lease++ {
-		options := []palisade.Option{palisade.TTL(shortTTL)}
-		for lock := 0; lock < 100; lock++ {
-			options = append(options, palisade.And(fmt.Sprintf("%s/%d/%0450d", name, lease, lock)))
-		}
-		locks = append(locks, take(t, c, fmt.Sprint(name, lease), options...))
-	}
-	select {
-	case <-time.After(2 * shortTTL):
-	case <-locks[0].Context().Done():
-	}
-	unlock(t, locks...)
 }
 
 func TestALossOrAReleaseDuringARenewalDoesNotHarmTheOtherLeases(t *testing.T) {

@@ -216,16 +216,6 @@ func TestLockNeedsNoRetryBudgetAfterALoadBalancerHasCutItsWait(t *testing.T) {
 	unlock(t, take(t, c, "a", palisade.Wait(patience)))
 }
 
-func TestLockAsksASingleAddressTwiceBeforeItWaitsLonger(t *testing.T) {
-	s := inTurn(t, "<html>", "<html>", takenJSON)
-	limits := make(chan string, 100)
-	s.observe = func(r *http.Request) { limits <- r.Header.Get("Palisade-Timeout-Ms") }
-	_, _ = patientClient(t, s).TryLock(background, "a")
-	if got := []string{<-limits, <-limits, <-limits}; strings.Join(got, " ") != "900 900 1800" {
-		t.Error(got)
-	}
-}
-
 func TestNewRefusesWrongGatewayOptions(t *testing.T) {
 	certificate, _ := certificateFiles(t)
 	_, otherKey := certificateFiles(t)

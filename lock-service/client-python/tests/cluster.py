@@ -1,4 +1,5 @@
-"""How all tests in Python start a cluster, wait, and choose ports and seeds. The scripts in `tests/` use it too."""
+"""How all tests in Python wait, choose ports and seeds, and start a cluster if `TestNode` is not enough. The scripts in
+`tests/` use it too."""
 
 from __future__ import annotations
 

@@ -13,21 +13,21 @@ from typing import Any
 import anyio
 
 import palisade
-from cluster import PATIENCE, SHORT_TTL, Cluster, eventually, get
-from palisade.testing import FakeCluster
+from cluster import PATIENCE, SHORT_TTL, eventually, get
+from palisade.testing import FakeCluster, TestNode
 from test_locks import revoke
 
-cluster: Cluster
+node: TestNode
 
 
 def setUpModule() -> None:
-    global cluster
-    cluster = Cluster()
-    unittest.addModuleCleanup(cluster.close)
+    global node
+    node = TestNode()
+    unittest.addModuleCleanup(node.close)
 
 
 def _client() -> palisade.Client:
-    return palisade.Client(cluster.urls, timeout=PATIENCE)
+    return palisade.Client(node.endpoint, timeout=PATIENCE)
 
 
 class Elections(unittest.TestCase):
@@ -41,7 +41,7 @@ class Elections(unittest.TestCase):
         def work(leadership: palisade.Lock) -> str:
             terms.append(leadership.token)
             if len(terms) == 1:
-                revoke(cluster, self.client.holders(self.name)[0]["lease_id"])  # type: ignore[typeddict-item]
+                revoke(node, self.client.holders(self.name)[0]["lease_id"])  # type: ignore[typeddict-item]
                 eventually("the loss is noticed", lambda: not leadership.held)
                 leadership.check()
             return "resigned"
@@ -238,7 +238,7 @@ class Work(unittest.TestCase):
 
 class AsyncWork(unittest.IsolatedAsyncioTestCase):
     async def test_asyncio_has_the_same(self) -> None:
-        client, other = (palisade.AsyncClient(cluster.urls, timeout=PATIENCE) for _ in range(2))
+        client, other = (palisade.AsyncClient(node.endpoint, timeout=PATIENCE) for _ in range(2))
         name = self.id()
         leaders: list[Any] = []
 
@@ -262,7 +262,7 @@ class AsyncWork(unittest.IsolatedAsyncioTestCase):
         await client.close()
 
     async def test_with_lock_lets_shielded_clean_up_finish(self) -> None:
-        client, steps = palisade.AsyncClient(cluster.urls, timeout=PATIENCE), []
+        client, steps = palisade.AsyncClient(node.endpoint, timeout=PATIENCE), []
 
         async def work(is_shielded_already: bool) -> None:
             try:
@@ -303,7 +303,7 @@ class AsyncWork(unittest.IsolatedAsyncioTestCase):
 
 
 def _queue(name: str) -> int:
-    return len(get(f"{cluster.urls[0]}/v1/locks?name={name}")["queue"])
+    return len(get(f"{node.endpoint}/v1/locks?name={name}")["queue"])
 
 
 if __name__ == "__main__":

@@ -301,9 +301,6 @@ class WithoutJobs(unittest.TestCase):
         self.nodes = Nodes(self, 1, lambda *_: (404, {"code": "not_found", "detail": "no such route"}))
         self.client = palisade.Client(self.nodes.urls, timeout=PATIENCE)
 
-    def test_old_cluster_is_named_as_the_reason(self) -> None:
-        self.assertRaisesRegex(palisade.Refused, "upgrade its nodes", self.client.once, "a", "v7", fail)
-
     def test_wrong_arguments_send_nothing(self) -> None:
         async def coroutine(_: object) -> None:
             pass

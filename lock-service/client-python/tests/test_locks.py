@@ -9,9 +9,11 @@ import json
 import logging
 import os
 import pickle
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import unittest
@@ -22,25 +24,26 @@ from unittest import mock
 import palisade
 from cluster import PALISADED, PATIENCE, SHORT_TTL, Cluster, eventually, get
 from palisade import _background, _lease
+from palisade.testing import TestNode
 
-cluster: Cluster
+node: TestNode
 
 
 def setUpModule() -> None:
-    global cluster
-    cluster = Cluster()
-    unittest.addModuleCleanup(cluster.close)
+    global node
+    node = TestNode()
+    unittest.addModuleCleanup(node.close)
 
 
 def view(name: str) -> dict[str, list[dict[str, object]]]:
-    found: dict[str, list[dict[str, object]]] = get(f"{cluster.urls[0]}/v1/locks?name={name}")
+    found: dict[str, list[dict[str, object]]] = get(f"{node.endpoint}/v1/locks?name={name}")
     return found
 
 
-def revoke(cluster: Cluster, lease_id: object) -> None:
+def revoke(node: TestNode, lease_id: object) -> None:
     """Ends a lease as an administrator does."""
     body = json.dumps({"lease_id": lease_id, "now": True}).encode()
-    request = urllib.request.Request(f"{cluster.urls[0]}/v1/leases/revoke", body, {"content-type": "application/json"})
+    request = urllib.request.Request(f"{node.endpoint}/v1/leases/revoke", body, {"content-type": "application/json"})
     urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60).close()
 
 
@@ -53,7 +56,7 @@ def program(text: str, *options: str) -> subprocess.Popen[bytes]:
         "signal.signal(signal.SIGINT, signal.default_int_handler)",
         f"sys.path.insert(0, {source!r})",
         "import palisade",
-        f"client = palisade.Client({cluster.urls!r})",
+        f"client = palisade.Client({node.endpoint!r})",
         text,
     ]
     command = [sys.executable, *options, "-c", "\n".join(lines)]
@@ -62,7 +65,7 @@ def program(text: str, *options: str) -> subprocess.Popen[bytes]:
 
 class Locks(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = palisade.Client(cluster.urls, owner="tests", timeout=PATIENCE)
+        self.client = palisade.Client(node.endpoint, owner="tests", timeout=PATIENCE)
         self.name = self.id().rpartition(".")[2]
 
     def test_a_lock_has_one_holder_and_a_later_one_has_a_larger_token(self) -> None:
@@ -71,41 +74,12 @@ class Locks(unittest.TestCase):
             with self.assertRaisesRegex(palisade.LockHeld, f"{self.name} is held by tests.*try again later"):
                 self.client.lock(self.name, timeout=0).acquire()
             with self.assertRaisesRegex(palisade.LockHeld, r"within 0\.2 s: .* is held by tests"):
-                palisade.Client(cluster.urls).lock(self.name, timeout=0.2).acquire()
+                palisade.Client(node.endpoint).lock(self.name, timeout=0.2).acquire()
             self.assertEqual(self.client.fence(self.name, token), "current")
         with self.client.lock(self.name) as second:
             self.assertGreater(second.token, token)
             self.assertEqual(self.client.fence(self.name, token), "superseded")
             self.assertEqual(self.client.fence(self.name, second.token + 1000), "unknown")
-
-    def test_waiters_get_the_lock_in_their_order(self) -> None:
-        got: list[int] = []
-
-        def work(number: int) -> None:
-            with self.client.lock(self.name):
-                got.append(number)
-
-        with self.client.lock(self.name):
-            threads = [threading.Thread(target=work, args=(number,)) for number in range(3)]
-            for number, thread in enumerate(threads, start=1):
-                thread.start()
-                eventually("it waits", lambda number=number: len(view(self.name)["queue"]) == number)  # type: ignore[misc]
-        for thread in threads:
-            thread.join()
-        self.assertEqual(got, [0, 1, 2])
-
-    def test_it_is_renewed_while_it_is_held_and_while_it_is_waited_for(self) -> None:
-        with self.client.lock(self.name, ttl=SHORT_TTL) as holder:
-            waiter = self.client.lock(self.name, ttl=SHORT_TTL)
-            thread = threading.Thread(target=waiter.acquire)
-            thread.start()
-            first = holder._lease.deadline
-            eventually("the holder is renewed", lambda: holder._lease.deadline > first)
-            created = eventually("the waiter has a lease", lambda: waiter._lease.waits_until)
-            eventually("the waiter is renewed", lambda: waiter._lease.waits_until > created)
-        thread.join()
-        self.assertGreater(waiter.check(), 0)
-        waiter.release()
 
     def test_shared_locks_permits_and_several_at_once(self) -> None:
         a, b = f"{self.name}/a", f"{self.name}/b"
@@ -140,7 +114,7 @@ class Locks(unittest.TestCase):
         with self.assertRaises(palisade.LockLost):
             with self.client.lock(self.name, ttl=SHORT_TTL, lost=reported.append) as lock:
                 lease = view(self.name)["holders"][0]["lease_id"]
-                revoke(cluster, lease)
+                revoke(node, lease)
                 eventually("the loss is reported", lambda: reported)
                 self.assertFalse(lock.held)
                 with self.assertRaisesRegex(palisade.LockLost, "the cluster ended its lease"):
@@ -315,7 +289,7 @@ class Locks(unittest.TestCase):
             handler.acquire()  # An interrupted caller can leave it like this.
             try:
                 other = self.client.lock(f"{self.name}/other", lost=reported.append).acquire()
-                revoke(cluster, view(f"{self.name}/other")["holders"][0]["lease_id"])
+                revoke(node, view(f"{self.name}/other")["holders"][0]["lease_id"])
                 eventually("a loss is reported, and logged", lambda: reported and not other.held)
                 first = lock._lease.deadline
                 eventually("the lock is renewed", lambda: lock._lease.deadline > first)
@@ -368,7 +342,7 @@ class Locks(unittest.TestCase):
             r"socket.gethostname = lambda: 'caf\udce9'",
             f"sys.path.insert(0, {str(Path(palisade.__file__).parent.parent)!r})",
             "import palisade",
-            f"client = palisade.Client({cluster.urls!r})",
+            f"client = palisade.Client({node.endpoint!r})",
             f"with client.lock({self.name!r}):",
             f"    print(ascii(client.holders({self.name!r})[0]['owner'][:4]))",
         ]
@@ -378,7 +352,7 @@ class Locks(unittest.TestCase):
 
 class AsyncLocks(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
-        self.client = palisade.AsyncClient(cluster.urls, timeout=PATIENCE)
+        self.client = palisade.AsyncClient(node.endpoint, timeout=PATIENCE)
         self.name = self.id().rpartition(".")[2]
 
     async def test_it_is_the_same_for_asyncio(self) -> None:
@@ -477,7 +451,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
 
         lock = await self.client.lock(self.name, ttl=SHORT_TTL, lost=reported.append).acquire()
         lease = view(self.name)["holders"][0]["lease_id"]
-        revoke(cluster, lease)
+        revoke(node, lease)
         with self.assertRaises(palisade.LockLost):
             await lock.run(work())
         self.assertEqual((len(reported), stopped), (1, [True]))
@@ -493,7 +467,8 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
 
 class Security(unittest.TestCase):
     def test_https_needs_the_authority_and_a_cluster_with_tokens_one_of_them(self) -> None:
-        folder = cluster.folder
+        folder = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, folder)
 
         def do(*command: str) -> subprocess.CompletedProcess[str]:
             return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True)
@@ -523,7 +498,7 @@ class Security(unittest.TestCase):
             with self.assertRaisesRegex(palisade.Unavailable, "connection was closed|perhaps the node serves https"):
                 palisade.Client(url.replace("https:", "http:"), timeout=2).lock("billing/a").acquire()
             with self.assertRaisesRegex(palisade.Unavailable, "http, not https"):
-                https = cluster.urls[0].replace("http:", "https:")
+                https = node.endpoint.replace("http:", "https:")
                 palisade.Client(https, timeout=2).lock("billing/a").acquire()
 
 

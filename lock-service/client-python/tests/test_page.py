@@ -16,7 +16,7 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import connection, models
 
-from cluster import Cluster
+from palisade.testing import TestNode
 
 PAGE = Path(__file__).parents[3] / "docs/reference/python.md"
 
@@ -26,8 +26,8 @@ django.setup()
 
 class Page(unittest.TestCase):
     def test_its_examples_run(self) -> None:
-        cluster = Cluster()
-        self.addCleanup(cluster.close)
+        node = TestNode()
+        self.addCleanup(node.close)
 
         class Report(models.Model):
             name = models.TextField()
@@ -57,8 +57,8 @@ class Page(unittest.TestCase):
         blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.S)
         printed = io.StringIO()
         for block in blocks:
-            for port, url in zip((7101, 7102, 7103), cluster.urls):
-                block = block.replace(f"http://127.0.0.1:{port}", url)
+            for port in (7101, 7102, 7103):
+                block = block.replace(f"http://127.0.0.1:{port}", node.endpoint)
             with self.subTest(block), contextlib.redirect_stdout(printed):
                 exec(block, names)
                 if "clean_up" in block:

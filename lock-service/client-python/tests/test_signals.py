@@ -16,9 +16,9 @@ from types import FrameType
 from typing import Callable
 
 import palisade
-from cluster import PATIENCE, Cluster, eventually, get, seeded_random
+from cluster import PATIENCE, eventually, get, seeded_random
 from palisade import _background
-from palisade.testing import FakeCluster
+from palisade.testing import FakeCluster, TestNode
 
 HITS = 150
 
@@ -28,15 +28,15 @@ class SoftLimit(Exception):
 
 
 class Interrupted(unittest.TestCase):
-    cluster: Cluster
+    node: TestNode
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.cluster = Cluster()
-        cls.addClassCleanup(cls.cluster.close)
+        cls.node = TestNode()
+        cls.addClassCleanup(cls.node.close)
 
     def setUp(self) -> None:
-        self.client = palisade.Client(self.cluster.urls)
+        self.client = palisade.Client(self.node.endpoint)
         self.name = self.id().rpartition(".")[2]
         self.begin = 0.0
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, self.interrupt))
@@ -80,7 +80,7 @@ class Interrupted(unittest.TestCase):
         for call in (take, lead):
             with self.subTest(call.__name__):
                 self.hit(call)
-                url = f"{self.cluster.urls[0]}/v1/locks?prefix={self.name}"
+                url = f"{self.node.endpoint}/v1/locks?prefix={self.name}"
                 eventually("all are free", lambda url=url: not get(url)["locks"])  # type: ignore[misc]
 
     def test_no_waiter_stays_in_the_queue(self) -> None:
@@ -88,9 +88,9 @@ class Interrupted(unittest.TestCase):
             with self.client.lock(self.name, ttl=3600):
                 self.fail("it is taken")
 
-        with palisade.Client(self.cluster.urls).lock(self.name):
+        with palisade.Client(self.node.endpoint).lock(self.name):
             self.hit(wait)
-            url = f"{self.cluster.urls[0]}/v1/locks?name={self.name}"
+            url = f"{self.node.endpoint}/v1/locks?name={self.name}"
             eventually("the queue is empty", lambda: not get(url)["queue"])
 
     def test_other_threads_keep_their_locks(self) -> None:
@@ -109,11 +109,11 @@ class Interrupted(unittest.TestCase):
             raise TimeoutError("timed out")
 
         def interrupt_the_wait() -> None:
-            eventually("it waits", lambda: get(f"{self.cluster.urls[0]}/v1/locks?name={self.name}")["queue"])
+            eventually("it waits", lambda: get(f"{self.node.endpoint}/v1/locks?name={self.name}")["queue"])
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)
 
         signal.signal(signal.SIGALRM, time_out)
-        with palisade.Client(self.cluster.urls).lock(self.name, ttl=3600), self.assertRaises(TimeoutError):
+        with palisade.Client(self.node.endpoint).lock(self.name, ttl=3600), self.assertRaises(TimeoutError):
             threading.Thread(target=interrupt_the_wait).start()
             self.client.lock(self.name, ttl=3600, timeout=PATIENCE).acquire()
 
@@ -121,7 +121,7 @@ class Interrupted(unittest.TestCase):
     def test_an_exception_of_another_greenlet_is_not_taken_for_that_of_a_socket(self) -> None:
         program = Path(__file__).with_name("programs") / "killed_greenlet.py"
         with self.client.lock(self.name, ttl=3600):
-            command = [sys.executable, program, self.cluster.urls[0], self.name]
+            command = [sys.executable, program, self.node.endpoint, self.name]
             output = subprocess.check_output(command, text=True, timeout=5 * PATIENCE)
         self.assertEqual(output.split(), ["TimeoutError", "ConnectionResetError"])
 

@@ -35,7 +35,9 @@ after(() => {
  * `defaultResult`.
  */
 function check(table: string, place: string, read: (input: Buffer) => unknown, defaultResult?: unknown): void {
-  const rows = JSON.parse(readFileSync(new URL(`../../../../tests/support/inputs/${table}`, import.meta.url), "utf8")) as Row[];
+  const rows = JSON.parse(
+    readFileSync(new URL(`../../../../tests/support/inputs/${table}`, import.meta.url), "utf8"),
+  ) as Row[];
   for (const row of rows.filter(({ where }) => where?.includes(place) ?? true)) {
     const input = row.base64 === undefined ? Buffer.from(row.text ?? "") : Buffer.from(row.base64, "base64");
     const { error, secret } = row;

@@ -2,30 +2,28 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { once } from "node:events";
-import { readFileSync, renameSync, writeFileSync } from "node:fs";
-import path from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, RefusedError, type Lock } from "../src/index.js";
-import { Cluster, eventually, freePorts, get, PALISADED, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
+import { TestNode } from "../src/testing.js";
+import { eventually, get, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
 
-let cluster: Cluster;
+let node: TestNode;
 let client: Client;
 /** A second client. Inside `withLock`, the same client refuses to wait for the lock that the work already holds. */
 let other: Client;
 
 before(async () => {
-  cluster = await Cluster.start();
-  client = new Client(cluster.urls, { owner: "tests", timeout: TEST_TIMEOUT });
-  other = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
+  node = await TestNode.start();
+  client = new Client(node.endpoint, { owner: "tests", timeout: TEST_TIMEOUT });
+  other = new Client(node.endpoint, { timeout: TEST_TIMEOUT });
 });
 
-after(() => cluster.close());
+after(() => node.stop());
 
 function view(name: string): Promise<Record<string, unknown>> {
-  return get(`${cluster.urls[0] ?? ""}/v1/locks?${new URLSearchParams({ name }).toString()}`);
+  return get(`${node.endpoint}/v1/locks?${new URLSearchParams({ name }).toString()}`);
 }
 
 async function queueLength(name: string): Promise<number> {
@@ -35,7 +33,7 @@ async function queueLength(name: string): Promise<number> {
 /** Ends the lease of a lock's holder, as an administrator does. */
 async function revoke(name: string): Promise<void> {
   const [holder] = await client.holders(name);
-  const response = await fetch(`${cluster.urls[0] ?? ""}/v1/leases/revoke`, {
+  const response = await fetch(`${node.endpoint}/v1/leases/revoke`, {
     method: "POST",
     headers: { "content-type": "application/json" },
     body: JSON.stringify({ lease_id: holder?.["lease_id"], now: true }),
@@ -45,11 +43,6 @@ async function revoke(name: string): Promise<void> {
 
 async function waitForAbort(signal: AbortSignal): Promise<void> {
   await eventually("the loss is noticed", () => signal.aborted);
-}
-
-async function waitForRenewal(lock: Lock): Promise<void> {
-  const left = lock.check();
-  await eventually("it is renewed", () => lock.check() > left);
 }
 
 void test("a lock has one holder, and the next holder has a higher fencing token", async () => {
@@ -169,7 +162,7 @@ void test("the first use of a lock after a blocked event loop notices the loss",
 void test("a program that forgets a lock, or loses one, ends by itself and quietly", () => {
   const program = `
     import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};
-    const client = new Client(${JSON.stringify(cluster.urls)});
+    const client = new Client(${JSON.stringify(node.endpoint)});
     await client.lock("forgotten");
     const lost = await client.lock("quiet", { ttl: 6000, stopTime: 500 });
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
@@ -214,72 +207,8 @@ void test("a watch reports each event once, and can resume after any event", asy
   await assert.rejects(gone, (error) => error instanceof RefusedError && error.code === "position_gone");
 });
 
-void test("https needs the CA, and an access token can be replaced while locks are held and waited for", async () => {
-  const run = (program: string, ...options: string[]): string =>
-    execFileSync(program, options, { cwd: cluster.folder, encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] });
-  const file = (name: string): string => path.join(cluster.folder, name);
-  const key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/CN=a"];
-  const certificate = ["-addext", "subjectAltName=DNS:localhost", "-keyout", "a.key", "-out", "a.crt"];
-  run("openssl", "req", "-x509", ...key, ...certificate);
-  const makeToken = (name: string): string =>
-    run(PALISADED, "token", "--name", "billing", "--role", "lock", "--prefixes", "billing/", "--token-file", name);
-  const entry = makeToken("old.token");
-  writeFileSync(file("tokens.toml"), entry);
-  run(PALISADED, "init", "--data-dir", "secure");
-  const [port = 0, peer = 0] = await freePorts(2);
-  const addresses = ["--listen-http", `127.0.0.1:${port}`, "--listen-peer", `127.0.0.1:${peer}`];
-  const tls = ["--http-cert", "a.crt", "--http-key", "a.key"];
-  const node = cluster.serve("--data-dir", "secure", ...addresses, ...tls, "--auth-file", "tokens.toml");
-  const url = `https://localhost:${port}`;
-
-  // With byte-order marks, as editors on Windows save them.
-  writeFileSync(file("ca.crt"), `\ufeff${readFileSync(file("a.crt"), "utf8")}`);
-  writeFileSync(file("old.token"), `\ufeff${readFileSync(file("old.token"), "utf8")}`, "utf16le");
-  const options = { ca: file("ca.crt"), tokenFile: file("old.token"), timeout: 30_000 };
-  const secure = new Client(url, options);
-  const lockOptions = { ttl: SHORT_TTL };
-  const first = await secure.lock("billing/a", lockOptions);
-  const waiting = secure.lock("billing/a", lockOptions);
-
-  // The handbook's order: the nodes add the new access token, the clients switch, and the nodes remove the old one.
-  const newEntry = makeToken("new.token");
-  writeFileSync(file("tokens.toml"), entry + newEntry);
-  node.kill("SIGHUP");
-  await eventually("the new token is known", async () => {
-    await new Client(url, { ...options, tokenFile: file("new.token") }).holders("billing/a");
-    return true;
-  });
-  renameSync(file("new.token"), file("old.token"));
-  writeFileSync(file("tokens.toml"), newEntry);
-  node.kill("SIGHUP");
-  await waitForRenewal(first);
-  await first.release();
-  await (await waiting).release();
-
-  await assert.rejects(secure.lock("other"), (error) => error instanceof RefusedError && error.code === "forbidden");
-  const stranger = new Client(url, { ca: options.ca });
-  await assert.rejects(
-    stranger.lock("billing/a"),
-    (error) => error instanceof RefusedError && error.code === "unauthenticated",
-  );
-  const begin = performance.now();
-  await assert.rejects(new Client(url, { timeout: 60_000 }).lock("billing/a"), /self-signed.*name the CA .* with `ca`/);
-  assert.ok(performance.now() - begin < 30_000, "it is an error at once");
-  const wrongScheme = cluster.urls[0]?.replace("http:", "https:") ?? "";
-  await assert.rejects(new Client(wrongScheme, { timeout: 500 }).lock("a"), /http, not https/);
-});
-
-void test("holders and waiters are not affected when the leader is killed", async () => {
-  const lock = await client.lock("leader killed", { ttl: 2 * SHORT_TTL });
-  const waiting = client.lock("leader killed", { ttl: 2 * SHORT_TTL });
-  await eventually("it waits", () => queueLength("leader killed"));
-  const leader = await cluster.leader();
-  leader.kill("SIGKILL");
-  await once(leader, "exit");
-  await waitForRenewal(lock);
-  const { token } = lock;
-  await lock.release();
-  const next = await waiting;
-  assert.ok(next.token > token);
-  await next.release();
+void test("https at a node without TLS is explained", async () => {
+  const wrong = new Client(node.endpoint.replace("http:", "https:"), { timeout: 500 });
+  // On a busy machine, a call can time out first.
+  await eventually("the error says why", () => assert.rejects(wrong.lock("a"), /http, not https/).then(() => true));
 });

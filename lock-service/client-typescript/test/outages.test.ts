@@ -6,7 +6,8 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
-import { Cluster, eventually, TEST_TIMEOUT } from "./cluster.js";
+import { TestNode } from "../src/testing.js";
+import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 const take = (client: Client, times: number): Promise<void>[] =>
@@ -27,11 +28,11 @@ void test("a renewal does not queue behind other requests", async (t) => {
 });
 
 void test("a maximum hold ends the lock, and lead only reacts to its own loss", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
+  const node = await TestNode.start();
+  t.after(() => node.stop());
   const [client, other] = [
-    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
-    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
+    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
+    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
   ];
   const lock = await client.lock("long", { maximumHold: 1000, ttl: 2 * TEST_TIMEOUT });
   await eventually("the loss is reported", () => lock.signal.aborted);
@@ -49,9 +50,9 @@ void test("a maximum hold ends the lock, and lead only reacts to its own loss", 
 });
 
 void test("work that waits for its own lock or permits gets already_held", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
-  const client = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
+  const node = await TestNode.start();
+  t.after(() => node.stop());
+  const client = new Client(node.endpoint, { timeout: TEST_TIMEOUT });
   const isToldSo = (error: unknown): boolean => error instanceof LockHeldError && error.code === "already_held";
   for (const [name, options] of Object.entries({ exclusive: {}, permits: { permits: 2, limit: 3 } })) {
     const nested = client.withLock(name, options, () => client.lock(name, { ...options, timeout: 5000 }));
@@ -61,11 +62,11 @@ void test("work that waits for its own lock or permits gets already_held", async
 });
 
 void test("onLeader names other leaders, and tells when nobody leads", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
+  const node = await TestNode.start();
+  t.after(() => node.stop());
   const [client, other] = [
-    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
-    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
+    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
+    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
   ];
   const leaders: (Holder | undefined)[] = [];
   // Nobody gets the lock for a while after its release.
@@ -81,11 +82,11 @@ void test("onLeader names other leaders, and tells when nobody leads", async (t)
 });
 
 void test("a warning names a forgotten lock", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
+  const node = await TestNode.start();
+  t.after(() => node.stop());
   const program = `
     import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};
-    const client = new Client(${JSON.stringify(cluster.urls)});
+    const client = new Client(${JSON.stringify(node.endpoint)});
     process.on("warning", (warning) => { console.log(warning.message); process.exit(); });
     const forget = async () => { await client.lock("forgotten"); };
     await forget();

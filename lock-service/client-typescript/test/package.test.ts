@@ -3,18 +3,23 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { copyFileSync, mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import { rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import path from "node:path";
 import { test } from "node:test";
 
-import { Cluster, eventually } from "./cluster.js";
+import { TestNode } from "../src/testing.js";
+import { eventually } from "./cluster.js";
 import { installPacked } from "./pack.js";
 
 void test("three consumers of the installed package do the jobs of each customer once and in order", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
-  const program = path.join(cluster.folder, "program");
-  const queue = path.join(cluster.folder, "queue");
+  const node = await TestNode.start();
+  t.after(() => node.stop());
+  const root = mkdtempSync(path.join(tmpdir(), "palisade-typescript-"));
+  t.after(() => rm(root, { recursive: true }));
+  const program = path.join(root, "program");
+  const queue = path.join(root, "queue");
   for (const folder of [program, queue]) mkdirSync(folder);
   writeFileSync(path.join(program, "package.json"), '{ "type": "module" }');
   installPacked(".", program);
@@ -33,7 +38,7 @@ void test("three consumers of the installed package do the jobs of each customer
   for (const job of jobs) writeFileSync(path.join(queue, job), "{}");
   // One consumer can empty the queue while another still starts. So each says when it handles SIGTERM.
   const hook = 'data:text/javascript,process.on("newListener", (name) => name === "SIGTERM" && console.log("ready"))';
-  const options = ["--import", hook, path.join(program, "consumer.js"), cluster.urls.join(), queue];
+  const options = ["--import", hook, path.join(program, "consumer.js"), node.endpoint, queue];
   const consumers = [1, 2, 3].map(() => spawn(process.execPath, options, { stdio: ["ignore", "pipe", "inherit"] }));
   const signal = AbortSignal.timeout(60_000);
   await Promise.all(consumers.map((consumer) => once(consumer.stdout, "data", { signal })));

@@ -5,7 +5,7 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 
-import { Cluster } from "./cluster.js";
+import { TestNode } from "../src/testing.js";
 
 /** Definitions that the examples use, but that the page does not show. */
 const DEFINITIONS = `
@@ -57,12 +57,12 @@ void test("the examples of all other pages compile", () => {
 });
 
 void test("the examples of the handbook's page run", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
+  const node = await TestNode.start();
+  t.after(() => node.stop());
   const [first = "", ...rest] = examplesOf(PAGE);
   assert.ok(rest.length > 1);
   let program = [DEFINITIONS, first, ...rest.map((block) => `{\n${block}}\n`)].join("\n");
-  for (const [node, url] of cluster.urls.entries()) program = program.replace(`http://127.0.0.1:710${node + 1}`, url);
+  program = program.replace(/http:\/\/127\.0\.0\.1:7101,[^"]*/, node.endpoint);
 
   const cwd = compile("page", { page: program });
   const printed = execFileSync(process.execPath, ["out/page.js"], { cwd, encoding: "utf8" });

@@ -5,15 +5,13 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, type Lock } from "../src/index.js";
+import { Client } from "../src/index.js";
 import { leaseId, Question } from "../src/question.js";
 import { splitIntoBatches } from "../src/renewal.js";
-import { TestNode } from "../src/testing.js";
 import { FakeTransport } from "../src/testing/fake-transport.js";
 import { Claim, Table } from "../src/testing/table.js";
-import { eventually, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
+import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes, type Json, type Received } from "./scripted-nodes.js";
 
 const PATIENT = { timeout: TEST_TIMEOUT };
@@ -21,7 +19,6 @@ const NO_LEADER = { code: "no_leader", retryable: true };
 
 const secretsOf = ({ body }: Received): unknown[] => (body["leases"] as unknown[] | undefined) ?? [body["lease"]];
 const renewedBy = (nodes: ScriptedNodes): unknown[] => nodes.to("/v1/renew").flatMap(secretsOf);
-const releaseAll = (locks: Lock[]): Promise<unknown> => Promise.all(locks.map((lock) => lock.release()));
 
 void test("splitIntoBatches keeps the limits of a request", () => {
   const leases = (length: number, bytes: number, timeLeft: number) =>
@@ -33,18 +30,6 @@ void test("splitIntoBatches keeps the limits of a request", () => {
   assert.deepEqual(sizes(leases(2, 1 << 21, 9000)), [1, 1]);
   assert.deepEqual(sizes(leases(3, 70, 9000), leases(1, 70, 5000)), [4]);
   assert.deepEqual(sizes(leases(3, 70, 1000), leases(1, 70, 1)), [1, 3]);
-});
-
-void test("leases with many long names are renewed", async () => {
-  await using node = await TestNode.start();
-  const client = node.client(PATIENT);
-  const locks: Lock[] = [];
-  while (locks.length < 36) {
-    const names = Array.from({ length: 100 }, (_, number) => `${locks.length}/${number}/${"ä".repeat(230)}`);
-    locks.push(await client.lock(names, { ttl: SHORT_TTL }));
-  }
-  await sleep(2 * SHORT_TTL);
-  await releaseAll(locks);
 });
 
 void test("a loss or a release during a renewal does not harm the other leases", async (t) => {

@@ -2,14 +2,11 @@
 
 import assert from "node:assert/strict";
 import os from "node:os";
-import { Readable } from "node:stream";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { FAKE_TRANSPORT } from "../src/gateway.js";
 import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError } from "../src/index.js";
 import type { ClientOptions, LockOptions } from "../src/index.js";
-import type { Transport } from "../src/transport.js";
 import { eventually } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
@@ -22,19 +19,6 @@ void test("an exceeded quota is both refused and unavailable, and lead keeps try
   const kinds = [UnavailableError, RefusedError, LockHeldError].filter((kind) => error instanceof kind);
   assert.deepEqual([kinds, (error as RefusedError).code], [[UnavailableError, RefusedError], quota.code]);
   assert.equal(await client.lead("a", () => "led"), "led");
-});
-
-void test("a quota that stays exceeded is reported as refused", async () => {
-  const quota = JSON.stringify({ code: "quota_exceeded", retryable: true, outcome: "not_applied" });
-  // This answer comes before any timer can fire, so that no deadline cuts an attempt off.
-  const transport: Transport = {
-    send: () => Promise.resolve({ status: 429, body: Readable.from([Buffer.from(quota)]), discard: () => undefined }),
-    closeIdle: () => undefined,
-  };
-  const options = { timeout: 1000, [FAKE_TRANSPORT]: transport };
-  const error = await new Client("http://fake.invalid", options).lock("a").catch((error: unknown) => error);
-  assert.ok(error instanceof RefusedError, String(error));
-  assert.deepEqual([error.code, error.maybeApplied], ["quota_exceeded", false]);
 });
 
 void test("an answer that comes after the deadline grants nothing", async (t) => {

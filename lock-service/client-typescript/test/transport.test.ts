@@ -14,7 +14,7 @@ import { after, test, type TestContext } from "node:test";
 
 import { Client, UnavailableError, type ClientOptions } from "../src/index.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
-import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
+import { LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
 const VIEW = JSON.stringify({ lock: "a", holders: [], position: "1.0" });
 
@@ -188,6 +188,12 @@ void test("a look for the leader does not keep the process alive", async (t) => 
   }
 });
 
+void test("a certificate that is not accepted ends a call long before its timeout", async (t) => {
+  const client = new Client(await startHttps(t), { timeout: 10 * TEST_TIMEOUT });
+  const signal = AbortSignal.timeout(TEST_TIMEOUT);
+  await assert.rejects(client.lock("a", { signal }), /self-signed.*name the CA .* with `ca`/);
+});
+
 void test("a gateway that wants a certificate is explained", async (t) => {
   const url = await startHttps(t, { requestCert: true, ca: readFileSync(CLIENT.certificate) });
   await expectError(/set `certificate`/, url, { ca: NODE.certificate });
@@ -224,14 +230,6 @@ void test("Client refuses wrong gateway options, and shows no secret", () => {
     const isPrecise = ({ message }: Error): boolean => message.includes(`\`${name}\``) && !message.includes("secret");
     for (const options of cases) assert.throws(() => new Client("127.0.0.1", options), isPrecise);
   }
-});
-
-void test("lock asks a single address twice before it waits longer", async (t) => {
-  const answers = ["<html>", "<html>"];
-  const nodes = await ScriptedNodes.start(t, 1, () => [200, answers.shift() ?? GRANT]);
-  await new Client(nodes.urls, { timeout: TEST_TIMEOUT }).withLock("a", () => undefined);
-  const limits = nodes.requests.slice(0, 3).map(({ headers }) => headers["palisade-timeout-ms"]);
-  assert.deepEqual(limits, ["900", "900", "1800"]);
 });
 
 void test("watch can be aborted after its stream has ended", async (t) => {

@@ -8,7 +8,8 @@ import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client } from "../src/index.js";
-import { Cluster, TEST_TIMEOUT } from "./cluster.js";
+import { TestNode } from "../src/testing.js";
+import { TEST_TIMEOUT } from "./cluster.js";
 
 /** Returns a list that receives the warnings of this process until the test ends. */
 function collectWarnings(t: TestContext): Error[] {
@@ -20,21 +21,21 @@ function collectWarnings(t: TestContext): Error[] {
 }
 
 void test("many functions can listen to the signal of a lock without a warning", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
+  const node = await TestNode.start();
+  t.after(() => node.stop());
   const warnings = collectWarnings(t);
-  await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).withLock("signal", ({ signal }) =>
+  await new Client(node.endpoint, { timeout: TEST_TIMEOUT }).withLock("signal", ({ signal }) =>
     Promise.all(Array.from({ length: 20 }, () => sleep(10, undefined, { signal }))),
   );
   assert.deepEqual(warnings, []);
 });
 
 void test("hundreds of waits share a signal without a warning, and an aborted wait frees the lock at once", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
+  const node = await TestNode.start();
+  t.after(() => node.stop());
   const warnings = collectWarnings(t);
-  const client = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
-  const holder = await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).lock("shared signal");
+  const client = new Client(node.endpoint, { timeout: TEST_TIMEOUT });
+  const holder = await new Client(node.endpoint, { timeout: TEST_TIMEOUT }).lock("shared signal");
   const stopping = new AbortController();
   const waits = Array.from({ length: 100 }, () => client.lock("shared signal", { signal: stopping.signal }));
   const ends = Promise.allSettled(waits);

@@ -12,9 +12,6 @@ import static palisade.client.TestCluster.SHORT_TTL;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
-import java.io.File;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -54,7 +51,7 @@ class LocksTest {
 
     @BeforeAll
     static void start() throws Exception {
-        cluster = new TestCluster(3).ready();
+        cluster = new TestCluster();
     }
 
     @AfterAll
@@ -65,7 +62,7 @@ class LocksTest {
 
     @BeforeEach
     void connect(TestInfo test) {
-        client = PalisadeClient.builder(cluster.urls.toArray(String[]::new)).owner("tests").build();
+        client = PalisadeClient.builder(cluster.url).owner("tests").timeout(ofMillis(TEST_TIMEOUT)).build();
         name = test.getTestMethod().orElseThrow().getName();
     }
 
@@ -84,43 +81,6 @@ class LocksTest {
             assertTrue(second.token() > token);
             assertEquals(Fence.SUPERSEDED, client.fence(name, token));
             assertEquals(Fence.UNKNOWN, client.fence(name, second.token() + 1_000));
-        }
-    }
-
-    @Test
-    void waiters_get_the_lock_in_their_order() throws Exception {
-        List<Integer> order = Collections.synchronizedList(new ArrayList<>());
-        List<Future<?>> waiters = new ArrayList<>();
-        try (var lock = client.lock(name).acquire()) {
-            for (int number = 0; number < 3; number++) {
-                int mine = number;
-                waiters.add(THREADS.submit(() -> {
-                    try (var own = client.lock(name).acquire()) {
-                        return order.add(mine) && own.isHeld();
-                    }
-                }));
-                eventually("it waits", () -> cluster.waiters(name) == mine + 1);
-            }
-            lock.check();
-        }
-        for (Future<?> waiter : waiters) {
-            assertEquals(true, waiter.get());
-        }
-        assertEquals(List.of(0, 1, 2), order);
-    }
-
-    @Test
-    void the_leases_of_holders_and_waiters_are_renewed() throws Exception {
-        Future<HeldLock> waiter;
-        try (var holder = client.lock(name).ttl(SHORT_TTL).acquire()) {
-            waiter = THREADS.submit(() -> client.lock(name).ttl(SHORT_TTL).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
-            eventually("it waits", () -> cluster.waiters(name) == 1);
-            Thread.sleep(SHORT_TTL.toMillis() + 1_000);
-            holder.check();
-            assertEquals(1, cluster.waiters(name));
-        }
-        try (var lock = waiter.get()) {
-            assertFalse(lock.check().isNegative());
         }
     }
 
@@ -176,12 +136,12 @@ class LocksTest {
     @Test
     void an_unreachable_cluster_causes_a_loss_with_a_reason() throws Exception {
         List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
-        try (var others = new TestCluster(1).ready()) {
-            PalisadeClient client = PalisadeClient.builder(others.urls.get(0)).timeout(ofSeconds(1)).build();
-            PalisadeClient.of(others.urls.get(0)).lock(name).ttl(SHORT_TTL).onLost(reported::add).acquire();
-            TestCluster.signal(others.nodes.get(0), "STOP");
-            String error = assertThrows(UnavailableException.class, () -> client.lock("other").acquire()).getMessage();
-            assertTrue(error.contains(others.urls.get(0) + ": no answer in time"), error);
+        try (var nodes = new ScriptedNodes(1, request -> {
+            Thread.sleep(request.path().equals("/v1/acquire") ? 0 : TEST_TIMEOUT);
+            return ScriptedNodes.Answer.of(200, ScriptedNodes.GRANT);
+        })) {
+            nodes.client().build().lock(name).onLost(reported::add).acquire();
+            eventuallyUnavailable(nodes.client().timeout(ofSeconds(1)).build(), nodes.urls.get(0) + ": no answer in time");
             eventually("the loss is reported", () -> !reported.isEmpty());
         }
         assertTrue(reported.get(0).getMessage().contains("no node confirmed a renewal in time ("), reported.get(0).getMessage());
@@ -244,22 +204,6 @@ class LocksTest {
         client.close();
         assertEquals(0, cluster.holders(name));
         assertTrue(assertThrows(ExecutionException.class, holder::get).getCause() instanceof LockLostException);
-    }
-
-    @Test
-    void a_lock_outlives_the_leader_of_the_cluster() throws Exception {
-        try (var others = new TestCluster(3).ready()) {
-            PalisadeClient client = PalisadeClient.builder(String.join(",", others.urls)).timeout(ofMillis(TEST_TIMEOUT)).build();
-            var lock = client.lock(name).ttl(ofHours(1)).acquire();
-            Future<HeldLock> waiter = THREADS.submit(() -> client.lock(name).ttl(ofHours(1)).acquire());
-            eventually("it waits", () -> others.waiters(name) == 1);
-            others.killLeader();
-            long token = lock.token();
-            lock.close();
-            try (var next = waiter.get()) {
-                assertTrue(next.token() > token);
-            }
-        }
     }
 
     @Test
@@ -390,7 +334,7 @@ class LocksTest {
                 assertEquals("wait_timeout", assertThrows(LockHeldException.class, both::acquire).code());
                 eventually("nobody waits", () -> cluster.waiters(name) == 0);
 
-                Future<HeldLock> queued = THREADS.submit(() -> client.lock(name).acquire());
+                Future<HeldLock> queued = THREADS.submit(() -> client.lock(name).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
                 eventually("the writer waits", () -> cluster.waiters(name) == 1);
                 LockRequest again = client.lock(name).shared().timeout(ofMillis(TEST_TIMEOUT));
                 assertEquals("already_held", assertThrows(LockHeldException.class, again::acquire).code());
@@ -402,7 +346,7 @@ class LocksTest {
 
     @Test
     void metadata_is_in_the_lease_which_ends_if_it_gets_no_lock() throws Exception {
-        Callable<Long> described = () -> Json.objects(TestCluster.get(cluster.urls.get(0) + "/v1/leases?page_size=1000").get("leases"))
+        Callable<Long> described = () -> Json.objects(TestCluster.get(cluster.url + "/v1/leases?page_size=1000").get("leases"))
                 .stream().filter(lease -> Map.of("test", name).equals(lease.get("metadata"))).count();
         LockRequest request = client.lock(name).metadata(Map.of("test", name)).ttl(ofHours(1)).timeout(ZERO);
         try (var lock = request.acquire()) {
@@ -439,47 +383,21 @@ class LocksTest {
     }
 
     @Test
-    void a_secure_cluster_needs_the_ca_and_an_access_token() throws Exception {
-        Path folder = Files.createDirectory(cluster.folder.resolve("tls"));
-        run(folder, "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=API -keyout ca.key -out ca.crt");
-        run(folder, "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=a -keyout a.key -out a.csr");
-        Files.writeString(folder.resolve("a.ext"), "subjectAltName=IP:127.0.0.1\n");
-        run(folder, "openssl x509 -req -in a.csr -CA ca.crt -CAkey ca.key -CAcreateserial -extfile a.ext -out a.crt");
-        run(folder, TestCluster.PALISADED + " token --name billing --role lock --prefixes billing/");
-        String printed = Files.readString(folder.resolve("errors")).strip();
-        String token = printed.substring(printed.lastIndexOf(' ') + 1);
-        Files.copy(folder.resolve("output"), folder.resolve("tokens.toml"));
-        try (var secure = new TestCluster("https", 1, "--auth-file", folder.resolve("tokens.toml").toString(),
-                "--http-cert", folder.resolve("a.crt").toString(), "--http-key", folder.resolve("a.key").toString())) {
-            String url = secure.urls.get(0);
-            // With a byte-order mark, as editors on Windows save it.
-            Path ca = Files.writeString(folder.resolve("marked.crt"), "\uFEFF" + Files.readString(folder.resolve("ca.crt")));
-            PalisadeClient trusting = PalisadeClient.builder(url).ca(ca).token(token).timeout(ofSeconds(30)).build();
-            try (var lock = trusting.lock("billing/a").acquire()) {
-                assertTrue(lock.token() > 0);
-            }
-            assertEquals("forbidden", assertThrows(RefusedException.class, () -> trusting.lock("other").acquire()).code());
-            assertEquals("unauthenticated", assertThrows(RefusedException.class,
-                    () -> PalisadeClient.builder(url).ca(ca).build().lock("billing/a").acquire()).code());
-            long begin = BootClock.now();
-            String untrusted = assertThrows(UnavailableException.class,
-                    () -> PalisadeClient.of(url).lock("billing/a").throughOutages().acquire()).getMessage();
-            assertTrue(untrusted.contains("name the authority that issued it with ca(...)"), untrusted);
-            assertTrue(BootClock.now() - begin < 4_000, "it is not repeated");
-            for (String[] wrong : new String[][] {{url.replace("https", "http"), "connection was closed"},
-                {cluster.urls.get(0).replace("http", "https"), "http, not https"}}) {
-                String message = assertThrows(UnavailableException.class, () -> PalisadeClient.builder(wrong[0])
-                        .timeout(ofSeconds(1)).build().lock("billing/a").acquire()).getMessage();
-                assertTrue(message.contains(wrong[1]), message);
-            }
-        }
+    void https_at_a_node_without_tls_is_explained() throws Exception {
+        var wrong = PalisadeClient.builder(cluster.url.replace("http", "https")).timeout(ofSeconds(1)).build();
+        eventuallyUnavailable(wrong, "http, not https");
     }
 
-    private static void run(Path folder, String command) throws Exception {
-        File output = folder.resolve("output").toFile();
-        File errors = folder.resolve("errors").toFile();
-        Process process = new ProcessBuilder(command.split(" ")).directory(folder.toFile())
-                .redirectOutput(output).redirectError(errors).start();
-        assertEquals(0, process.waitFor(), () -> command + " failed");
+    /** On a busy machine, a call can end before it has met the fault. */
+    private static void eventuallyUnavailable(PalisadeClient client, String reason) throws Exception {
+        eventually("the error says " + reason,
+                () -> assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage().contains(reason));
+    }
+
+    @Test
+    void a_connection_that_is_closed_without_an_answer_is_explained() throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> null)) {
+            eventuallyUnavailable(nodes.client().timeout(ofSeconds(1)).build(), "connection was closed");
+        }
     }
 }

@@ -73,12 +73,10 @@ class PageTest {
     void the_examples_run(@TempDir Path folder) throws Exception {
         List<String> statements = examples.stream()
                 .filter(block -> !block.contains("springframework") && !block.contains("Path.of(")).toList();
-        try (var cluster = new TestCluster(3).ready()) {
+        try (var node = TestNode.start()) {
             // The other examples continue the first one's `main`.
             String code = String.join("\n", statements).replaceFirst("(?s)class First \\{.*?\\{\n(.*?)\n    }\n}", "$1");
-            for (int node = 0; node < 3; node++) {
-                code = code.replace("http://127.0.0.1:710" + (node + 1), cluster.urls.get(node));
-            }
+            code = code.replaceAll("http://127.0.0.1:7101[^\"]*", node.endpoint());
             String imports = code.lines().filter(line -> line.startsWith("import ")).collect(Collectors.joining("\n"));
             String source = PROGRAM_TEMPLATE.formatted(imports, code.replaceAll("(?m)^import .*$", ""));
             String printed = run(folder, "Page", source);
@@ -96,8 +94,8 @@ class PageTest {
         String service = example.replaceAll("@Configuration\n|@Enable.*\n", "").replace("0 0 3 * * *", "* * * * * *")
                 .replace("the report\");", "the report\"); Application.REPORTED.countDown();")
                 .replace("class Reports", "class Reports implements Job") + SERVICE;
-        try (var cluster = new TestCluster(1).ready()) {
-            assertEquals("this instance makes the report\n", run(folder, "Application", service, cluster.urls.get(0)));
+        try (var node = TestNode.start()) {
+            assertEquals("this instance makes the report\n", run(folder, "Application", service, node.endpoint()));
         }
     }
 

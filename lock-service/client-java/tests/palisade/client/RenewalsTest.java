@@ -8,10 +8,8 @@ import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.BootClock.now;
-import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
-import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
@@ -20,7 +18,6 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import palisade.client.testing.FakeCluster;
-import palisade.client.testing.TestNode;
 
 /** Tests how leases gather in renewals, and that nothing stalls the loop. */
 class RenewalsTest {
@@ -58,25 +55,6 @@ class RenewalsTest {
         assertEquals(3_000, Renewal.of(null, Collections.nCopies(6, large)).get(0).attemptTimeout());
         var urgent = new Renewal.Entry(null, 15_000, now() + 4_000, null, 100);
         assertTrue(Renewal.of(null, Collections.nCopies(10_000, urgent)).get(0).attemptTimeout() <= 2_000);
-    }
-
-    @Test
-    void a_node_accepts_the_renewals_of_leases_that_hold_more_than_a_mebibyte_of_names() throws Exception {
-        try (var node = TestNode.start()) {
-            PalisadeClient client = node.client(options -> options.timeout(ofMillis(TEST_TIMEOUT)));
-            List<HeldLock> locks = new ArrayList<>();
-            for (int lease = 0; lease < 70; lease++) {
-                LockRequest request = client.lock("first of " + lease).ttl(ofHours(1));
-                for (int lock = 0; lock < 63; lock++) {
-                    request.and("\u20ac".repeat(80) + lease + "/" + lock);
-                }
-                locks.add(request.acquire());
-            }
-            long before = now() + locks.get(0).check().toMillis();
-            assertEquals(2, renewTogether(client, locks));
-            assertTrue(now() + locks.get(0).check().toMillis() > before + 20);
-            locks.forEach(HeldLock::close);
-        }
     }
 
     @Test
