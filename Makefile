@@ -90,7 +90,7 @@ fix: set-up
 .PHONY: programs
 programs:
 	@scripts/set-up test
-	cargo build --workspace --locked --bins --test '*' $(addprefix --example=,counter kv kv-2 fenced_file tour judge_client)
+	cargo build --workspace --locked --bins --test '*' $(addprefix --example=,benchmark counter kv kv-2 fenced_file tour judge_client)
 
 # Tests of whole clusters mostly wait, so there are twice as many threads as CPUs.
 threads = RUST_TEST_THREADS=$$((2 * $$(nproc)))
