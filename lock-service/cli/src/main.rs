@@ -1,46 +1,25 @@
 //! `palisade`, the command line of the lock service: runs commands under locks, elects leaders for apps, and
 //! shows and operates the cluster. It talks to the cluster only through lock-client.
 
-mod acquisition;
-mod admin;
+mod access;
 mod arguments;
-mod backup;
 mod bench;
-mod bulk_release;
-mod comparison;
-mod connection;
-mod details;
+mod cluster;
+mod confirmation;
 mod duration;
 mod exit;
-mod forget;
-mod health;
+mod force_release;
 mod help;
-mod history;
 mod hold;
 mod inspect;
-mod leader_file;
+mod jobs;
 mod lock;
-mod login;
 mod manual;
-mod may_stop;
-mod member_names;
-mod members;
 mod output;
-mod period;
 mod private_file;
-mod process_table;
-mod schedule;
-mod settings;
-mod shell_hook;
+mod process;
 mod sidecar;
-mod signals;
-mod status;
 mod text;
-mod token;
-mod watch;
-mod watchdog;
-mod work;
-mod wrong_clocks;
 
 use std::process::ExitCode;
 
@@ -51,10 +30,16 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 use user_input::unquote;
 
+use crate::access::connection::Connection;
+use crate::access::{login, quota, token};
 use crate::arguments::{Arguments, Command};
-use crate::connection::Connection;
+use crate::cluster::{backup, members, restore_hold, settings, status};
 use crate::exit::{Failure, Outcome};
+use crate::hold::pipeline;
+use crate::inspect::{locks, watch};
+use crate::jobs::{forget, history};
 use crate::output::Output;
+use crate::process::{signals, watchdog};
 
 fn main() -> ExitCode {
     // Palisade starts these processes itself.
@@ -84,8 +69,10 @@ fn main() -> ExitCode {
 fn run(arguments: Arguments) -> Outcome {
     let output = Output::new(arguments.json);
     match &arguments.command {
-        Command::Completions { shell } => return manual::print_completions(*shell, output),
-        Command::Man(arguments) => return manual::run(arguments, output),
+        Command::Completions { shell } => {
+            return manual::print_completions(Arguments::command(), *shell, output);
+        }
+        Command::Man(arguments) => return manual::run(Arguments::command(), arguments, output),
         Command::Logout { name } => return login::logout(name.as_deref()),
         Command::Bench(_) if !has_given_endpoints() && arguments.connection.cluster.is_none() => {
             let message = "name the cluster to put load on, with --endpoints or PALISADE_ENDPOINTS";
@@ -115,16 +102,18 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     match arguments.command {
         Command::Lock(arguments) => Box::pin(lock::run(client, *arguments)).await,
         Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
-        Command::Acquire(arguments) => hold::acquire(&client, &arguments, output).await,
-        Command::Renew(hold) => hold::renew(&client, &hold, output).await,
-        Command::Release { hold, result } => hold::release(&client, &hold, result, output).await,
+        Command::Acquire(arguments) => pipeline::acquire(&client, &arguments, output).await,
+        Command::Renew(hold) => pipeline::renew(&client, &hold, output).await,
+        Command::Release { hold, result } => {
+            pipeline::release(&client, &hold, result, output).await
+        }
         Command::History(arguments) => history::show(&client, arguments, output).await,
         Command::Forget(arguments) => forget::run(&client, arguments, output).await,
         Command::Retire { name } => forget::retire(&client, name, output).await,
         Command::Status { details } => status::run(&client, &connection, details, output).await,
-        Command::Locks { prefix } => inspect::show_locks(&client, &prefix, output).await,
-        Command::LockInfo { name } => inspect::show_lock(&client, &name, output).await,
-        Command::Leases => inspect::show_leases(&client, output).await,
+        Command::Locks { prefix } => locks::show_locks(&client, &prefix, output).await,
+        Command::LockInfo { name } => locks::show_lock(&client, &name, output).await,
+        Command::Leases => locks::show_leases(&client, output).await,
         Command::Watch {
             name,
             prefix,
@@ -133,19 +122,19 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
             signals::end_at_signal(Box::pin(watch::run(&client, name, prefix, after, output))).await
         }
         Command::FenceCheck { name, token } => {
-            inspect::check_fencing_token(&client, &name, token, output).await
+            locks::check_fencing_token(&client, &name, token, output).await
         }
         Command::Members { command } => members::run(&client, &connection, command, output).await,
         Command::Bench(arguments) => bench::run(&connection, &arguments, output).await,
         Command::Backup { file } => backup::run(&client, &file, output).await,
         Command::ForceRelease(arguments) => match arguments.name.clone() {
-            Some(name) => admin::force_release(&client, name, arguments, output).await,
-            None => bulk_release::run(&client, &arguments, output).await,
+            Some(name) => force_release::one::run(&client, name, arguments, output).await,
+            None => force_release::many::run(&client, &arguments, output).await,
         },
         Command::Settings { changes } => settings::run(&client, &changes, output).await,
-        Command::Quota(arguments) => admin::show_quota(&client, arguments, output).await,
+        Command::Quota(arguments) => quota::run(&client, arguments, output).await,
         Command::Token { command } => token::run(&client, command, output).await,
-        Command::EndRestoreHold { yes } => admin::end_restore_hold(&client, yes, output).await,
+        Command::EndRestoreHold { yes } => restore_hold::end(&client, yes, output).await,
         Command::Completions { .. }
         | Command::Man(_)
         | Command::Login(_)

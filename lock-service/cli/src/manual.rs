@@ -3,25 +3,43 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use clap::CommandFactory;
+use clap::Args;
 use clap_mangen::Man;
 use serde_json::json;
 
-use crate::arguments::{Arguments, ManArguments};
 use crate::exit::{self, Failure, Outcome};
 use crate::output::Output;
 
-pub(crate) fn print_completions(shell: clap_complete::Shell, output: Output) -> Outcome {
+/// Print a manual page, or write all of them
+#[derive(Debug, Args)]
+#[command(after_help = "\
+After `palisade man --out ~/.local/share/man/man1`, `man palisade-lock` shows the page.")]
+pub(crate) struct ManArguments {
+    /// Command whose page to print, such as `members promote` [default: the page of palisade itself]
+    #[arg(value_name = "COMMAND", conflicts_with = "out")]
+    pub(crate) command: Vec<String>,
+
+    /// Write the pages of all commands into this folder
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<PathBuf>,
+}
+
+pub(crate) fn print_completions(
+    mut root: clap::Command,
+    shell: clap_complete::Shell,
+    output: Output,
+) -> Outcome {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Arguments::command(), "palisade", &mut script);
+    clap_complete::generate(shell, &mut root, "palisade", &mut script);
     output.print(&String::from_utf8_lossy(&script))
 }
 
-pub(crate) fn run(arguments: &ManArguments, output: Output) -> Outcome {
+pub(crate) fn run(root: clap::Command, arguments: &ManArguments, output: Output) -> Outcome {
+    let root = with_full_names(root);
     let Some(folder) = &arguments.out else {
-        return print(&arguments.command, output);
+        return print(&root, &arguments.command, output);
     };
-    let pages = write_all(folder).map_err(|error| {
+    let pages = write_all(&root, folder).map_err(|error| {
         let folder = folder.display();
         Failure::usage(format_args!("cannot write into {folder}: {error}"))
     })?;
@@ -30,8 +48,8 @@ pub(crate) fn run(arguments: &ManArguments, output: Output) -> Outcome {
     })
 }
 
-fn print(names: &[String], output: Output) -> Outcome {
-    let mut command = &root();
+fn print(root: &clap::Command, names: &[String], output: Output) -> Outcome {
+    let mut command = root;
     for name in names {
         let Some(found) = visible(command).find(|command| command.get_name() == name) else {
             let names: Vec<_> = visible(command).map(clap::Command::get_name).collect();
@@ -49,10 +67,10 @@ fn print(names: &[String], output: Output) -> Outcome {
 }
 
 /// Writes a page for each command and one for `palisade` itself.
-fn write_all(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn write_all(root: &clap::Command, folder: &Path) -> io::Result<Vec<PathBuf>> {
     std::fs::create_dir_all(folder)?;
     let mut pages = Vec::new();
-    write(&root(), folder, &mut pages)?;
+    write(root, folder, &mut pages)?;
     pages.sort();
     Ok(pages)
 }
@@ -77,8 +95,8 @@ fn visible(command: &clap::Command) -> impl Iterator<Item = &clap::Command> {
 }
 
 /// Returns the tree of commands, in which each command has its full name. Leaves out `help`, which has no page.
-fn root() -> clap::Command {
-    let mut root = Arguments::command().disable_help_subcommand(true);
+fn with_full_names(root: clap::Command) -> clap::Command {
+    let mut root = root.disable_help_subcommand(true);
     root.build();
     root
 }

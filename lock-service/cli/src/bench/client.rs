@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::arguments::BenchMode;
-use crate::connection::Connection;
+use super::arguments::BenchMode;
+use crate::access::connection::Connection;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request may take, not counting the time that it waits for a lock.

@@ -1,5 +1,6 @@
 //! `palisade bench`: puts load on a cluster, and shows the throughput and latencies that the clients measure.
 
+pub(crate) mod arguments;
 mod client;
 mod watch;
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use client::{LockClient, Node, Task};
 use lock_client::{Client, LockName};
 use lock_load::plot::{Chart, Panel, Point, Series, number};
 use lock_load::{Client as _, Latencies, Measured, Plan, Progress, Quantiles};
@@ -17,12 +19,11 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::arguments::{BenchArguments, BenchMode};
-use crate::connection::Connection;
+use self::arguments::{BenchArguments, BenchMode};
+use crate::access::connection::Connection;
 use crate::exit::{self, Failure, Outcome};
 use crate::output::Output;
-use crate::signals::{self, Signals};
-use client::{LockClient, Node, Task};
+use crate::process::signals::{self, Signals};
 
 /// Leases live for this much longer than the measurement needs.
 const TTL_RESERVE: Duration = Duration::from_secs(60);

@@ -9,11 +9,11 @@ use jiff::tz::TimeZone;
 use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, Problem};
 use lock_client::{Client, Error, JobResult, LockGuard, LockRequest, RunName, RunState};
 
-use crate::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
-use crate::arguments::LockArguments;
+use super::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
-use crate::period::Period;
-use crate::schedule::{ScheduledRun, local_zone, machine_zone};
+use crate::hold::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
+use crate::jobs::period::Period;
+use crate::jobs::schedule::{ScheduledRun, local_zone, machine_zone};
 use crate::text::{date, unix_time};
 
 /// The longest wait that a cluster allows by default.

@@ -3,7 +3,7 @@
 use itertools::Itertools;
 use nix::unistd::{Pid, getpid};
 
-use crate::process_table::{name, pipe};
+use crate::process::process_table::{name, pipe};
 
 const MAX_NAMES: usize = 5;
 

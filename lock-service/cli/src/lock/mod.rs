@@ -9,6 +9,7 @@
 //! lost. `watchdog` does so if this process cannot. `relay` passes signals on. `witness` detects those
 //! that the whole group got. `job` names the run, and records the result.
 
+pub(crate) mod arguments;
 mod interpreter;
 mod job;
 mod leftovers;
@@ -24,12 +25,12 @@ use std::time::Duration;
 use anyhow::bail;
 use lock_client::{Client, fits, smallest_ttl};
 
-use crate::acquisition::{self, NotAcquired};
-use crate::arguments::LockArguments;
+use self::arguments::LockArguments;
 use crate::duration;
 use crate::exit::{Failure, Outcome};
-use crate::signals::Signals;
-use crate::work::KILL_ALLOWANCE;
+use crate::hold::acquisition::{self, NotAcquired};
+use crate::process::signals::Signals;
+use crate::process::work::KILL_ALLOWANCE;
 
 /// The signals to catch: SIGCHLD, and the signals that are passed on to the command. Every other signal cannot be
 /// caught, concerns only this process (SIGPIPE, SIGSEGV...), belongs to job control, or is a real-time signal, which

@@ -17,8 +17,8 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getpgrp};
 
 use super::witness::Witness;
-use crate::signals::{END, Sender};
-use crate::work::Work;
+use crate::process::signals::{END, Sender};
+use crate::process::work::Work;
 
 /// How long to wait for proof that a signal has reached others too.
 const WITNESS_WAIT: Duration = Duration::from_millis(250);

@@ -16,18 +16,18 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
 use tokio::process::Child;
 
+use super::arguments::LockArguments;
 use super::relay::Relay;
 use super::terminal::{self, Terminal};
 use super::watchdog::{Ended, Plan, ROLE, Report};
 use super::{interpreter, job, leftovers, value_file};
-use crate::acquisition::CANCEL_TIMEOUT;
-use crate::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
-use crate::process_table;
-use crate::shell_hook::start_hook;
-use crate::signals::{self, END, Sender, Signals};
-use crate::watchdog::{self, Watchdog};
-use crate::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
+use crate::hold::acquisition::CANCEL_TIMEOUT;
+use crate::process::process_table;
+use crate::process::shell_hook::start_hook;
+use crate::process::signals::{self, END, Sender, Signals};
+use crate::process::watchdog::{self, Watchdog};
+use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
 
 /// After the command has ended, its descendants have at least this long to end by themselves.
 const SHORTEST_LINGER: Duration = Duration::from_millis(100);

@@ -19,8 +19,8 @@ use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 
 use super::SIGNALS;
-use crate::watchdog::{Event, Link};
-use crate::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
+use crate::process::watchdog::{Event, Link};
+use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
 
 pub(crate) const ROLE: &str = "__watchdog";
 

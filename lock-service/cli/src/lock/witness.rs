@@ -9,7 +9,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 
-use crate::{signals, watchdog};
+use crate::process::{signals, watchdog};
 
 pub(crate) const ROLE: &str = "__witness";
 

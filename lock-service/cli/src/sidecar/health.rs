@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use url::{Position, Url};
 
-use crate::arguments::SidecarArguments;
+use super::arguments::SidecarArguments;
 use crate::duration;
 use crate::exit::say;
 

@@ -6,12 +6,12 @@ use std::io;
 use lock_client::BootTime;
 use nix::unistd::getpid;
 
+use super::arguments::SidecarArguments;
+use super::leader_file::end_leadership;
 use super::watchdog::{ON_LOST, Plan, ROLE, Step, set_new_session};
-use crate::arguments::SidecarArguments;
-use crate::leader_file::end_leadership;
-use crate::shell_hook::run_hook;
-use crate::watchdog::{self, Watchdog};
-use crate::work::{self, CHECK_INTERVAL, KILL_TIMEOUT};
+use crate::process::shell_hook::run_hook;
+use crate::process::watchdog::{self, Watchdog};
+use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT};
 
 pub(super) struct Hooks {
     /// `None` if there is nothing for a watchdog to do.

@@ -15,7 +15,7 @@ use lock_client::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::arguments::SidecarArguments;
+use super::arguments::SidecarArguments;
 use crate::exit::say;
 
 /// How long a request of the app may wait for the cluster.

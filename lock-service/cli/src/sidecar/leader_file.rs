@@ -1,46 +1,77 @@
-//! Writes the leader to a file, for apps that cannot use HTTP.
-//!
-//! If the sidecar is paused, the file can name another candidate that no longer leads. But the file never names this
-//! candidate after its leadership has ended, because then the watchdog removes the file.
+//! The file in which a sidecar names the leader. The sidecar's watchdog removes the file when the leadership ends.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::Path;
+use std::{fs, io};
 
-use tokio::sync::watch;
+use serde::Deserialize;
 
-use super::http::leader_json;
-use super::leader::Status;
 use crate::exit::say;
-use crate::leader_file::{remove_if_exists, replace};
 
-/// How often to try again after a failure, for example until the disk has space.
-const RETRY: Duration = Duration::from_secs(1);
+/// Writes a new file and renames it to `path`, so that nobody reads a partial file. The file need not survive a crash,
+/// so it is not synced. After a failure, removes the old file, because it may name the wrong leader. Removing works
+/// even on a full disk.
+pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let partial = path.with_added_extension("new");
+    let written =
+        fs::write(&partial, format!("{text}\n")).and_then(|()| fs::rename(&partial, path));
+    written.or_else(|error| {
+        remove_if_exists(&partial)?;
+        remove_if_exists(path)?;
+        Err(error)
+    })
+}
 
-/// Writes the file when the leader changes, and removes it while the leader is unknown.
-pub(super) async fn keep_current(path: PathBuf, mut published: watch::Receiver<Status>) {
-    let mut reported = None;
-    loop {
-        let status = published.borrow_and_update().clone();
-        let done = match &status {
-            Status::Leader(leader) => replace(&path, &leader_json(leader).to_string()),
-            Status::Nobody | Status::SameId | Status::Unknown => remove_if_exists(&path),
-        };
-        let failure = done.err().map(|error| error.to_string());
-        if failure.is_some() && failure != reported {
-            let why = failure.as_deref().unwrap_or_default();
-            say(format_args!("cannot write {}: {why}", path.display()));
-        }
-        reported = failure;
-        let changed = published.changed();
-        let ended = match reported {
-            None => changed.await.is_err(),
-            // After a failure, try again soon, even if the leader does not change.
-            Some(_) => tokio::time::timeout(RETRY, changed)
-                .await
-                .is_ok_and(|changed| changed.is_err()),
-        };
-        if ended {
-            return;
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[derive(Deserialize)]
+struct Content {
+    is_self: bool,
+}
+
+/// Removes the file if it says that this candidate leads. The watchdog calls this when the leadership ends.
+pub(crate) fn end_leadership(path: &Path) {
+    let content = user_input::read_file(path).unwrap_or_default();
+    let content = serde_json::from_slice::<Content>(&content);
+    if content.is_ok_and(|content| content.is_self)
+        && let Err(error) = remove_if_exists(path)
+    {
+        say(format_args!("cannot remove {}: {error}", path.display()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replace_removes_a_file_that_it_cannot_replace() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("leader");
+        replace(&path, "old").unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "old\n");
+        // Every write to /dev/full fails, as on a full disk.
+        std::os::unix::fs::symlink("/dev/full", folder.path().join("leader.new")).unwrap();
+        assert!(replace(&path, "new").is_err());
+        assert!(!path.exists(), "the old leader is still named");
+        replace(&path, "new").unwrap();
+    }
+
+    #[test]
+    fn end_leadership_keeps_the_file_of_another_candidate() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("leader");
+        for (text, stays) in [
+            (r#"{"is_self":true}"#, false),
+            (r#"{"is_self":false}"#, true),
+        ] {
+            replace(&path, text).unwrap();
+            end_leadership(&path);
+            assert_eq!(path.exists(), stays, "{text}");
         }
     }
 }

@@ -3,11 +3,13 @@
 //! This module campaigns and resigns. `leader` tracks who leads. `http`, `leader_file` and `on_leader` report the
 //! leader. `health` watches the app, and `hooks` and `watchdog` tell the app to begin and to stop leading.
 
+pub(crate) mod arguments;
 mod health;
 mod hooks;
 mod http;
 mod leader;
 mod leader_file;
+mod leader_file_writer;
 mod on_leader;
 pub(crate) mod watchdog;
 
@@ -16,6 +18,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::{Health, HealthState};
+use hooks::Hooks;
+use leader::LeaderTracker;
 use lock_client::{
     BootTime, Candidate, Client, Error, HoldState, HoldWatch, Leadership, fits, smallest_ttl,
 };
@@ -23,13 +28,11 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::arguments::SidecarArguments;
+use self::arguments::SidecarArguments;
 use crate::exit::{Failure, Outcome, outside_limits, say};
-use crate::signals::{self, Signals};
-use crate::{duration, exit, process_table, work};
-use health::{Health, HealthState};
-use hooks::Hooks;
-use leader::LeaderTracker;
+use crate::process::signals::{self, Signals};
+use crate::process::{process_table, work};
+use crate::{duration, exit};
 
 /// How long resigning may take. After that, the leadership ends with its TTL.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -91,7 +94,7 @@ impl Sidecar {
         tasks.spawn(Arc::clone(&leader).observe());
         tasks.spawn(Arc::clone(&leader).publish());
         if let Some(path) = arguments.leader_file.clone() {
-            tasks.spawn(leader_file::keep_current(path, leader.published()));
+            tasks.spawn(leader_file_writer::keep_current(path, leader.published()));
         }
         if let Some(command) = arguments.on_leader.clone() {
             let election = arguments.election.clone();
@@ -137,7 +140,7 @@ impl Sidecar {
         self.tasks.shutdown().await;
         self.client.settle(RESIGN_TIMEOUT).await;
         if let Some(path) = &self.arguments.leader_file
-            && let Err(error) = crate::leader_file::remove_if_exists(path)
+            && let Err(error) = leader_file::remove_if_exists(path)
         {
             say(format_args!("cannot remove {}: {error}", path.display()));
         }

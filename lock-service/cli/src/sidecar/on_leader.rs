@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use super::leader::Status;
-use crate::shell_hook::run_hook;
+use crate::process::shell_hook::run_hook;
 
 /// Runs the command for one change at a time, so that its last run is about the newest leader. It does not count as a
 /// change if the leader is unknown for a while.

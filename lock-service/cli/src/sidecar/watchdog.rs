@@ -21,10 +21,11 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getpid, getppid, setsid};
 use serde::{Deserialize, Serialize};
 
+use super::leader_file;
 use crate::exit::say;
-use crate::watchdog::{Event, Link};
-use crate::work::{self, CHECK_INTERVAL, KILL_ALLOWANCE, KILL_TIMEOUT, Work};
-use crate::{leader_file, signals};
+use crate::process::signals;
+use crate::process::watchdog::{Event, Link};
+use crate::process::work::{self, CHECK_INTERVAL, KILL_ALLOWANCE, KILL_TIMEOUT, Work};
 
 pub(crate) const ROLE: &str = "__watchdog-of-sidecar";
 

@@ -11,7 +11,7 @@ use lock_api::{ClusterResponse, ErrorCode, MemberView, NodeResponse};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::connection::Connection;
+use crate::access::connection::Connection;
 use crate::output::{Output, or_dash};
 use crate::text::unix_time;
 
@@ -173,7 +173,7 @@ pub(crate) fn members_by_name(cluster: &ClusterResponse) -> Vec<&MemberView> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::cluster;
+    use crate::cluster::status::tests::cluster;
 
     #[test]
     fn settings_are_shown_where_members_differ() {

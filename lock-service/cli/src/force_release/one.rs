@@ -1,22 +1,20 @@
-//! `palisade force-release NAME`, `quota` and `end-restore-hold`.
-
-use std::io::{self, BufRead, IsTerminal};
+//! `palisade force-release NAME`: ends one lease, or the delay of one lock.
 
 use anyhow::{Context, anyhow, bail};
 use itertools::Itertools;
 use lock_api::{
-    BlockReason, ChangeQuotaRequest, END_EARLIER, EndDelayRequest, ForceReleaseRequest, HolderView,
-    LeaseView, LockDelay, LockView, NEVER_MS, Owner, QuotaResponse, RevokeLeaseResponse,
-    WaiterView,
+    BlockReason, END_EARLIER, EndDelayRequest, ForceReleaseRequest, HolderView, LeaseView,
+    LockDelay, LockView, NEVER_MS, Owner, RevokeLeaseResponse, WaiterView,
 };
 use lock_client::{Client, LeaseId, LockName};
 
-use crate::arguments::{ForceReleaseArguments, QuotaArguments};
+use super::arguments::ForceReleaseArguments;
+use crate::confirmation::confirm;
 use crate::exit::{self, Failure, Outcome};
 use crate::output::{Output, time};
 
 /// Shows the holder and the consequences, asks for confirmation on a terminal, and ends the lease.
-pub(crate) async fn force_release(
+pub(crate) async fn run(
     client: &Client,
     name: LockName,
     arguments: ForceReleaseArguments,
@@ -206,89 +204,6 @@ fn describe_consequences(
         holder.token,
         time(holder.age_ms),
     )
-}
-
-/// Whether somebody at a terminal can answer a question.
-pub(crate) fn is_interactive() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
-}
-
-/// Asks for confirmation on a terminal, unless `yes` is true. Without a terminal, it succeeds without asking.
-pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
-    if yes || !is_interactive() {
-        return Ok(());
-    }
-    exit::write_to_stderr(&format!("{question} [y/N] "));
-    let mut answer = String::new();
-    let read = io::stdin().lock().read_line(&mut answer);
-    if read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes") {
-        Ok(())
-    } else {
-        Err(Failure::new(exit::NOT_ACQUIRED, "nothing was changed"))
-    }
-}
-
-/// Ends the wait after a restore, so that the cluster grants locks. First warns, and asks for confirmation.
-pub(crate) async fn end_restore_hold(client: &Client, yes: bool, output: Output) -> Outcome {
-    if let Some(left) = client.cluster().await?.held_back_ms {
-        exit::say(format_args!(
-            "the cluster was restored from a backup, and grants no lock for another {}. Locks that were granted after \
-             the backup may still be held.\n\
-             This grants them immediately, which is only safe if all old holders have stopped.",
-            time(left)
-        ));
-        confirm(yes, "Grant locks?")?;
-    }
-    output.show(&client.end_restore_hold().await?, |ended| {
-        match ended.remaining_ms {
-            0 => "nothing to end: the cluster grants locks\n".to_owned(),
-            ms => format!("the cluster grants locks, {} early\n", time(ms)),
-        }
-    })
-}
-
-pub(crate) async fn show_quota(
-    client: &Client,
-    arguments: QuotaArguments,
-    output: Output,
-) -> Outcome {
-    let change = ChangeQuotaRequest {
-        leases_max: arguments.leases_max,
-        tombstones_max: arguments.tombstones_max,
-        queue_places_max: arguments.queue_places_max,
-        locks_max: arguments.locks_max,
-    };
-    let quota = if change == ChangeQuotaRequest::default() {
-        client.quota().await?
-    } else {
-        client.change_quota(&change).await?
-    };
-    output.show(&quota, |quota| quota_table(quota, output))
-}
-
-fn quota_table(answer: &QuotaResponse, output: Output) -> String {
-    let quota = &answer.quota;
-    let row = |name: &str, numbers: [u64; 4]| {
-        let [leases, tombstones, places, locks] = numbers.map(|number| number.to_string());
-        [name.to_owned(), leases, tombstones, places, locks]
-    };
-    let limits = [
-        quota.leases_max,
-        quota.tombstones_max,
-        quota.queue_places_max,
-        quota.locks_max,
-    ];
-    let mut rows = vec![row("(each at most)", limits)];
-    rows.extend(answer.usage.iter().map(|usage| {
-        let leases = usage.leases + usage.tombstones;
-        let locks = usage.queue_places + usage.locks;
-        row(
-            usage.name.as_str(),
-            [usage.leases, leases, usage.queue_places, locks],
-        )
-    }));
-    let header = "ACCESS TOKEN  LEASES  LEASES INCL. ENDED  QUEUE PLACES  QUEUE PLACES + LOCKS";
-    output.table(header, rows)
 }
 
 fn describe_ended_lease(answer: &RevokeLeaseResponse) -> String {

@@ -11,7 +11,7 @@ use lock_api::{
 use lock_client::{Client, Error};
 use tokio::time::{sleep, timeout};
 
-use crate::connection::Connection;
+use crate::access::connection::Connection;
 
 /// A node that has just started knows within this time which members answer. Most elections also end sooner.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Pid, getpgid, getpgrp, getpid, getsid};
 use rustix::process::{WaitOptions, WaitStatus, wait};
 
-use crate::process_table::{self, children, is_zombie};
+use super::process_table::{self, children, is_zombie};
 
 /// How long killed processes may take to disappear.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(1);

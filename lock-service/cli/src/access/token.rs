@@ -6,19 +6,21 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
 use data_encoding::HEXLOWER;
 use itertools::Itertools;
 use lock_api::{
-    NewTokenRequest, Principal, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokenView,
-    TokensChangedResponse, TokensResponse, Workload,
+    NewTokenRequest, Principal, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokenRole,
+    TokenView, TokensChangedResponse, TokensResponse, Workload,
 };
-use lock_client::Client;
+use lock_client::{Client, LockName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use crate::admin::confirm;
-use crate::arguments::TokenCommand;
+use crate::confirmation::confirm;
+use crate::duration;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::output::{Output, or_dash, time};
 use crate::private_file::protect_stdout;
@@ -28,6 +30,119 @@ use crate::text::{date, unix_time};
 const FETCH_WAIT: Duration = Duration::from_secs(12);
 const FETCH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_KEY_FILE_BYTES: u64 = 256 << 10;
+
+/// A change takes effect on all nodes at once. The cluster stores only hashes, so an access token is shown only once.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Make an access token and print it, or accept a workload's own tokens
+    ///
+    /// The first access token of a cluster must be an administrator's. From then on, every request needs an access token.
+    #[command(after_help = "\
+Examples:
+  palisade token add billing --prefixes billing/ --expires 90d --out billing.token
+  palisade token add billing --prefixes billing/ --issuer https://issuer.example \\
+      --audience palisade --subject system:serviceaccount:billing:worker")]
+    Add {
+        /// Name for the access token, which lists, quotas and logs show
+        name: Principal,
+
+        /// What the access token allows: `lock` includes `read`, `admin` includes both
+        #[arg(long, default_value = "lock", value_parser = role_parser())]
+        role: TokenRole,
+
+        /// Restrict the access token to lock names with these prefixes [default: all names]
+        #[arg(long, value_delimiter = ',', value_name = "PREFIX,...", value_parser = parse_token_prefix)]
+        prefixes: Vec<LockName>,
+
+        /// Write the access token to this file, which only you can read, instead of printing it
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+
+        /// Let the access token expire after this time, such as 90d, and at most 365d [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse_lifetime)]
+        expires: Option<Duration>,
+
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+
+        #[command(flatten)]
+        workload: WorkloadArguments,
+    },
+    /// List the access tokens by name
+    List,
+    /// Make a new access token in place of an old one, and print it
+    ///
+    /// The new access token has the same name, role and prefixes. Leases, quotas and places in queues are kept.
+    #[command(after_help = "Example: palisade token rotate billing --out billing.token")]
+    Rotate {
+        /// Name of the access token
+        name: Principal,
+
+        /// How long the old access token stays valid. 0 ends it at once, for example if somebody has stolen it
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse)]
+        overlap: Duration,
+
+        /// Write the access token to this file, which only you can read, instead of printing it
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+
+        /// Let the new access token expire after this time. Required if the old one expires
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse_lifetime)]
+        expires: Option<Duration>,
+
+        /// For a workload: replace its issuer's public keys at once, by those in this file. Nodes then no longer fetch
+        /// them. Can be repeated
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["overlap", "out", "expires"])]
+        keys: Vec<PathBuf>,
+    },
+    /// Remove an access token, and stop what uses it
+    Remove {
+        /// Name of the access token
+        name: Principal,
+
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// The workload whose own tokens an access token accepts.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "For a pod or pipeline that has signed tokens (JWTs) of its own")]
+#[group(conflicts_with_all = ["out", "expires"], requires_all = ["issuer", "audience", "subject"])]
+pub(crate) struct WorkloadArguments {
+    /// The tokens' exact `iss`. Nodes fetch its public keys over HTTPS
+    #[arg(long, value_name = "URL")]
+    pub(crate) issuer: Option<String>,
+
+    /// The tokens' exact `aud`. Choose one that no other service accepts, such as `palisade`
+    #[arg(long)]
+    pub(crate) audience: Option<String>,
+
+    /// The tokens' exact `sub`
+    #[arg(long)]
+    pub(crate) subject: Option<String>,
+
+    /// Store the issuer's public keys from this JSON Web Key Set, instead of fetching them. Can be repeated
+    #[arg(long, value_name = "FILE")]
+    pub(crate) keys: Vec<PathBuf>,
+}
+
+fn role_parser() -> impl TypedValueParser<Value = TokenRole> {
+    let names = TokenRole::ALL.iter().map(TokenRole::as_str);
+    PossibleValuesParser::new(names).map(|name| TokenRole::from(name.as_str()))
+}
+
+/// Parses one prefix. Ignores the spaces that people write after commas, and a `*` at the end.
+fn parse_token_prefix(text: &str) -> anyhow::Result<LockName> {
+    let prefix = text.trim().trim_end_matches('*');
+    ensure!(
+        !prefix.is_empty(),
+        "the prefix is empty; omit --prefixes to allow all names"
+    );
+    Ok(LockName::new(prefix)?)
+}
 
 /// A newly generated access token.
 #[derive(Serialize)]

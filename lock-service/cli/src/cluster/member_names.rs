@@ -31,7 +31,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::status::tests::cluster;
+    use crate::cluster::status::tests::cluster;
 
     #[test]
     fn members_are_found_by_unambiguous_name_or_id() {

@@ -197,3 +197,9 @@ pub(crate) async fn check_fencing_token(
         _ => UNKNOWN,
     }))
 }
+
+pub(crate) fn parse_token(text: &str) -> Result<FencingToken, &'static str> {
+    text.parse()
+        .map(FencingToken)
+        .map_err(|_| "expected a fencing token, a number as `palisade locks` shows it")
+}

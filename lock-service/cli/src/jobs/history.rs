@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use clap::Args;
 use itertools::Itertools;
 use lock_api::{
     EndReason, HistoriesQuery, HistoryResponse, HistorySummary, JobHealth, RecordedHold,
 };
-use lock_client::{Client, JobResult};
+use lock_client::{Client, JobResult, LockName, RunName};
 
-use crate::arguments::HistoryArguments;
+use super::arguments::parse_run;
 use crate::duration;
 use crate::exit::{Failure, Outcome};
 use crate::output::{Output, or_dash, time};
@@ -18,6 +19,31 @@ use crate::text::date;
 const NO: u8 = 1;
 /// How many overdue jobs the message names.
 const NAMED_JOBS: usize = 10;
+
+/// List the jobs, or show who held a lock when, and with which result
+///
+/// Only holds with --schedule, --once or --record are recorded. A lock keeps its last 100. Dates are in UTC.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example: palisade history >/dev/null || send-alert
+
+Exit status: 0, or 1 if the list has an overdue job or the last success is older than --max-age, 69 if the cluster is unreachable.")]
+pub(crate) struct HistoryArguments {
+    /// Name of the lock [default: list the jobs]
+    pub(crate) name: Option<LockName>,
+
+    /// List only locks whose names begin with this
+    #[arg(long, conflicts_with = "name")]
+    pub(crate) prefix: Option<String>,
+
+    /// Show only the attempts of this run
+    #[arg(long, requires = "name", conflicts_with = "prefix", value_parser = parse_run)]
+    pub(crate) run: Option<RunName>,
+
+    /// Exit with 1 unless a holder has recorded a success within this time
+    #[arg(long, value_name = "DURATION", requires = "name", conflicts_with_all = ["prefix", "run"], value_parser = duration::parse)]
+    pub(crate) max_age: Option<Duration>,
+}
 
 pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: Output) -> Outcome {
     let Some(name) = &arguments.name else {

@@ -10,9 +10,9 @@ use lock_client::{
 };
 use tokio::time::Instant;
 
-use crate::arguments::RequestArguments;
+use super::arguments::RequestArguments;
 use crate::exit::{Failure, outside_limits};
-use crate::signals::{self, Signals};
+use crate::process::signals::{self, Signals};
 use crate::{duration, exit, output};
 
 /// How long to wait until the cluster confirms that an abandoned request is cancelled.

@@ -8,10 +8,10 @@ use lock_client::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::connection::Connection;
+use super::health;
+use super::member_names::resolve;
+use crate::access::connection::Connection;
 use crate::exit::{self, Failure, Outcome};
-use crate::health;
-use crate::member_names::resolve;
 use crate::output::Output;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

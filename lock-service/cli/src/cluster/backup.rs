@@ -16,7 +16,7 @@ use tempfile::NamedTempFile;
 use crate::exit::{self, Failure, Outcome};
 use crate::output::Output;
 use crate::private_file;
-use crate::signals::{self, END, Signals};
+use crate::process::signals::{self, END, Signals};
 
 /// Progress is shown each time that this many more bytes have arrived.
 const PROGRESS_STEP_BYTES: u64 = 4 * 1024 * 1024;

@@ -1,12 +1,82 @@
 //! How to reach the cluster: its nodes, the access token, and the certificate authorities to trust.
 
+use clap::Args;
+use lock_client::{DEFAULT_ENDPOINTS, parse_endpoints};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use lock_api::MemberView;
 use lock_client::{Client, ClientBuilder, Endpoint, Error, StoredClusters, read_token, token_in};
 
-use crate::arguments::{ConnectionArguments, GatewayArguments};
+/// The help heading for the options that all commands share. It makes a command's own options appear first.
+pub(crate) const COMMON: &str = "Options of all commands";
+const GATEWAY: &str = "Proxies and gateways";
+
+/// One value of `--endpoints`. The alias is needed because clap would treat a plain `Vec` as several values.
+pub(crate) type EndpointList = Vec<Endpoint>;
+
+/// How to reach the cluster.
+#[derive(Debug, Args)]
+pub(crate) struct ConnectionArguments {
+    /// Addresses of the cluster's nodes, separated by commas or spaces: http://HOST:PORT or https://HOST:PORT
+    #[arg(
+        long,
+        env = "PALISADE_ENDPOINTS",
+        global = true,
+        help_heading = COMMON,
+        value_name = "URLS",
+        default_value = DEFAULT_ENDPOINTS,
+        value_parser = parse_endpoints
+    )]
+    pub(crate) endpoints: Vec<EndpointList>,
+
+    /// Name of a cluster that `palisade login` has stored [default: the cluster of the last login]
+    #[arg(long, env = "PALISADE_CLUSTER", global = true, help_heading = COMMON, value_name = "NAME")]
+    pub(crate) cluster: Option<String>,
+
+    /// File with the access token, if the cluster needs one [env: PALISADE_TOKEN holds the access token
+    /// itself]
+    #[arg(long, env = "PALISADE_TOKEN_FILE", global = true, help_heading = COMMON, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+
+    /// PEM file of the CAs to trust for https [default: the machine's]
+    #[arg(long, env = "PALISADE_CA", global = true, help_heading = COMMON, value_name = "FILE")]
+    pub(crate) ca: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) gateway: GatewayArguments,
+}
+
+/// What stands between this program and the nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub(crate) struct GatewayArguments {
+    /// Send all requests through this proxy: http://[USER:PASSWORD@]HOST:PORT [default: none, whatever HTTP_PROXY says]
+    #[arg(long, env = "PALISADE_PROXY", hide_env_values = true, global = true, help_heading = GATEWAY, value_name = "URL")]
+    pub(crate) proxy: Option<String>,
+
+    /// PEM file of the certificate, if a gateway asks clients for one
+    #[arg(long, env = "PALISADE_CLIENT_CERT", global = true, help_heading = GATEWAY, value_name = "FILE")]
+    pub(crate) client_cert: Option<PathBuf>,
+
+    /// PEM file of this certificate's key [default: the file of --client-cert]
+    #[arg(long, env = "PALISADE_CLIENT_KEY", global = true, help_heading = GATEWAY, value_name = "FILE")]
+    pub(crate) client_key: Option<PathBuf>,
+
+    /// Add this header to every request. Repeat the option, or give one header per line
+    #[arg(
+        long = "header",
+        env = "PALISADE_HEADERS",
+        hide_env_values = true,
+        global = true,
+        help_heading = GATEWAY,
+        value_name = "NAME: VALUE"
+    )]
+    pub(crate) headers: Vec<String>,
+
+    /// The path under which a gateway serves the API, such as /locks
+    #[arg(long, env = "PALISADE_PATH_PREFIX", global = true, help_heading = GATEWAY, value_name = "PATH")]
+    pub(crate) path_prefix: Option<String>,
+}
 
 pub(crate) struct Connection {
     pub(crate) endpoints: Vec<Endpoint>,

@@ -2,18 +2,51 @@
 
 use std::time::Duration;
 
+use clap::{ArgGroup, Args};
 use lock_api::{ForgetOldRequest, ForgetRequest, HistoriesQuery, RetireRequest};
 use lock_client::{Client, LockName, RunName};
 use serde::Serialize;
 
-use crate::admin::{confirm, is_interactive};
-use crate::arguments::ForgetArguments;
+use super::arguments::parse_run;
+use crate::confirmation::{confirm, is_interactive};
 use crate::exit::{Failure, Outcome, say};
 use crate::output::Output;
 use crate::text::date;
 
 /// The exit status if the name is not known.
 const UNKNOWN: u8 = 1;
+
+/// Forget a run so that it can run again, or delete histories
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples: palisade forget reports/nightly --run 2026-12-28T03:00Z
+          palisade forget --prefix invoice/ --older-than 90d")]
+#[command(group = ArgGroup::new("what").args(["run", "all", "prefix"]).required(true))]
+pub(crate) struct ForgetArguments {
+    /// Name of the lock
+    #[arg(required_unless_present = "prefix", conflicts_with_all = ["prefix", "older_than"])]
+    pub(crate) name: Option<LockName>,
+
+    /// Delete the old histories of all locks whose names begin with this, except for jobs with a schedule
+    #[arg(long, requires = "older_than")]
+    pub(crate) prefix: Option<String>,
+
+    /// With --prefix: how long ago the last hold must have ended, such as 90d or 2y
+    #[arg(long, value_name = "DURATION", requires = "prefix", value_parser = humantime::parse_duration)]
+    pub(crate) older_than: Option<Duration>,
+
+    /// The run to forget. Its holds stay in the history
+    #[arg(long, value_parser = parse_run)]
+    pub(crate) run: Option<RunName>,
+
+    /// Delete the whole history. All runs of the lock can then run again
+    #[arg(long = "all", id = "all")]
+    _all: bool,
+
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
 
 pub(crate) async fn run(client: &Client, arguments: ForgetArguments, output: Output) -> Outcome {
     match (arguments.name, arguments.prefix.zip(arguments.older_than)) {

@@ -3,16 +3,33 @@
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
 
+use clap::Args;
 use lock_api::ErrorCode;
-use lock_client::{Endpoint, Error, StoredCluster, StoredClusters, token_in};
+use lock_client::{Endpoint, Error, StoredCluster, StoredClusters, parse_endpoints, token_in};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
-use crate::arguments::{ConnectionArguments, LoginArguments};
-use crate::connection::Connection;
+use super::connection::{Connection, ConnectionArguments, EndpointList};
 use crate::exit::{Failure, Outcome, say, write_to_stderr};
 
 /// The limit for the line that is read. It is longer than any access token.
 const MAX_LINE_BYTES: u64 = 1024 * 1024;
+
+/// Store how to reach a cluster, so that other commands need no options
+///
+/// Reads the access token from standard input, or asks for it, unless --token-file or PALISADE_TOKEN gives it. Checks
+/// the access token, and stores it with the addresses and the CAs of --ca in ~/.config/palisade/clusters.json, which
+/// only you can read. The cluster becomes the current cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: palisade login https://locks.example --ca ca.crt")]
+pub(crate) struct LoginArguments {
+    /// Addresses of the cluster's nodes, separated by commas
+    #[arg(value_name = "URLS", value_parser = parse_endpoints, required = true)]
+    pub(crate) nodes: Vec<EndpointList>,
+
+    /// Name for the cluster, on this machine [default: the first host]
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+}
 
 /// Asks for the access token, checks it, and stores the cluster.
 pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArguments) -> Outcome {

@@ -6,9 +6,9 @@ use futures::future::join_all;
 use itertools::Itertools;
 use lock_api::{ClusterResponse, Finding};
 
-use crate::connection::Connection;
-use crate::details::{ANSWER_TIMEOUT, members_by_name};
-use crate::health::verdict;
+use super::details::{ANSWER_TIMEOUT, members_by_name};
+use super::health::verdict;
+use crate::access::connection::Connection;
 use crate::text::unix_time;
 
 const DAY_SECONDS: i64 = 86_400;
@@ -87,7 +87,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::status::tests::cluster;
+    use crate::cluster::status::tests::cluster;
 
     #[test]
     fn wrong_clock_is_named_instead_of_the_network() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use super::schedule::allowed_early_start;
 use crate::duration;
-use crate::schedule::allowed_early_start;
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;

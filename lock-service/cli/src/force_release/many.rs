@@ -15,8 +15,8 @@ use lock_api::{
 use lock_client::{Client, Error, LeaseId, LockName};
 use serde::Serialize;
 
-use crate::admin::{confirm, is_interactive};
-use crate::arguments::ForceReleaseArguments;
+use super::arguments::ForceReleaseArguments;
+use crate::confirmation::{confirm, is_interactive};
 use crate::exit::{self, Failure, Outcome};
 use crate::output::{Output, time};
 
@@ -47,7 +47,7 @@ struct Report {
     error: Option<Error>,
 }
 
-enum Verdict {
+enum LeaseOutcome {
     Ended(RevokeLeaseResponse),
     Gone,
     Changed,
@@ -196,25 +196,25 @@ async fn end_leases(client: &Client, leases: &[LeaseView], prefix: &str, now: bo
             continue;
         }
         let calls = batch.iter().map(|it| end_lease(client, it, prefix, now));
-        let (verdicts, ()) = join(join_all(calls), tokio::time::sleep(BATCH_TIME)).await;
-        for (listed, verdict) in batch.iter().zip(verdicts) {
-            report.record(listed, verdict);
+        let (outcomes, ()) = join(join_all(calls), tokio::time::sleep(BATCH_TIME)).await;
+        for (listed, outcome) in batch.iter().zip(outcomes) {
+            report.record(listed, outcome);
         }
     }
     report
 }
 
 /// Ends a lease, unless it has acquired a lock since the listing, which may be minutes old.
-async fn end_lease(client: &Client, listed: &LeaseView, prefix: &str, now: bool) -> Verdict {
+async fn end_lease(client: &Client, listed: &LeaseView, prefix: &str, now: bool) -> LeaseOutcome {
     let current = match client.lease(listed.lease_id).await {
         Ok(answer) => answer.lease,
-        Err(error) => return judge_error(error),
+        Err(error) => return outcome_of_error(error),
     };
     let Some(hold) = find_hold(&current, prefix) else {
-        return Verdict::Gone;
+        return LeaseOutcome::Gone;
     };
     if !unlisted_locks(listed, &current.holds).is_empty() {
-        return Verdict::Changed;
+        return LeaseOutcome::Changed;
     }
     // The request names the lock, the fencing token and the lease, so it cannot affect a later holder.
     let request = ForceReleaseRequest {
@@ -224,32 +224,32 @@ async fn end_lease(client: &Client, listed: &LeaseView, prefix: &str, now: bool)
         now: now.then_some(true),
     };
     let ended = client.force_release(&request).await;
-    ended.map_or_else(judge_error, Verdict::Ended)
+    ended.map_or_else(outcome_of_error, LeaseOutcome::Ended)
 }
 
-fn judge_error(error: Error) -> Verdict {
+fn outcome_of_error(error: Error) -> LeaseOutcome {
     match error.code() {
-        Some(ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound) => Verdict::Gone,
-        Some(ErrorCode::TokenStale) => Verdict::Changed,
-        _ => Verdict::Failed(error),
+        Some(ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound) => LeaseOutcome::Gone,
+        Some(ErrorCode::TokenStale) => LeaseOutcome::Changed,
+        _ => LeaseOutcome::Failed(error),
     }
 }
 
 impl Report {
-    fn record(&mut self, listed: &LeaseView, verdict: Verdict) {
-        match verdict {
-            Verdict::Ended(ended) => {
+    fn record(&mut self, listed: &LeaseView, outcome: LeaseOutcome) {
+        match outcome {
+            LeaseOutcome::Ended(ended) => {
                 let unlisted = unlisted_locks(listed, &ended.released);
                 self.unlisted_locks.extend(unlisted);
                 self.ended.push(ended);
             }
-            Verdict::Gone => self.gone.push(listed.lease_id),
-            Verdict::Changed => self.changed.push(listed.lease_id),
-            Verdict::Failed(error @ Error::Unknown { .. }) => {
+            LeaseOutcome::Gone => self.gone.push(listed.lease_id),
+            LeaseOutcome::Changed => self.changed.push(listed.lease_id),
+            LeaseOutcome::Failed(error @ Error::Unknown { .. }) => {
                 self.unknown.push(listed.lease_id);
                 self.error = Some(error);
             }
-            Verdict::Failed(error) => {
+            LeaseOutcome::Failed(error) => {
                 self.not_ended.push(listed.lease_id);
                 self.error.get_or_insert(error);
             }

@@ -2,10 +2,11 @@
 //! one command to the next.
 
 use std::io::{ErrorKind, IsTerminal, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::{Args, ValueEnum};
 use itertools::Itertools;
 use lock_api::{EndReason, ErrorCode, FinishRequest, RenewResponse};
 use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard, LockValue};
@@ -13,14 +14,55 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use user_input::{decode_text, read_file, unquote};
 
-use crate::acquisition::{self, CANCEL_TIMEOUT, HOLDER_TIMEOUT, NotAcquired};
-use crate::arguments::{AcquireArguments, HoldArguments, ResultWord};
+use super::acquisition::{self, CANCEL_TIMEOUT, HOLDER_TIMEOUT, NotAcquired};
+use super::arguments::RequestArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::output::Output;
-use crate::signals::{self, END, Signals};
+use crate::process::signals::{self, END, Signals};
 use crate::{duration, private_file};
 
 const VARIABLE: &str = "PALISADE_HOLD";
+
+/// Acquire a lock and leave it held, for the later steps of a pipeline or for a person
+///
+/// Prints the hold, a secret that `renew` and `release` need. The lock is free again after --ttl, unless you renew it.
+/// NOTHING STOPS YOUR WORK THEN: it can overlap with the next holder. If the work is one command, use `palisade lock`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example: palisade acquire deploy/prod --ttl 30m --reason 'release 7' --file deploy.hold
+
+Exit status: 0 acquired, 2 wrong arguments, 69 cluster unreachable, 75 lock not acquired in time.")]
+#[command(mut_arg("ttl", |ttl| ttl.default_value("15m").long_help(None).help("How long the lock stays held, from now and from each `palisade renew`")))]
+pub(crate) struct AcquireArguments {
+    #[command(flatten)]
+    pub(crate) request: RequestArguments,
+
+    /// Why you hold the lock. Others see it as the lock's value, and with --record in the history
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: Option<LockValue>,
+
+    #[command(flatten)]
+    pub(crate) hold: HoldArguments,
+}
+
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct HoldArguments {
+    /// File that carries the hold, which only you can read [default: the variable PALISADE_HOLD carries it]
+    #[arg(long, env = "PALISADE_HOLD_FILE", value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum ResultWord {
+    #[value(aliases = ["success", "successful", "passed", "SucceededWithIssues"])]
+    Succeeded,
+    #[value(aliases = ["failure", "unstable", "timed_out", "timedout"])]
+    Failed,
+    /// No result is recorded
+    #[value(aliases = ["canceled", "aborted", "skipped", "not_built"])]
+    Cancelled,
+}
 
 pub(crate) async fn acquire(
     client: &Client,

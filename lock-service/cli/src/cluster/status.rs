@@ -9,12 +9,12 @@ use lock_api::{ClusterResponse, MemberRole, MemberView, Verdict};
 use lock_client::{Client, Error};
 use tokio::time::timeout;
 
-use crate::connection::Connection;
-use crate::details::{Details, members_by_name};
+use super::details::{Details, members_by_name};
+use super::health::{self, find_leader};
+use super::wrong_clocks::{self, WrongClocks};
+use crate::access::connection::Connection;
 use crate::exit::{self, Failure, Outcome, say};
-use crate::health::{self, find_leader};
 use crate::output::{Output, or_dash};
-use crate::wrong_clocks::{self, WrongClocks};
 
 /// How long an endpoint may take to say to which cluster it belongs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,23 +2,116 @@
 
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use futures::future::try_join_all;
 use lock_api::{
     AddressRequest, FinishChangeRequest, MemberRequest, MemberView, MembershipResponse,
-    ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest,
+    MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest,
 };
 use lock_client::Client;
 
-use crate::admin::{confirm, is_interactive};
-use crate::arguments::{Condition, MembersCommand};
-use crate::connection::Connection;
+use super::member_names::resolve;
+use super::{comparison, health, may_stop, status};
+use crate::access::connection::Connection;
+use crate::confirmation::{confirm, is_interactive};
+use crate::duration;
 use crate::exit::{self, Failure, Outcome};
-use crate::member_names::resolve;
 use crate::output::{self, Output, or_dash};
-use crate::{comparison, duration, health, may_stop, status};
 
 /// A change has to reach every member, and a new voter may have to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MembersCommand {
+    /// Show the members, like `members` alone
+    #[command(hide = true)]
+    List,
+    /// Say whether a member may be stopped now
+    ///
+    /// Tests that the cluster commits, and that a majority of the voters works without this member. The exit status
+    /// is 0 for yes, 75 for no, and 69 if no node answers. Stop only one member after each yes.
+    #[command(
+        after_help = "Example: palisade members may-stop a --wait 2m && systemctl restart palisaded"
+    )]
+    MayStop {
+        /// Name or id of the member
+        member: String,
+        /// How long to keep asking while the answer is not yes
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse)]
+        wait: Duration,
+    },
+    /// Promote a learner to a voter, once it has caught up
+    Promote {
+        /// Name or id of the learner
+        member: String,
+        #[command(flatten)]
+        condition: Condition,
+    },
+    /// Remove a member permanently
+    Remove {
+        /// Name or id of the member
+        member: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+        #[command(flatten)]
+        condition: Condition,
+    },
+    /// Replace a voter with a learner, in one change
+    Replace {
+        /// Name or id of the voter to remove
+        old: String,
+        /// Name or id of the learner, which must have caught up
+        new: String,
+        #[command(flatten)]
+        condition: Condition,
+    },
+    /// Change the name or the addresses of a member. Normally, each node announces these itself
+    #[command(hide = true)]
+    Address {
+        /// Name or id of the member
+        member: String,
+        /// Its new name
+        #[arg(long)]
+        name: Option<String>,
+        /// Its new address for peers, as HOST:PORT
+        #[arg(long)]
+        peer: Option<String>,
+        /// Its new address for clients, as HOST:PORT
+        #[arg(long)]
+        http: Option<String>,
+        #[command(flatten)]
+        condition: Condition,
+    },
+    /// Transfer the leadership to another voter
+    Transfer {
+        /// Name or id of the new leader [default: the voter with the most complete log]
+        to: Option<String>,
+    },
+    /// Finish an interrupted change of voters
+    FinishChange {
+        #[command(flatten)]
+        condition: Condition,
+    },
+    /// Enable new features after all members have been upgraded. This cannot be undone
+    #[command(
+        after_help = "Exit status: 0 finished, 75 some members still need the upgrade, 69 a member does not answer."
+    )]
+    FinishUpgrade,
+    /// Check that all members have the same lock table. Exits with 1 if they differ, and 69 if one does not answer
+    Compare,
+    /// Make a node take a snapshot
+    #[command(hide = true)]
+    Snapshot,
+}
+
+/// When to apply a membership change.
+#[derive(Debug, Args)]
+pub(crate) struct Condition {
+    /// Only change anything if the membership has this version, which `members` shows
+    #[arg(long, value_name = "TERM-INDEX", hide = true)]
+    pub(crate) if_membership: Option<MembershipVersion>,
+}
 
 pub(crate) async fn run(
     client: &Client,

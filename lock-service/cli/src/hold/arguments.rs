@@ -1,0 +1,143 @@
+//! The options that `palisade lock` and `palisade acquire` share.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::Args;
+use itertools::Itertools;
+use lock_client::{LockName, Owner};
+use user_input::unquote;
+
+use crate::duration;
+
+/// The options that ask for more than one exclusive lock.
+pub(crate) const NOT_ONE_LOCK: [&str; 5] = ["others", "one_of", "shared", "permits", "limit"];
+
+/// Which locks to ask for, and how long to wait for them.
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct RequestArguments {
+    /// Name of the lock. Quote it if it contains spaces
+    #[arg(required_unless_present = "one_of")]
+    pub(crate) name: Option<LockName>,
+
+    /// Another lock to take at the same time: all of them or none. Can be repeated
+    #[arg(long = "and", value_name = "NAME")]
+    pub(crate) others: Vec<LockName>,
+
+    /// Instead of NAME: take the first of these locks that is free. Separate up to 1024 names with commas.
+    /// With `palisade lock`, PALISADE_LOCK tells the command which one it has
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_parser = parse_names,
+        conflicts_with_all = ["name", "others", "shared", "permits", "limit"]
+    )]
+    one_of: Vec<Names>,
+
+    /// Share the locks with other shared holders
+    #[arg(long, short, conflicts_with_all = ["permits", "limit"])]
+    pub(crate) shared: bool,
+
+    /// Take this many of the lock's permits
+    #[arg(long, value_name = "N", requires = "limit", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) permits: Option<u32>,
+
+    /// How many permits the lock has. All holders must give the same number
+    #[arg(long, value_name = "M", requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) limit: Option<u32>,
+
+    /// How long the lock outlives a crash
+    ///
+    /// How long the lock stays held after the last renewal. Palisade renews it within a third of this.
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
+    pub(crate) ttl: Duration,
+
+    /// How long to wait
+    ///
+    /// How long to wait for the lock, also while the cluster is down. Without this option, palisade waits 30s for
+    /// the lock, and 5s for the cluster. With --schedule or --once, it waits for up to a day.
+    #[arg(
+        long,
+        short,
+        visible_alias = "timeout",
+        value_name = "DURATION",
+        value_parser = duration::parse,
+        conflicts_with = "try_once"
+    )]
+    pub(crate) wait: Option<Duration>,
+
+    /// Fail if the lock is not free
+    #[arg(long = "try", short = 'n', visible_alias = "nonblock")]
+    pub(crate) try_once: bool,
+
+    /// Be silent if there is nothing to do
+    ///
+    /// Print nothing if the run is done, or if --try finds the lock taken. Errors are still printed.
+    #[arg(long, short)]
+    pub(crate) quiet: bool,
+
+    /// Keep the lock taken for at least this long, even if the command ends earlier. This keeps a short
+    /// cron job from running again on a machine whose clock is late
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "0",
+        hide_default_value = true,
+        value_parser = duration::parse,
+        conflicts_with_all = ["shared", "permits", "limit"]
+    )]
+    pub(crate) at_least: Duration,
+
+    /// Exit status if the lock is not acquired in time
+    #[arg(long, short = 'E', value_name = "STATUS", default_value_t = crate::exit::NOT_ACQUIRED)]
+    pub(crate) conflict_exit_code: u8,
+
+    /// Name of the holder, for people [default: user@host:pid]
+    #[arg(long, value_name = "TEXT", value_parser = parse_owner)]
+    pub(crate) owner: Option<Owner>,
+
+    /// Record the result, for `palisade history`
+    #[arg(long, conflicts_with_all = NOT_ONE_LOCK)]
+    pub(crate) record: bool,
+}
+
+impl RequestArguments {
+    /// The names of all locks, in the order of the command line.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
+        let one_of = self.one_of.iter().flat_map(|names| &names.0);
+        self.name.iter().chain(&self.others).chain(one_of)
+    }
+
+    pub(crate) fn one_of(&self) -> Vec<&LockName> {
+        self.one_of.iter().flat_map(|names| &names.0).collect()
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Names(Vec<LockName>);
+
+/// Splits at commas and line ends. Quotes may stand around the list, or around each name.
+fn parse_names(list: &str) -> anyhow::Result<Names> {
+    let inside = unquote(list);
+    let list = if inside.contains(['"', '\'']) {
+        list.trim()
+    } else {
+        inside
+    };
+    // A comma may end a line, but not the list: a variable that is not set would leave it there.
+    let list = list
+        .lines()
+        .map(str::trim_end)
+        .join("\n")
+        .replace(",\n", "\n");
+    let names = list
+        .split([',', '\n'])
+        .map(|name| LockName::new(unquote(name)));
+    Ok(Names(names.collect::<Result<_, _>>()?))
+}
+
+fn parse_owner(text: &str) -> anyhow::Result<Owner> {
+    ensure!(!text.is_empty(), "the owner is empty");
+    Ok(text.parse()?)
+}

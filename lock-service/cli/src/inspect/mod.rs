@@ -1,0 +1,4 @@
+//! The commands that only read locks and leases.
+
+pub(crate) mod locks;
+pub(crate) mod watch;

@@ -1,0 +1,72 @@
+//! The options that make a job of `palisade lock`.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use jiff::tz::TimeZone;
+use lock_client::RunName;
+
+use super::period::Period;
+use super::schedule::{Schedule, parse_zone};
+use crate::duration;
+use crate::hold::arguments::NOT_ONE_LOCK;
+
+const ONCE: &str = "Run once";
+
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+#[command(group = ArgGroup::new("run").args(["schedule", "once", "once_per"]).conflicts_with_all(NOT_ONE_LOCK))]
+#[command(group = ArgGroup::new("calendar").args(["schedule", "once_per"]))]
+pub(crate) struct OnceArguments {
+    /// Succeed once for each scheduled time
+    ///
+    /// Like --once, and the run is the latest time of this schedule. Copy it from the crontab: '0 22 * * 1-5', or @monthly.
+    /// Palisade starts nothing, but knows when the job is overdue. Waits for up to the time between two runs.
+    #[arg(long, value_name = "CRON", help_heading = ONCE, value_parser = Schedule::parse)]
+    pub(crate) schedule: Option<Schedule>,
+
+    /// How long after its scheduled time a run must have succeeded [default: 1h or --maximum-hold, whichever is longer,
+    /// but at most the time between two runs]
+    #[arg(long, value_name = "DURATION", help_heading = ONCE, requires = "schedule", conflicts_with_all = ["once", "once_per"], value_parser = duration::parse)]
+    pub(crate) overdue_after: Option<Duration>,
+
+    /// Succeed once for this name
+    ///
+    /// Run the command only if no holder has succeeded with this run. Otherwise exit with 0. Waits
+    /// for up to a day, unless --wait or --try is given. Implies --record.
+    #[arg(long, value_name = "RUN", help_heading = ONCE, value_parser = parse_new_run)]
+    pub(crate) once: Option<RunName>,
+
+    /// Like --once, and the run is the current period by this machine's clock, such as today for 1d. Waits for up to
+    /// one period. Prefer --schedule
+    #[arg(long, value_name = "PERIOD", help_heading = ONCE, value_parser = Period::parse)]
+    pub(crate) once_per: Option<Period>,
+
+    /// The scheduler's time zone, such as Europe/Berlin. It must be the same on all machines [default: CRON_TZ, TZ, or the
+    /// machine's zone. For --once-per: UTC]
+    #[arg(long, value_name = "ZONE", help_heading = ONCE, requires = "calendar", conflicts_with = "once", value_parser = parse_zone)]
+    pub(crate) time_zone: Option<TimeZone>,
+
+    /// How many attempts the run may have, on all machines together [default: 3]
+    #[arg(long, value_name = "N", help_heading = ONCE, requires = "run", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_attempts: Option<u32>,
+
+    /// Also take over if the command has failed elsewhere, and not only if its holder has died
+    /// [default: true with --schedule in a pod of Kubernetes, which starts failed jobs again]
+    #[arg(long, help_heading = ONCE, requires = "run", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL", hide_possible_values = true)]
+    pub(crate) retry_failed: Option<bool>,
+}
+
+/// Ignores spaces and line ends around the name, as from `$(cat VERSION)` of a Windows file.
+pub(crate) fn parse_run(text: &str) -> anyhow::Result<RunName> {
+    Ok(RunName::new(text.trim_start_matches('\u{feff}').trim())?)
+}
+
+/// systemd and Kubernetes pass `$(date)` on as text. The job would run once under that name, and then never again.
+fn parse_new_run(text: &str) -> anyhow::Result<RunName> {
+    anyhow::ensure!(
+        !text.contains("$("),
+        "no shell has replaced `$(...)`, so the run would always have the same name. Start palisade with sh -c"
+    );
+    parse_run(text)
+}

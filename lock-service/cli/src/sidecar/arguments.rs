@@ -1,0 +1,101 @@
+//! The options of `palisade sidecar`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use lock_client::{LockName, LockValue, Owner};
+
+use crate::duration;
+
+/// Take part in an election on behalf of an app, and report the leader over HTTP
+///
+/// GET / returns {"name": ID}, like the Kubernetes leader-elector sidecar. GET /leader adds fencing token, value
+/// and age. GET /is-leader returns 200 or 503. GET /events streams changes. The leader's own sidecar answers without
+/// asking the cluster, until its local deadline. The other sidecars ask the cluster, and return 503 if the cluster does
+/// not answer.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid ends, it
+resigns and exits with status 70.
+
+Commands run with `sh -c`. They get PALISADE_ELECTION, PALISADE_ID and PALISADE_FENCING_TOKEN.")]
+pub(crate) struct SidecarArguments {
+    /// Name of the election, which is also the name of its lock
+    #[arg(long, value_name = "NAME", env = "PALISADE_ELECTION")]
+    pub(crate) election: LockName,
+
+    /// Name of this candidate. Every sidecar needs its own, such as the pod's name
+    #[arg(long, value_name = "ID", env = "PALISADE_ID")]
+    pub(crate) id: Owner,
+
+    /// Address to serve HTTP on. It has no authentication, so keep it local
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:4040", value_parser = parse_address)]
+    pub(crate) http: SocketAddr,
+
+    /// Text to publish while leading, such as the app's address
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) value: Option<LockValue>,
+
+    /// How long the leadership lasts after its last renewal. If a leader is killed, the next one follows
+    /// after at most this time
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
+    pub(crate) ttl: Duration,
+
+    /// How long the app needs to stop leading. The sidecar reports a loss this much earlier, and waits this long before
+    /// it resigns
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration::parse)]
+    pub(crate) stop_time: Duration,
+
+    /// Give up the leadership after this time, so that another candidate can lead
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) maximum_hold: Option<Duration>,
+
+    /// Maximum age of an answer about another leader. 0 asks the cluster every time
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse, hide = true)]
+    pub(crate) max_age: Duration,
+
+    /// Shell command to start when this candidate is elected. If it fails, the candidate still leads: add
+    /// `|| kill $PPID` to resign. What it leaves running ends with the leadership, except for daemons (setsid)
+    #[arg(long, value_name = "CMD")]
+    pub(crate) on_elected: Option<String>,
+
+    /// Shell command to start when this candidate loses or gives up the leadership, also if the sidecar is
+    /// killed or hangs. It starts after --on-elected has ended
+    #[arg(long, value_name = "CMD")]
+    pub(crate) on_lost: Option<String>,
+
+    /// Shell command to start when anybody becomes the leader, or when nobody leads any more. It gets PALISADE_LEADER
+    /// (empty if nobody leads), PALISADE_LEADER_VALUE and the leader's PALISADE_FENCING_TOKEN
+    #[arg(long, value_name = "CMD")]
+    pub(crate) on_leader: Option<String>,
+
+    /// File that contains the leader as JSON while the leader is known. The file may be out of date, but it never names
+    /// this candidate after its leadership has ended
+    #[arg(long, value_name = "PATH")]
+    pub(crate) leader_file: Option<PathBuf>,
+
+    /// The app's health check (http). While it fails, this candidate resigns and does not run for election. As in
+    /// Kubernetes, any status from 200 to 399 is good
+    #[arg(long, value_name = "URL", conflicts_with = "pid")]
+    pub(crate) health_url: Option<String>,
+
+    /// Interval of the health check [default: 1s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) health_interval: Option<Duration>,
+
+    /// How long the app may take to answer its health check [default: --health-interval if that is given, else 3s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) health_timeout: Option<Duration>,
+
+    /// The app's process. When it ends, the sidecar resigns and exits
+    #[arg(long, value_name = "PID")]
+    pub(crate) pid: Option<i32>,
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    text.replace("localhost:", "127.0.0.1:")
+        .parse()
+        .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:4040")
+}
