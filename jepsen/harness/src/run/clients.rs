@@ -18,7 +18,7 @@ use crate::history::{Invocation, Recorder};
 use crate::judge::Recorded;
 use crate::run_directory::{HISTORY, OUT_OF_TIME, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess};
-use crate::workload::{Client, Shared, Workload};
+use crate::workload::{self, Client, Shared, Workload};
 
 /// How long the first fault waits for successful operations.
 pub(super) const SERVE_LIMIT: Duration = Duration::from_secs(20);
@@ -89,7 +89,7 @@ impl Clients {
             );
             // With `--within`, there may be no time to finish a step.
             let hurry = plan.limits.within.map(|_| (stop.subscribe(), handle));
-            tasks.spawn(run_client(workload, client, hurry));
+            tasks.spawn(run_client(client, hurry));
         }
         Ok(Clients {
             shared,
@@ -250,12 +250,9 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Repeats the workload until the run stops. The end of a fault ends the pause between two steps. With `hurry`, the last step ends as soon as no request is open.
-async fn run_client(
-    workload: Workload,
-    mut client: Client,
-    hurry: Option<(watch::Receiver<bool>, ClientHandle)>,
-) {
+/// Repeats the workload until the run stops. The end of a fault ends the pause between two steps.
+/// With `hurry`, the last step ends as soon as no request is open.
+async fn run_client(mut client: Client, hurry: Option<(watch::Receiver<bool>, ClientHandle)>) {
     let mut healed_nodes = client.shared.healed_nodes.subscribe();
     let repeat = async {
         while !client.should_stop() {
@@ -267,7 +264,7 @@ async fn run_client(
                 let nodes = healed_nodes.borrow_and_update().clone();
                 client.visit_healed_node(&nodes).await;
             }
-            workload.step(&mut client).await;
+            workload::step(&mut client).await;
         }
     };
     let is_idle_after_stop = async {
@@ -284,5 +281,5 @@ async fn run_client(
         () = repeat => {}
         () = is_idle_after_stop => {}
     }
-    client.end().await;
+    workload::finish(&mut client).await;
 }

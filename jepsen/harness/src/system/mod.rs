@@ -23,7 +23,7 @@ use adapter::Adapter;
 use palisade::Palisade;
 pub(crate) use protocol::{
     HeldLock, Lease, LockEvent, LockRequest, RENEW_HAS_NO_KEY, WatchEnd, Watched, held_locks,
-    read_answer, request_line,
+    read_answer, read_count, request_line,
 };
 
 macro_rules! features {

@@ -69,7 +69,7 @@ pub(crate) fn held_locks(requested: &[LockRequest], answer: &Value) -> Vec<HeldL
     requested.iter().filter_map(held).collect()
 }
 
-fn read_count(value: &Value, name: &str) -> Option<u64> {
+pub(crate) fn read_count(value: &Value, name: &str) -> Option<u64> {
     u64::try_from(value.field(name)?.as_integer()?).ok()
 }
 

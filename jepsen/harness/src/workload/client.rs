@@ -3,51 +3,24 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jepsen_checker::lock_operation::{Mode, shortest_life_ns};
+use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::{EventKind, Value};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::shared::{LOCKS_OF_LONG_HOLDS, Shared, StaleToken, Subscription};
-use super::{Workload, long_holds};
+use super::Workload;
+use super::grant::{Grant, TTL_MS};
+use super::shared::{Shared, StaleToken, Subscription};
+use super::slots::LOCKS_OF_LONG_HOLDS;
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::client_process::ClientProcess;
-use crate::system::{Feature, HeldLock, Lease, LockRequest, WatchEnd, Watched, held_locks};
+use crate::system::{Feature, Lease, LockRequest, WatchEnd, Watched};
 
-/// The TTL of most leases: the shortest that Palisade allows by default, so that leases expire during a run.
-pub(super) const TTL_MS: u64 = 2_000;
 /// How long a client waits for a response, in addition to the `wait_ms` of the request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client uses a node before it goes on to the next.
 const STAY: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Debug)]
-pub(super) struct Grant {
-    pub(super) lease: Lease,
-    pub(super) locks: Vec<HeldLock>,
-    /// When the request was sent.
-    pub(super) asked: Instant,
-    /// The TTL that the answer names.
-    pub(super) ttl_ms: Option<u64>,
-}
-
-impl Grant {
-    pub(super) fn new(lease: Lease, locks: &[LockRequest], asked: Instant, answer: &Value) -> Self {
-        let ttl_ms = answer.field("ttl_ms").and_then(Value::as_integer);
-        Grant {
-            lease,
-            locks: held_locks(locks, answer),
-            asked,
-            ttl_ms: ttl_ms.map(i64::unsigned_abs),
-        }
-    }
-
-    /// Whether a lease with this TTL that was never renewed may have expired by now.
-    pub(super) fn may_have_expired(&self, ttl_ms: u64) -> bool {
-        self.asked.elapsed() >= Duration::from_nanos(shortest_life_ns(Some(ttl_ms)))
-    }
-}
 
 #[derive(Clone, Debug)]
 pub(super) enum Acquired {
@@ -63,7 +36,7 @@ pub(super) enum Acquired {
 
 pub(crate) struct Client {
     pub(super) number: usize,
-    workload: Workload,
+    pub(super) workload: Workload,
     /// The client's current process number in the history. As in Jepsen, it grows by the number of clients.
     process: u64,
     node: usize,
@@ -132,7 +105,7 @@ impl Client {
         self.node = *node;
         self.outages_seen = None;
         if self.workload.data_check().is_none() {
-            long_holds::read_newest_hold(self).await;
+            self.read_newest_hold().await;
         }
     }
 
@@ -140,8 +113,7 @@ impl Client {
         *self.shared.stop.borrow()
     }
 
-    pub(crate) async fn end(&mut self) {
-        long_holds::release_all(self).await;
+    pub(super) async fn end(&mut self) {
         self.connection.end().await;
     }
 
@@ -167,7 +139,10 @@ impl Client {
     /// Chooses one of so many locks that about three clients compete for each. So more clients cause more grants, and
     /// not only longer queues.
     pub(super) fn choose_contended_lock(&mut self, workload: Workload) -> String {
-        let clients = self.shared.count_client(workload.into_str(), self.number);
+        let clients = self
+            .shared
+            .slots
+            .count_client(workload.into_str(), self.number);
         self.choose_lock(workload, (clients / 3).clamp(1, LOCKS_OF_LONG_HOLDS))
     }
 
@@ -298,6 +273,28 @@ impl Client {
         }
     }
 
+    /// Renews a lease. Returns whether that is known to have succeeded. While no renewal of an adapter has succeeded, a
+    /// failed one is repeated with the lock's name.
+    pub(super) async fn renew(&mut self, grant: &Grant) -> bool {
+        let request = grant.lease.renew();
+        let is_renewed = self.send(&request).await.kind == EventKind::Ok;
+        if self.shared.renewals.note_without_key(is_renewed) || !self.is_adapter() {
+            return is_renewed;
+        }
+        let with_key = Invocation {
+            key: Some(grant.locks[0].0.clone()),
+            ..request.clone()
+        };
+        if self.send(&with_key).await.kind != EventKind::Ok {
+            return false;
+        }
+        // The first attempt may have met a fault.
+        let is_renewed = self.send(&request).await.kind == EventKind::Ok;
+        self.shared.renewals.note_without_key(is_renewed);
+        self.shared.renewals.note_success_with_key();
+        true
+    }
+
     /// Releases locks. If the outcome is unknown, may try again.
     pub(super) async fn release(&mut self, grant: &Grant) {
         if self.release_once(grant).await.kind == EventKind::Info && self.chance(0.5) {
@@ -322,6 +319,14 @@ impl Client {
     pub(super) async fn read_holders(&mut self, lock: &str) {
         let read = Invocation::new("read", Some(lock), Value::Nil);
         self.send(&read).await;
+    }
+
+    /// Reads the lock of the newest long hold, which a node that is out of date is most likely to miss.
+    pub(super) async fn read_newest_hold(&mut self) {
+        let newest = self.shared.long_holds.newest();
+        if let Some(hold) = newest.filter(|_| self.has(Feature::Read)) {
+            self.read_holders(hold.lock()).await;
+        }
     }
 
     /// Cancels an acquire with a probability of 60%, if the system has request ids.

@@ -5,7 +5,7 @@ use rand::RngExt;
 
 use super::Workload;
 use super::client::Client;
-use super::shared::SLOTS;
+use super::slots::SLOTS;
 use crate::history::{Invocation, map, number};
 
 /// How many objects a workload uses at a time.

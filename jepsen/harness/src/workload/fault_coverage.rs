@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use jepsen_checker::{EventKind, Value};
 
 use super::Workload;
-use super::shared::SLOTS;
+use super::slots::SLOTS;
 use crate::history::{Completion, Invocation, locks_of, steps_of};
 
 /// A workload on data, or `None` for all workloads on locks.

@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use super::Workload;
 use super::client::{Client, TIMEOUT};
-use super::shared::LOCKS;
+use super::slots::LOCKS;
 use crate::history::{Invocation, map, number};
 use crate::system::{Lease, LockRequest};
 

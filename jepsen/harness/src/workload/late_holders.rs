@@ -1,24 +1,19 @@
 //! The workload `late-holders`: a lock is always held and always wanted. Most holders behave like a paused program: they
 //! let the lease expire, and renew and release it when another client has the lock.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::time::Instant;
 
 use super::Workload;
-use super::client::{Acquired, Client, Grant, TTL_MS};
+use super::client::{Acquired, Client};
+use super::grant::{Grant, TTL_MS};
 use crate::system::{Feature, Lease, LockRequest};
 
 /// How long a client asks for the lock, or waits for the next holder, before it goes on to its next step.
 const PATIENCE: Duration = Duration::from_millis(2 * TTL_MS);
 const SHORTEST_POLL: Duration = Duration::from_millis(50);
-
-/// The lease to which each lock was granted last.
-#[derive(Debug, Default)]
-pub(super) struct LastHolders(Mutex<BTreeMap<String, Lease>>);
 
 pub(super) async fn late_holders(client: &mut Client) {
     let lock = client.choose_contended_lock(Workload::LateHolders);
@@ -29,7 +24,6 @@ pub(super) async fn late_holders(client: &mut Client) {
     let lease = &grant.lease;
     shared
         .last_holders
-        .0
         .lock()
         .insert(lock.clone(), lease.clone());
     // After the faults, renewals and releases must be seen to succeed.
@@ -43,7 +37,7 @@ pub(super) async fn late_holders(client: &mut Client) {
         return client.release(&grant).await;
     }
     let until = Instant::now() + PATIENCE;
-    let is_last = || shared.last_holders.0.lock().get(&lock) == Some(lease);
+    let is_last = || shared.last_holders.lock().get(&lock) == Some(lease);
     while is_last() && Instant::now() < until && !shared.is_healed() && !client.should_stop() {
         client.pause(10, 10).await;
     }

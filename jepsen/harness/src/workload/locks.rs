@@ -7,8 +7,9 @@ use jepsen_checker::lock_operation::Mode;
 use rand::RngExt;
 
 use super::Workload;
-use super::client::{Acquired, Client, Grant, TIMEOUT, TTL_MS};
-use super::shared::{LOCKS, LOCKS_OF_LONG_HOLDS};
+use super::client::{Acquired, Client, TIMEOUT};
+use super::grant::{Grant, TTL_MS};
+use super::slots::{LOCKS, LOCKS_OF_LONG_HOLDS};
 use crate::system::{Feature, Lease, LockRequest};
 
 const PERMITS: u64 = 3;

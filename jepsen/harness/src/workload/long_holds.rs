@@ -9,159 +9,26 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jepsen_checker::{EventKind, Value};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Workload;
-use super::client::{Acquired, Client, Grant, TIMEOUT, TTL_MS};
+use super::client::{Acquired, Client, TIMEOUT};
 use super::fault_coverage::Epoch;
-use super::shared::{LOCKS, SLOTS};
+use super::grant::TTL_MS;
+use super::long_hold_table::{Hold, LONGEST_CONTROL};
+use super::slots::{LOCKS, SLOTS};
 use crate::history::{Completion, number};
-use crate::system::{Feature, Lease, LockRequest};
+use crate::system::{Lease, LockRequest};
 
 /// The first TTL is longer than a run waits for a restart. The others are for systems that refuse it.
 const LONG_TTLS_MS: [u64; 3] = [300_000, 60_000, 15_000];
 /// With more holds, a client releases its oldest although not every node has refused it.
 const HOLDS_OF_CLIENT: usize = 3;
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
-const LONGEST_CONTROL: Duration = Duration::from_secs(45);
 /// After this time, the end of a run begins no further release.
 const LAST_RELEASES: Duration = Duration::from_secs(2);
 /// The errors of a release that say that the hold has ended.
 const NOT_HELD: [&str; 4] = ["not_held", "token_stale", "lease_ended", "lease_not_found"];
-
-/// Whether the history of the workload can be judged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LongHoldsOutcome {
-    Usable,
-    NeverGranted,
-    /// A long lease has ended early without any fault.
-    TtlIgnored,
-    /// A hold was lost, and the control had no time, or no clear answers.
-    InDoubt,
-}
-
-impl LongHoldsOutcome {
-    /// Says what the run has not shown.
-    pub(crate) fn describe(self) -> Option<&'static str> {
-        Some(match self {
-            Self::Usable => return None,
-            Self::NeverGranted => "no lease with a long `ttl_ms` was granted",
-            Self::TtlIgnored => {
-                "a lease ended long before its `ttl_ms` without any fault; pass `ttl_ms` on to the system"
-            }
-            Self::InDoubt => {
-                "a long hold was lost, but the run could not find out whether the adapter passes `ttl_ms` on"
-            }
-        })
-    }
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct LongHolds(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    holds: Vec<Hold>,
-    has_granted: bool,
-    control: Control,
-}
-
-#[derive(Clone, Debug)]
-struct Hold {
-    client: usize,
-    grant: Grant,
-    ttl_ms: u64,
-    /// Whether the system is known to have got the TTL.
-    is_ttl_certain: bool,
-    is_after_faults: bool,
-    /// The nodes that have answered another client's request for the lock, and when.
-    contended: BTreeSet<(Epoch, usize)>,
-}
-
-/// A lost hold convicts the system only if its adapter passes the TTL on. So after the faults, one more hold must last.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Control {
-    #[default]
-    NotNeeded,
-    /// The youngest lost hold had this age.
-    Needed(Duration),
-    Running,
-    /// The loss is the system's fault.
-    Passed,
-    Failed,
-}
-
-impl Hold {
-    fn lock(&self) -> &str {
-        &self.grant.locks[0].0
-    }
-
-    fn count_nodes(&self, epoch: Epoch) -> usize {
-        self.contended.range((epoch, 0)..).count()
-    }
-}
-
-impl LongHolds {
-    pub(crate) fn is_waiting_for_control(&self) -> bool {
-        match self.0.lock().control {
-            Control::Needed(age) => age < LONGEST_CONTROL,
-            control => control == Control::Running,
-        }
-    }
-
-    pub(crate) fn conclude(&self) -> LongHoldsOutcome {
-        let state = self.0.lock();
-        match state.control {
-            Control::Failed => LongHoldsOutcome::TtlIgnored,
-            Control::Needed(_) | Control::Running => LongHoldsOutcome::InDoubt,
-            Control::NotNeeded | Control::Passed if state.has_granted => LongHoldsOutcome::Usable,
-            Control::NotNeeded | Control::Passed => LongHoldsOutcome::NeverGranted,
-        }
-    }
-
-    fn note_loss(&self, hold: &Hold) {
-        if hold.grant.may_have_expired(hold.ttl_ms) {
-            return;
-        }
-        let (mut state, age) = (self.0.lock(), hold.grant.asked.elapsed());
-        // Every adapter must keep a lease for the usual TTL.
-        let is_certain = hold.is_ttl_certain || !hold.grant.may_have_expired(TTL_MS);
-        state.control = match state.control {
-            _ if is_certain => Control::Passed,
-            Control::Passed | Control::Failed => state.control,
-            _ if hold.is_after_faults => Control::Failed,
-            Control::NotNeeded => Control::Needed(age),
-            Control::Needed(youngest) => Control::Needed(youngest.min(age)),
-            Control::Running => Control::Running,
-        };
-    }
-
-    /// Returns the age of the lost hold, if this client is to run the control. A shorter control would prove nothing.
-    fn begin_control(&self) -> Option<Duration> {
-        let mut state = self.0.lock();
-        match state.control {
-            Control::Needed(age) if age < LONGEST_CONTROL => {
-                state.control = Control::Running;
-                Some(age)
-            }
-            _ => None,
-        }
-    }
-
-    fn list(&self, is_wanted: impl Fn(&Hold) -> bool) -> Vec<Hold> {
-        let state = self.0.lock();
-        let wanted = state.holds.iter().filter(|hold| is_wanted(hold));
-        wanted.cloned().collect()
-    }
-}
-
-pub(super) async fn read_newest_hold(client: &mut Client) {
-    let newest = client.shared.long_holds.0.lock().holds.last().cloned();
-    if let Some(hold) = newest.filter(|_| client.has(Feature::Read)) {
-        client.read_holders(hold.lock()).await;
-    }
-}
 
 pub(super) async fn long_holds(client: &mut Client) {
     let (shared, me) = (client.shared.clone(), client.number);
@@ -178,7 +45,7 @@ pub(super) async fn long_holds(client: &mut Client) {
         return;
     };
     client.release(&grant).await;
-    read_newest_hold(client).await;
+    client.read_newest_hold().await;
     for hold in shared.long_holds.list(|hold| hold.client != me) {
         let is_open = !hold.contended.contains(&(epoch, node));
         if client.should_stop() || is_open && !contend(client, hold.lock(), epoch).await {
@@ -187,20 +54,14 @@ pub(super) async fn long_holds(client: &mut Client) {
     }
     let has_room = shared.long_holds.list(|hold| hold.client == me).len() <= HOLDS_OF_CLIENT;
     if has_room && let Some(hold) = take_hold(client).await {
-        shared.long_holds.0.lock().holds.push(hold);
+        shared.long_holds.add(hold);
     }
     release_contended_holds(client).await;
     if shared.is_healed()
         && let Some(age) = shared.long_holds.begin_control()
     {
         let is_kept = run_control(client, LONGEST_CONTROL.min(age + age / 2)).await;
-        let control = &mut shared.long_holds.0.lock().control;
-        *control = match (is_kept, *control) {
-            (_, decided @ (Control::Passed | Control::Failed)) => decided,
-            (Some(false), _) => Control::Failed,
-            (Some(true), _) => Control::Passed,
-            (None, _) => Control::Needed(age),
-        };
+        shared.long_holds.end_control(age, is_kept);
     }
 }
 
@@ -237,11 +98,7 @@ async fn contend(client: &mut Client, lock: &str, epoch: Epoch) -> bool {
     if let Acquired::Granted(_) = acquired {
         shared.long_holds.note_loss(&hold);
     }
-    for hold in &mut shared.long_holds.0.lock().holds {
-        if hold.lock() == lock {
-            hold.contended.insert((epoch, node));
-        }
-    }
+    shared.long_holds.note_contention(lock, epoch, node);
     true
 }
 
@@ -258,7 +115,7 @@ async fn take_hold(client: &mut Client) -> Option<Hold> {
         match ask(client, &lock, ttl_ms).await {
             Acquired::Granted(grant) => {
                 let real_ms = grant.ttl_ms.unwrap_or(ttl_ms);
-                shared.long_holds.0.lock().has_granted |= real_ms > TTL_MS;
+                shared.long_holds.note_grant(real_ms);
                 return Some(Hold {
                     client: me,
                     grant,
@@ -308,8 +165,7 @@ pub(super) async fn release_all(client: &mut Client) {
 
 async fn release(client: &mut Client, hold: &Hold) -> Completion {
     let shared = client.shared.clone();
-    let is_other = |other: &Hold| other.lock() != hold.lock();
-    shared.long_holds.0.lock().holds.retain(is_other);
+    shared.long_holds.remove(hold.lock());
     let answer = client.release_once(&hold.grant).await;
     if answer.value.field("was_held") == Some(&Value::Bool(false))
         || answer.code().is_some_and(|code| NOT_HELD.contains(&code))

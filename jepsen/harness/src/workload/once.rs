@@ -17,7 +17,11 @@ const FINISH_TRIES: usize = 3;
 
 pub(super) async fn run_jobs(client: &mut Client) {
     let lock = client.choose_lock(Workload::Once, 1);
-    let run = client.shared.count_use("runs", 0, CANDIDATES).to_string();
+    let run = client
+        .shared
+        .slots
+        .count_use("runs", 0, CANDIDATES)
+        .to_string();
     while !client.should_stop() && !try_run(client, &lock, &run).await {
         client.pause(10, 100).await;
     }

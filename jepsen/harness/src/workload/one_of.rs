@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 use super::Workload;
 use super::client::{Acquired, Client};
 use super::resources::use_resources;
-use super::shared::LOCKS;
+use super::slots::LOCKS;
 use crate::system::{Lease, LockRequest};
 
 /// How often a worker sends its request at most, each time to another node.

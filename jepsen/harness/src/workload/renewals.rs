@@ -2,10 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jepsen_checker::EventKind;
-
-use super::client::{Client, Grant};
-use crate::history::Invocation;
 use crate::system::RENEW_HAS_NO_KEY;
 
 #[derive(Debug, Default)]
@@ -15,41 +11,22 @@ pub(super) struct Renewals {
 }
 
 impl Renewals {
+    /// Notes the result of a renewal without a key, and returns whether any such renewal has succeeded.
+    pub(super) fn note_without_key(&self, is_renewed: bool) -> bool {
+        self.works_without_key
+            .fetch_or(is_renewed, Ordering::Relaxed)
+            || is_renewed
+    }
+
+    pub(super) fn note_success_with_key(&self) {
+        self.works_with_key.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn describe_mistake(&self) -> Option<String> {
         let needs_key = self.works_with_key.load(Ordering::Relaxed)
             && !self.works_without_key.load(Ordering::Relaxed);
         needs_key.then(|| {
             format!("`renew` succeeded only when it was given a `key`, but {RENEW_HAS_NO_KEY}")
         })
-    }
-}
-
-impl Client {
-    /// Renews a lease. Returns whether that is known to have succeeded. While no renewal of an adapter has succeeded, a
-    /// failed one is repeated with the lock's name.
-    pub(super) async fn renew(&mut self, grant: &Grant) -> bool {
-        let (shared, request) = (self.shared.clone(), grant.lease.renew());
-        let renewals = &shared.renewals;
-        let is_renewed = self.send(&request).await.kind == EventKind::Ok;
-        let has_worked = renewals
-            .works_without_key
-            .fetch_or(is_renewed, Ordering::Relaxed);
-        if is_renewed || has_worked || !self.is_adapter() {
-            return is_renewed;
-        }
-        let with_key = Invocation {
-            key: Some(grant.locks[0].0.clone()),
-            ..request.clone()
-        };
-        if self.send(&with_key).await.kind != EventKind::Ok {
-            return false;
-        }
-        // The first attempt may have met a fault.
-        let is_renewed = self.send(&request).await.kind == EventKind::Ok;
-        renewals
-            .works_without_key
-            .fetch_or(is_renewed, Ordering::Relaxed);
-        renewals.works_with_key.store(true, Ordering::Relaxed);
-        true
     }
 }

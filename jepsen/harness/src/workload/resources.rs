@@ -1,8 +1,9 @@
 //! Workloads on resources that are protected by locks.
 
 use super::Workload;
-use super::client::{Client, Grant};
-use super::shared::LOCKS_OF_RESOURCES;
+use super::client::Client;
+use super::grant::Grant;
+use super::slots::LOCKS_OF_RESOURCES;
 use crate::system::{Feature, Lease, LockRequest};
 
 /// Reads and writes two counters under a lock: one that checks the fencing token, and one that does not.

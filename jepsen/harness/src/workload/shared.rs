@@ -1,7 +1,7 @@
 //! What the clients of a run share: the locks that they use, the resources that locks protect, the events that
 //! subscriptions received, and the state of the run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use jepsen_checker::Value;
@@ -13,22 +13,14 @@ use tokio::sync::watch;
 use super::Workload;
 use super::access_tokens::AccessTokens;
 use super::fault_coverage::FaultCoverage;
-use super::late_holders::LastHolders;
-use super::long_holds::LongHolds;
+use super::long_hold_table::LongHoldTable;
 use super::newest_tokens::NewestTokens;
 use super::renewals::Renewals;
+use super::slots::{LOCKS, Slots};
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::system::client_process::ClientHandle;
-use crate::system::{Feature, LockEvent, Watched};
+use crate::system::{Feature, Lease, LockEvent, Watched};
 
-/// The most locks or objects that a workload uses at a time. Each has a slot, which is its number modulo this.
-pub(super) const SLOTS: u64 = 8;
-/// How many locks a workload uses at a time.
-pub(super) const LOCKS: u64 = 3;
-/// The same for a workload with long holds. It has more locks, so that clients rarely wait for each other.
-pub(super) const LOCKS_OF_LONG_HOLDS: u64 = SLOTS;
-/// The same for a workload with resources. With so few locks, another client gets the lock of a paused client.
-pub(super) const LOCKS_OF_RESOURCES: u64 = 2;
 /// How often a lock is used before a new lock replaces it. This keeps each lock's history short enough to search.
 const USES: u64 = 48;
 /// How many events back a new subscription may start. This reaches further back than the last snapshot.
@@ -48,17 +40,15 @@ pub(crate) struct Shared {
     pub(crate) coverage: Mutex<FaultCoverage>,
     /// The nodes of the fault that has ended last.
     pub(crate) healed_nodes: watch::Sender<Vec<usize>>,
-    pub(crate) long_holds: LongHolds,
-    pub(super) last_holders: LastHolders,
+    pub(crate) long_holds: LongHoldTable,
+    /// The lease to which each lock of `late-holders` was granted last.
+    pub(super) last_holders: Mutex<BTreeMap<String, Lease>>,
     pub(super) renewals: Renewals,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
     pub(super) newest_tokens: NewestTokens,
     pub(crate) access_tokens: AccessTokens,
-    /// For each workload and slot, how often the slot was used. A slot holds one lock or object at a time.
-    uses: Mutex<BTreeMap<(&'static str, u64), u64>>,
-    /// The clients of each workload whose number of locks depends on them.
-    clients: Mutex<BTreeMap<&'static str, BTreeSet<usize>>>,
+    pub(super) slots: Slots,
     next_value: AtomicI64,
     next_request: AtomicUsize,
     outages: AtomicUsize,
@@ -83,15 +73,14 @@ impl Shared {
             stop,
             coverage: Mutex::new(FaultCoverage::new(workloads)),
             healed_nodes: watch::Sender::default(),
-            long_holds: LongHolds::default(),
-            last_holders: LastHolders::default(),
+            long_holds: LongHoldTable::default(),
+            last_holders: Mutex::default(),
             renewals: Renewals::default(),
             resources: Resources::default(),
             streams: Streams::default(),
             newest_tokens: NewestTokens::default(),
             access_tokens: AccessTokens::default(),
-            uses: Mutex::default(),
-            clients: Mutex::default(),
+            slots: Slots::default(),
             next_value: AtomicI64::new(1),
             next_request: AtomicUsize::new(0),
             outages: AtomicUsize::new(0),
@@ -174,14 +163,6 @@ impl Shared {
         [first, second].map(|slot| self.use_lock(workload, slot))
     }
 
-    /// Notes that a client runs this workload, and returns how many clients do.
-    pub(super) fn count_client(&self, workload: &'static str, client: usize) -> u64 {
-        let mut all = self.clients.lock();
-        let clients = all.entry(workload).or_default();
-        clients.insert(client);
-        clients.len() as u64
-    }
-
     /// Counts a use of this slot, and returns the name of its lock. After [`USES`] uses, the slot gets a new lock.
     pub(super) fn use_lock(&self, workload: Workload, slot: u64) -> String {
         let number = self.object_number(workload, slot, USES);
@@ -195,9 +176,9 @@ impl Shared {
         slot: u64,
         most_uses: u64,
     ) -> Option<u64> {
-        let uses = *self.uses.lock().get(&(workload.into_str(), slot))?;
+        let newest = self.slots.newest(workload.into_str(), slot, most_uses)?;
         let earlier = self.coverage.lock().find_object_to_revisit(workload, slot);
-        earlier.or(Some(slot + SLOTS * (uses.saturating_sub(1) / most_uses)))
+        earlier.or(Some(newest))
     }
 
     /// Tells clients that nodes go down or come back, perhaps without some of their data.
@@ -221,15 +202,7 @@ impl Shared {
     /// Returns the number of the slot's object. After a fault, this is the object from before it, until the fault counts.
     pub(super) fn object_number(&self, workload: Workload, slot: u64, most_uses: u64) -> u64 {
         let earlier = self.coverage.lock().find_object_to_revisit(workload, slot);
-        earlier.unwrap_or_else(|| self.count_use(workload.into_str(), slot, most_uses))
-    }
-
-    /// Counts a use of this slot, and returns the number of its object. After `most_uses` uses, the object changes.
-    pub(super) fn count_use(&self, workload: &'static str, slot: u64, most_uses: u64) -> u64 {
-        let mut all = self.uses.lock();
-        let uses = all.entry((workload, slot)).or_default();
-        *uses += 1;
-        slot + SLOTS * ((*uses - 1) / most_uses)
+        earlier.unwrap_or_else(|| self.slots.count_use(workload.into_str(), slot, most_uses))
     }
 }
 

@@ -10,7 +10,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::Workload;
-use super::client::{Client, Grant};
+use super::client::Client;
+use super::grant::Grant;
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::palisade::Patience;
 use crate::system::{Lease, LockRequest};

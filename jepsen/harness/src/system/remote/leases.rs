@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::history::{Completion, Invocation};
+use crate::system::read_count;
 
 /// A lease has expired if it was not used for its TTL and this time, which is much longer than any wait.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(15);
@@ -30,8 +31,7 @@ impl Leases {
             return;
         };
         let now = Instant::now();
-        let ttl_ms = request.value.field("ttl_ms").and_then(Value::as_integer);
-        let ttl = Duration::from_millis(ttl_ms.map_or(0, i64::unsigned_abs));
+        let ttl = Duration::from_millis(read_count(&request.value, "ttl_ms").unwrap_or(0));
         let mut leases = self.0.lock();
         leases.retain(|_, usage| usage.open_requests > 0 && usage.forgotten > now);
         let usage = leases.entry(secret.clone()).or_insert(Usage {
