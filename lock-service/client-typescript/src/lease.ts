@@ -7,7 +7,7 @@ import type { Json } from "./json.js";
 import { log, warn } from "./log.js";
 import { isLater, leaseId, tokensOf, type LeaseResult } from "./question.js";
 import { heldBytes, Renewal } from "./renewal.js";
-import type { Renewer } from "./renewer.js";
+import type { Renewer, ScheduledLease } from "./renewer.js";
 
 export const LEASE_GONE_CODES: readonly string[] = ["lease_ended", "lease_not_found"];
 
@@ -56,15 +56,12 @@ export interface LeaseOptions {
 export type EndListener = (time: number, loss: LockLostError | undefined) => void;
 
 /** The lease of one `Lock` object. It knows how long its locks are safe to use. The client's `Renewer` renews it. */
-export class Lease {
+export class Lease implements ScheduledLease {
   readonly secret = randomBytes(16).toString("hex");
   readonly id = leaseId(this.secret);
   readonly cluster: Cluster;
-  /** The result of `heldBytes`. */
   readonly bytes: number;
-  /** The request that renews the lease now. */
   renewal: Renewal | undefined;
-  /** When the next renewal is due, and from when the lease is renewed together with another one that is due. */
   renewAt = Infinity;
   mayRenewAt = Infinity;
   /** Why the lock is not safe to use any more. */
@@ -80,7 +77,6 @@ export class Lease {
   private granted: ReadonlyMap<string, number> | undefined;
   /** Whether a reply has shown that the lease no longer holds the locks. */
   private hasGrantEnded = false;
-  /** The position of the last reply that confirmed the grant. */
   position: string | undefined;
   private lostAt = Infinity;
   private endedAt = Infinity;
@@ -128,13 +124,11 @@ export class Lease {
     return this.isEnded || this.loss !== undefined;
   }
 
-  /** The time of the next renewal, the deadline or the end of the maximum hold, whichever comes first. */
   get nextCheckAt(): number {
     const end = this.isHolding ? Math.min(this.deadline, this.holdUntil) : Infinity;
     return this.renewal ? end : Math.min(this.renewAt, end);
   }
 
-  /** When to give up a renewal that begins now. */
   get renewalTimeLimit(): number {
     return this.isHolding ? this.deadline : now() + this.cluster.timeout;
   }
@@ -191,7 +185,6 @@ export class Lease {
     this.renewer.schedule(this);
   }
 
-  /** Takes what a renewal that was sent at `sent` says about this lease. */
   noteResult(result: LeaseResult, sent: number, retryAt: number): void {
     if (result.problem) {
       const error = new RefusedError(result.problem);
@@ -206,7 +199,6 @@ export class Lease {
     }
   }
 
-  /** Records why a renewal has failed, and when to try again. */
   noteFailure(reason: string, retryAt: number): void {
     this.failure = ` (${reason})`;
     this.renewAt = this.mayRenewAt = retryAt;

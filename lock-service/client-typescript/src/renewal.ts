@@ -4,7 +4,6 @@ import { now } from "./clock.js";
 import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
 import { PalisadeError, RefusedError } from "./errors.js";
 import type { Json } from "./json.js";
-import type { Lease } from "./lease.js";
 import { leaseResults, type LeaseResult } from "./question.js";
 
 /** A node refuses a renewal with more leases, or whose leases hold locks with more bytes in their names. */
@@ -42,6 +41,23 @@ export function splitIntoBatches<T extends { bytes: number; timeLeft: number }>(
   return batches;
 }
 
+/** What a renewal reads from a lease, and what it tells the lease. */
+export interface Renewable {
+  readonly id: string;
+  readonly secret: string;
+  readonly options: { readonly ttl: number };
+  /** The position of the last reply that confirmed the grant. */
+  readonly position: string | undefined;
+  /** When to give up a renewal that begins now. */
+  readonly renewalTimeLimit: number;
+  /** The request that renews the lease now. */
+  renewal: Renewal | undefined;
+  /** Takes what a renewal that was sent at `sent` says about this lease. */
+  noteResult(result: LeaseResult, sent: number, retryAt: number): void;
+  /** Records why a renewal has failed, and when to try again. */
+  noteFailure(reason: string, retryAt: number): void;
+}
+
 /** One request that renews one or several leases. */
 export class Renewal {
   private readonly aborting = new AbortController();
@@ -50,14 +66,14 @@ export class Renewal {
 
   constructor(
     private readonly cluster: Cluster,
-    private readonly leases: readonly Lease[],
+    private readonly leases: readonly Renewable[],
   ) {
     for (const lease of leases) lease.renewal = this;
     this.users = leases.length;
   }
 
   /** Lets the lease ignore the answer. Aborts the request if no lease wants it any more. */
-  leave(lease: Lease): void {
+  leave(lease: Renewable): void {
     lease.renewal = undefined;
     this.users -= 1;
     if (this.users === 0) this.aborting.abort();

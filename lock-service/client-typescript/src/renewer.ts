@@ -1,19 +1,31 @@
 import { inBackground, now, timers } from "./clock.js";
 import type { Cluster } from "./cluster.js";
-import type { Lease } from "./lease.js";
-import { Renewal, splitIntoBatches } from "./renewal.js";
+import { Renewal, splitIntoBatches, type Renewable } from "./renewal.js";
 
 /** The shortest time between two looks at all leases. So many leases with different times cause little work. */
 const MIN_LOOK_INTERVAL = 10;
 /** The longest delay of the timer. Timers stop while the machine is suspended. */
 const MAX_DELAY = 250;
 
+/** What the loop must know to choose the time of a renewal, and the leases that share it. */
+export interface ScheduledLease extends Renewable {
+  /** The result of `heldBytes`. */
+  readonly bytes: number;
+  /** When the next renewal is due, and from when the lease is renewed together with another one that is due. */
+  readonly renewAt: number;
+  readonly mayRenewAt: number;
+  /** The time of the next renewal, the deadline or the end of the maximum hold, whichever comes first. */
+  readonly nextCheckAt: number;
+  /** Reports the locks as lost if no time is left. */
+  remainingMs(): number;
+}
+
 /**
  * The loop that renews all leases of a client, and notices when their deadlines or maximum holds have passed. It never
  * waits for a request. Its one timer runs only while there are leases, and does not keep the process alive.
  */
 export class Renewer {
-  private readonly leases = new Set<Lease>();
+  private readonly leases = new Set<ScheduledLease>();
   /** When to look at all leases next, and when that was last done. */
   private lookAt = Infinity;
   private lookedAt = -Infinity;
@@ -24,7 +36,7 @@ export class Renewer {
   constructor(readonly cluster: Cluster) {}
 
   /** Adds the lease if it is new, and makes sure that the loop looks at it at its `nextCheckAt`. */
-  schedule(lease: Lease): void {
+  schedule(lease: ScheduledLease): void {
     this.leases.add(lease);
     const at = Math.max(lease.nextCheckAt, this.lookedAt + MIN_LOOK_INTERVAL);
     if (at >= this.lookAt && this.timerSource === timers().setTimeout) return;
@@ -32,7 +44,7 @@ export class Renewer {
     this.setTimer();
   }
 
-  remove(lease: Lease): void {
+  remove(lease: ScheduledLease): void {
     this.leases.delete(lease);
     if (this.leases.size > 0) return;
     this.lookAt = Infinity;
@@ -57,7 +69,7 @@ export class Renewer {
     if (ready.some((lease) => time >= lease.renewAt)) {
       const entries = ready.map((lease) => ({ lease, bytes: lease.bytes, timeLeft: lease.renewalTimeLimit - time }));
       // Only similar TTLs share a request, because the shortest limits its attempts.
-      const ttlClass = ({ lease }: { lease: Lease }): number => Math.floor(Math.log2(lease.options.ttl));
+      const ttlClass = ({ lease }: { lease: ScheduledLease }): number => Math.floor(Math.log2(lease.options.ttl));
       const groups = [...new Set(entries.map(ttlClass))].map((one) => entries.filter((it) => ttlClass(it) === one));
       for (const batch of groups.flatMap((group) => splitIntoBatches(group)))
         void new Renewal(
