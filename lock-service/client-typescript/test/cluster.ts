@@ -1,10 +1,20 @@
 import assert from "node:assert/strict";
+import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+
+import { TestNode } from "../src/testing.js";
 
 /** A timeout in milliseconds that is so long that only a failing test reaches it. */
 export const TEST_TIMEOUT = 60_000;
 /** With this TTL, a client learns of a forced release within 4 s, and a busy machine loses no lock. */
 export const SHORT_TTL = 12_000;
+
+/** Starts a node that stops when the test ends. */
+export async function startNode(t: TestContext): Promise<TestNode> {
+  const node = await TestNode.start();
+  t.after(() => node.stop());
+  return node;
+}
 
 /** Waits until `condition` returns a truthy value. If it throws, it is called again. */
 export async function eventually<T>(description: string, condition: () => T | Promise<T>): Promise<NonNullable<T>> {

@@ -6,8 +6,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
-import { TestNode } from "../src/testing.js";
-import { eventually, TEST_TIMEOUT } from "./cluster.js";
+import { eventually, startNode, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 const take = (client: Client, times: number): Promise<void>[] =>
@@ -28,8 +27,7 @@ void test("a renewal does not queue behind other requests", async (t) => {
 });
 
 void test("a maximum hold ends the lock, and lead only reacts to its own loss", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const [client, other] = [
     new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
     new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
@@ -50,8 +48,7 @@ void test("a maximum hold ends the lock, and lead only reacts to its own loss", 
 });
 
 void test("work that waits for its own lock or permits gets already_held", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const client = new Client(node.endpoint, { timeout: TEST_TIMEOUT });
   const isToldSo = (error: unknown): boolean => error instanceof LockHeldError && error.code === "already_held";
   for (const [name, options] of Object.entries({ exclusive: {}, permits: { permits: 2, limit: 3 } })) {
@@ -62,8 +59,7 @@ void test("work that waits for its own lock or permits gets already_held", async
 });
 
 void test("onLeader names other leaders, and tells when nobody leads", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const [client, other] = [
     new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
     new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
@@ -82,8 +78,7 @@ void test("onLeader names other leaders, and tells when nobody leads", async (t)
 });
 
 void test("a warning names a forgotten lock", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const program = `
     import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};
     const client = new Client(${JSON.stringify(node.endpoint)});

@@ -9,13 +9,11 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { test } from "node:test";
 
-import { TestNode } from "../src/testing.js";
-import { eventually } from "./cluster.js";
+import { eventually, startNode } from "./cluster.js";
 import { installPacked } from "./pack.js";
 
 void test("three consumers of the installed package do the jobs of each customer once and in order", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const root = mkdtempSync(path.join(tmpdir(), "palisade-typescript-"));
   t.after(() => rm(root, { recursive: true }));
   const program = path.join(root, "program");

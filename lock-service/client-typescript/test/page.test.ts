@@ -5,7 +5,7 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 
-import { TestNode } from "../src/testing.js";
+import { startNode } from "./cluster.js";
 
 /** Definitions that the examples use, but that the page does not show. */
 const DEFINITIONS = `
@@ -57,8 +57,7 @@ void test("the examples of all other pages compile", () => {
 });
 
 void test("the examples of the handbook's page run", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const [first = "", ...rest] = examplesOf(PAGE);
   assert.ok(rest.length > 1);
   let program = [DEFINITIONS, first, ...rest.map((block) => `{\n${block}}\n`)].join("\n");

@@ -8,8 +8,7 @@ import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client } from "../src/index.js";
-import { TestNode } from "../src/testing.js";
-import { TEST_TIMEOUT } from "./cluster.js";
+import { startNode, TEST_TIMEOUT } from "./cluster.js";
 
 /** Returns a list that receives the warnings of this process until the test ends. */
 function collectWarnings(t: TestContext): Error[] {
@@ -21,8 +20,7 @@ function collectWarnings(t: TestContext): Error[] {
 }
 
 void test("many functions can listen to the signal of a lock without a warning", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const warnings = collectWarnings(t);
   await new Client(node.endpoint, { timeout: TEST_TIMEOUT }).withLock("signal", ({ signal }) =>
     Promise.all(Array.from({ length: 20 }, () => sleep(10, undefined, { signal }))),
@@ -31,8 +29,7 @@ void test("many functions can listen to the signal of a lock without a warning",
 });
 
 void test("hundreds of waits share a signal without a warning, and an aborted wait frees the lock at once", async (t) => {
-  const node = await TestNode.start();
-  t.after(() => node.stop());
+  const node = await startNode(t);
   const warnings = collectWarnings(t);
   const client = new Client(node.endpoint, { timeout: TEST_TIMEOUT });
   const holder = await new Client(node.endpoint, { timeout: TEST_TIMEOUT }).lock("shared signal");
