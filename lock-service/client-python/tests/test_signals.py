@@ -55,19 +55,17 @@ class Interrupted(unittest.TestCase):
         signal.setitimer(signal.ITIMER_REAL, delay, PATIENCE + 1)
         call(name)
 
-    def hit(self, call: Callable[[str], object]) -> list[str]:
-        """Interrupts calls at random moments, and returns the names that they were given."""
-        moments, hits = seeded_random(), 0
-        names: list[str] = []
+    def hit(self, call: Callable[[str], object]) -> None:
+        """Interrupts calls at random moments. Each call gets a new name."""
+        moments, hits, calls = seeded_random(), 0, 0
         while hits < HITS:
-            names.append(f"{self.name}/{len(names)}")
+            calls += 1
             try:
-                self.call_with_timer(call, names[-1], moments.uniform(0.0001, 0.008))
+                self.call_with_timer(call, f"{self.name}/{calls}", moments.uniform(0.0001, 0.008))
             except SoftLimit:
                 hits += 1
             finally:
                 signal.setitimer(signal.ITIMER_REAL, 0)
-        return names
 
     def test_no_lock_stays_taken(self) -> None:
         def take(name: str) -> None:

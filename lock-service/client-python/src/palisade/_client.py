@@ -549,7 +549,10 @@ class AsyncClient(BaseClient[AsyncLock]):
         next_due: datetime | None = None,
         **options: Unpack[JobOptions],
     ) -> bool:
-        """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
+        """Like `Client.once`. Cancels the work when the lock is lost.
+
+        A cancelled attempt is unfinished, unless its work was already complete, or was shielded: see `AsyncClient`.
+        """
         lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             await lock._do_job(work)
