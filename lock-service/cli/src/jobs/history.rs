@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use itertools::Itertools;
 use lock_api::{
-    EndReason, HistoriesQuery, HistoryResponse, HistorySummary, JobHealth, RecordedHold,
+    HistoriesQuery, HistoryResponse, HistorySummary, HoldState, JobHealth, RecordedHold,
 };
-use lock_client::{Client, JobResult, LockName, RunName};
+use lock_client::{Client, LockName, RunName};
 
 use super::arguments::parse_run;
 use crate::duration;
@@ -115,30 +115,16 @@ fn row(hold: &RecordedHold) -> [String; 7] {
 }
 
 fn result_of(hold: &RecordedHold) -> String {
-    let result = match (hold.result, &hold.end) {
-        (Some(JobResult::Succeeded), _) => "succeeded",
-        (Some(JobResult::Failed), _) => "failed",
-        (None, None) => "running",
-        (None, Some(EndReason::Cancel)) if hold.note.is_some() => "not started",
-        (None, Some(EndReason::Cancel)) => "cancelled before it began",
-        (None, Some(EndReason::LeaseExpired)) => "unfinished: the lease expired",
-        (None, Some(EndReason::LeaseForced | EndReason::LeaseRevokedById)) => {
-            "unfinished: released by force"
-        }
-        (None, Some(EndReason::Restored)) => "unfinished: the cluster was restored",
-        (None, Some(EndReason::Release)) if hold.note.is_some() => "unfinished",
-        (None, Some(_)) if hold.run.is_some() => {
-            "unfinished: stopped, or released without a result"
-        }
-        (None, Some(_)) => "released without a result",
-    };
     // These texts can have line ends.
     let texts = hold
         .message
         .iter()
         .chain(&hold.note)
         .map(|it| it.as_str().replace('\n', "\\n"));
-    [result.to_owned()].into_iter().chain(texts).join(": ")
+    [HoldState::of(hold).to_string()]
+        .into_iter()
+        .chain(texts)
+        .join(": ")
 }
 
 /// Compares two dates of the cluster, so this machine's clock does not matter.

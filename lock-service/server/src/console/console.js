@@ -340,7 +340,7 @@ const VIEWS = {
       [...answer.holders, ...answer.queue].forEach(remember);
       const inspect = (holder) => get(`/v1/leases/${holder.lease_id}?consistency=stale`).catch(() => null);
       answer.leases = await Promise.all(answer.holders.slice(0, MAX_HOLDERS).map(inspect));
-      answer.history = await getIfKnown(`/v1/history?lock=${encode(name)}&consistency=stale`);
+      answer.history = await getIfKnown(`/console/job?lock=${encode(name)}`);
       return answer;
     },
     draw: drawLock,
@@ -544,22 +544,11 @@ function drawLock(data, name) {
   ];
 }
 
-/** The ends of a hold without a result, in the words of `palisade history`. A colon comes before the reason. */
-const ENDS = new Map([
-  ['cancel', 'cancelled: before it began'],
-  ['lease_expired', 'unfinished: the lease expired'],
-  ['lease_forced', 'unfinished: released by force'],
-  ['lease_revoked_by_id', 'unfinished: released by force'],
-  ['restored', 'unfinished: the cluster was restored'],
-]);
-
-/** How a hold has ended, in short, and why. */
+/** Shows how a hold has ended, and why. A node before 0.5.0 sends no `state`. */
 function holdResult(hold) {
-  const released = hold.run ? 'unfinished: stopped, or released without a result' : 'released: without a result';
-  const end = (hold.note && { cancel: 'not started', release: 'unfinished' }[hold.end]) || (ENDS.get(hold.end) ?? released);
-  const [word, cause] = (hold.result ?? (hold.end ? end : 'running')).split(': ');
+  const word = hold.state ?? hold.result ?? hold.end ?? 'running';
   const colour = { succeeded: 'good', failed: 'bad', 'not started': 'bad', unfinished: 'warn' }[word];
-  return [h('span', { class: colour }, word), [cause, hold.message, hold.note].filter(Boolean).join('; ')];
+  return [h('span', { class: colour }, word), [hold.cause, hold.message, hold.note].filter(Boolean).join('; ')];
 }
 
 /** The age of a date by the clock of the node that sent the answer, so that the browser's clock does not matter. */
@@ -578,7 +567,7 @@ function timeliness(job, answer) {
 
 function drawHistory(history) {
   if (!history?.holds.length) return [];
-  const success = history.last_success?.ended_unix_ms;
+  const success = history.last_success_unix_ms;
   const timely = timeliness(history, history);
   const wholeDate = (unixMs) => h('span', { class: 'whole' }, date(unixMs));
   const titles = ['Began', 'Result', 'Run', 'Attempt', 'Owner', 'Fencing token', 'Duration'];

@@ -46,6 +46,7 @@ pub fn data() -> Router<App> {
         .route("/console/locks", get(locks))
         .route("/console/leases", get(leases))
         .route("/console/jobs", get(jobs))
+        .route("/console/job", get(job))
         .route("/console/history", get(history))
 }
 
@@ -249,6 +250,28 @@ async fn jobs(call: Call<Search>) -> Result<Response, Failure> {
             };
             let found = table.histories("", None).filter(matches);
             Json(console_jobs::page(found, now(table), MAX_ROWS)).into_response()
+        })
+        .await
+}
+
+#[derive(Deserialize)]
+struct JobQuery {
+    lock: LockName,
+}
+
+impl UrlQuery for JobQuery {}
+
+/// `GET /console/job`: the history of one lock.
+async fn job(call: Call<JobQuery>) -> Result<Response, Failure> {
+    let (app, caller, options, lock) = (call.app, call.caller, call.options, call.request.lock);
+    caller.check(Role::Read, lock.as_str())?;
+    let service = app.service()?;
+    let work = service.read(|table| table.history(&lock).map_or(0, |it| it.holds.len())) as u64;
+    service
+        .build_response(work, caller.principal(), options.deadline(), move |table| {
+            let empty = History::default();
+            let history = table.history(&lock).unwrap_or(&empty);
+            Json(console_jobs::job_page(history, now(table))).into_response()
         })
         .await
 }

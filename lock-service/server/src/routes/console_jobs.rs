@@ -1,11 +1,11 @@
-//! The data of the console's page of jobs: which jobs come first, and the marks for their last runs.
+//! The data of the console's pages of jobs: which jobs come first, the marks for their last runs, and their holds.
 
-use lock_api::{EndReason, JobResult, LockName, RecordedHold};
+use lock_api::{HoldState, JobHealth, LockName, RecordedHold};
 use lock_model::{Dated, History};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::http::job_bodies::{health, holds, recorded_hold, summary};
+use crate::http::job_bodies::{health, holds, recorded_hold};
 
 /// How many runs a row shows.
 const MAX_MARKS: usize = 20;
@@ -37,12 +37,24 @@ pub(super) fn page<'a>(
     now: Dated,
     max_rows: usize,
 ) -> Value {
-    let mut jobs = Vec::from_iter(jobs.map(|(lock, it)| (find_trouble(it, now), lock, it)));
-    jobs.sort_by_key(|(trouble, _, it)| (trouble.is_none(), *trouble, it.due_unix_ms().is_none()));
-    let count = |trouble| jobs.iter().filter(|it| it.0 == Some(trouble)).count();
-    let rows = jobs.iter().take(max_rows).map(|(trouble, lock, history)| {
-        json!({"trouble": trouble, "job": summary(lock, history, now), "runs": marks(history, now)})
+    let mut jobs = Vec::from_iter(jobs.map(|(lock, history)| {
+        let health = health(history, now);
+        (find_trouble(history, &health, now), health, lock, history)
+    }));
+    jobs.sort_by_key(|(trouble, health, ..)| {
+        (trouble.is_none(), *trouble, health.due_unix_ms.is_none())
     });
+    let count = |trouble| jobs.iter().filter(|it| it.0 == Some(trouble)).count();
+    let rows = jobs
+        .iter()
+        .take(max_rows)
+        .map(|(trouble, health, lock, history)| {
+            let holds = holds(history, now.clock);
+            let mut job = describe_job(history, health);
+            job["lock"] = json!(lock);
+            job["last_hold"] = json!(holds.last().map(describe_hold));
+            json!({"trouble": trouble, "job": job, "runs": marks(&holds, health, now)})
+        });
     json!({
         "all": jobs.len(),
         "hanging": count(Trouble::Hanging),
@@ -53,8 +65,33 @@ pub(super) fn page<'a>(
     })
 }
 
-fn find_trouble(history: &History, now: Dated) -> Option<Trouble> {
-    let health = health(history, now);
+/// One job with its holds, newest first.
+pub(super) fn job_page(history: &History, now: Dated) -> Value {
+    let mut job = describe_job(history, &health(history, now));
+    job["holds"] = holds(history, now.clock)
+        .iter()
+        .rev()
+        .map(describe_hold)
+        .collect();
+    job["unix_ms"] = json!(now.unix_ms);
+    job
+}
+
+fn describe_job(history: &History, health: &JobHealth) -> Value {
+    let mut job = json!(health);
+    job["last_success_unix_ms"] = json!(history.last_success_unix_ms());
+    job
+}
+
+fn describe_hold(hold: &RecordedHold) -> Value {
+    let (state, cause) = HoldState::of(hold).words();
+    let mut shown = json!(hold);
+    shown["state"] = json!(state);
+    shown["cause"] = json!(cause);
+    shown
+}
+
+fn find_trouble(history: &History, health: &JobHealth, now: Dated) -> Option<Trouble> {
     let mut newest_first = history.holds.iter().rev();
     match newest_first.find_map(|hold| mark_of(&recorded_hold(hold, now.clock))) {
         _ if health.hanging => Some(Trouble::Hanging),
@@ -64,29 +101,21 @@ fn find_trouble(history: &History, now: Dated) -> Option<Trouble> {
     }
 }
 
-/// `None` for a grant that its client has cancelled without a reason, as it does when it gives up waiting.
 fn mark_of(hold: &RecordedHold) -> Option<Mark> {
-    Some(match (hold.result, &hold.end) {
-        (Some(JobResult::Succeeded), _) => Mark::Succeeded,
-        (Some(JobResult::Failed), _) => Mark::Failed,
-        (None, None) => Mark::Running,
-        (None, Some(EndReason::Cancel)) => hold.note.as_ref().map(|_| Mark::Failed)?,
-        // A holder that releases with a note says why it has no result. `palisade release` revokes its lease instead.
-        (None, Some(EndReason::Release)) if hold.note.is_some() => Mark::Unfinished,
-        (None, Some(EndReason::Release | EndReason::Revoke | EndReason::LeaseRevoked))
-            if hold.run.is_none() =>
-        {
-            Mark::Released
-        }
-        (None, Some(_)) => Mark::Unfinished,
+    Some(match HoldState::of(hold) {
+        HoldState::Running => Mark::Running,
+        HoldState::Succeeded => Mark::Succeeded,
+        HoldState::Failed | HoldState::NotStarted => Mark::Failed,
+        HoldState::Unfinished(_) => Mark::Unfinished,
+        HoldState::Released => Mark::Released,
+        HoldState::Cancelled => return None,
     })
 }
 
 /// Oldest first. The last attempt of a run stands for the run.
-fn marks(history: &History, now: Dated) -> Vec<Value> {
-    let holds = holds(history, now.clock);
+fn marks(holds: &[RecordedHold], health: &JobHealth, now: Dated) -> Vec<Value> {
     let mut marks: Vec<(Mark, Option<&RecordedHold>)> = Vec::new();
-    for hold in &holds {
+    for hold in holds {
         if hold.follows_missed_run == Some(true) {
             marks.push((Mark::Missed, None));
         }
@@ -98,7 +127,7 @@ fn marks(history: &History, now: Dated) -> Vec<Value> {
         }
     }
     let next_due = holds.iter().rev().find_map(|hold| hold.next_due_unix_ms);
-    if health(history, now).overdue && next_due.is_none_or(|due| due < now.unix_ms) {
+    if health.overdue && next_due.is_none_or(|due| due < now.unix_ms) {
         marks.push((Mark::Missed, None));
     }
     let last = marks.iter().skip(marks.len().saturating_sub(MAX_MARKS));
