@@ -77,9 +77,7 @@ impl From<Error> for Failure {
             Error::Unavailable { .. } => " Check --endpoints, and `palisade status`.",
             Error::Unknown { .. } => " It may have taken effect: check before you repeat it.",
             Error::Refused { problem } => match problem.code {
-                ErrorCode::Unauthenticated if problem.detail.contains("has expired") => {
-                    " Get a new token."
-                }
+                _ if problem.is_expired_token() => " Get a new token.",
                 ErrorCode::Unauthenticated => {
                     " Run `palisade login`, or set an access token with --token-file or PALISADE_TOKEN."
                 }

@@ -143,6 +143,9 @@ pub enum Error {
     /// The guard or session is lost. If a request was sent, its effect ends with the lease.
     #[error("the lock is lost: {0}")]
     Lost(Loss),
+    /// An endpoint uses HTTPS, but the client was given no CA, and the system has none. Nothing was sent.
+    #[error("this system has no CA certificates")]
+    NoCaCertificates,
 }
 
 impl Error {

@@ -112,7 +112,13 @@ pub(crate) fn config(
             let builder = builder.dangerous();
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         }
-        None => builder.with_platform_verifier().map_err(set_up)?,
+        None => builder
+            .with_platform_verifier()
+            .map_err(|error| match error {
+                // On Linux, the verifier has no other error of this kind.
+                rustls::Error::General(_) => Error::NoCaCertificates,
+                error => set_up(error),
+            })?,
     };
     let Some((certificate, key)) = own else {
         return Ok(builder.with_no_client_auth());

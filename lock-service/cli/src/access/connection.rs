@@ -182,9 +182,9 @@ impl Connection {
             builder = builder.path_prefix(prefix);
         }
         builder.build().map_err(|error| match &error {
-            Error::SetUp(why) if why.contains("No CA certificates") => anyhow!(
-                "this system has no CA certificates. Name the cluster's CA with --ca or PALISADE_CA"
-            ),
+            Error::NoCaCertificates => {
+                anyhow!("{error}. Name the cluster's CA with --ca or PALISADE_CA")
+            }
             _ => error.into(),
         })
     }

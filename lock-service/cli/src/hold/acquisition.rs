@@ -317,7 +317,7 @@ fn describe_error(
         Error::Refused { problem } => {
             let outside = |flag, value, setting| outside_limits(problem, flag, value, setting);
             match problem.field.as_deref() {
-                Some("next_due_unix_ms") if problem.detail.contains("unknown field") => {
+                Some("next_due_unix_ms") if problem.is_unknown_field() => {
                     "--schedule needs a cluster of version 0.4.0 or later".to_owned()
                 }
                 Some("next_due_unix_ms" | "scheduled_unix_ms" | "next_scheduled_unix_ms") => {
