@@ -5,7 +5,7 @@ use std::slice;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lock_api::{ClusterResponse, MemberRole, MemberView, Verdict};
+use lock_api::{ClusterResponse, Finding, MemberRole, MemberView, Verdict};
 use lock_client::{Client, Error};
 use tokio::time::timeout;
 
@@ -105,8 +105,20 @@ fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> 
             verdict.may_fail, verdict.working_voters, verdict.voters
         ));
     }
-    text.push_str(&wrong_clocks::describe(cluster, &verdict.findings, clocks));
+    text.push_str(&describe_findings(cluster, verdict.findings, clocks));
     text + "\n" + &members(cluster, output)
+}
+
+pub(super) fn describe_findings(
+    cluster: &ClusterResponse,
+    mut findings: Vec<Finding>,
+    clocks: &WrongClocks,
+) -> String {
+    let about_clocks = wrong_clocks::replace_findings(cluster, &mut findings, clocks);
+    let lines = findings
+        .iter()
+        .map(|it| format!("{:8} {}\n", it.topic, it.text));
+    lines.chain([about_clocks]).collect()
 }
 
 fn has_quorum(verdict: &Verdict) -> bool {

@@ -48,16 +48,16 @@ fn wrong_clocks(clocks: &[(&str, u64)], here: u64) -> WrongClocks {
         .collect()
 }
 
-/// Returns the lines for the findings. If connections fail at a member whose clock is wrong, it names that instead.
-pub(crate) fn describe(
+/// If connections fail at a member whose clock is wrong, removes these findings, and returns a line about the clock.
+pub(crate) fn replace_findings(
     cluster: &ClusterResponse,
-    findings: &[Finding],
+    findings: &mut Vec<Finding>,
     wrong_clocks: &WrongClocks,
 ) -> String {
-    let (mut text, mut findings) = (String::new(), Vec::from_iter(findings));
+    let mut text = String::new();
     for member in members_by_name(cluster) {
         let is_about_it =
-            |it: &&Finding| is_about_connections(it) && it.members.contains(&member.node_id);
+            |it: &Finding| is_about_connections(it) && it.members.contains(&member.node_id);
         if let Some(days) = wrong_clocks.get(&member.name)
             && findings.iter().any(is_about_it)
         {
@@ -72,10 +72,7 @@ pub(crate) fn describe(
             ));
         }
     }
-    let lines = findings
-        .iter()
-        .map(|it| format!("{:8} {}\n", it.topic, it.text));
-    lines.chain([text]).collect()
+    text
 }
 
 fn is_about_connections(finding: &Finding) -> bool {
@@ -87,6 +84,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::cluster::status::describe_findings;
     use crate::cluster::status::tests::cluster;
 
     #[test]
@@ -101,7 +99,7 @@ mod tests {
             (now, now + year, "network  c cannot open"),
         ] {
             let clocks = wrong_clocks(&[("a", now), ("b", now), ("c", of_c)], here);
-            let text = describe(&cluster, &verdict(&cluster).findings, &clocks);
+            let text = describe_findings(&cluster, verdict(&cluster).findings, &clocks);
             let is_expected = |line: &str| line.starts_with(expected);
             assert!(!text.is_empty() && text.lines().all(is_expected), "{text}");
         }
