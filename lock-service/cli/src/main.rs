@@ -67,6 +67,7 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> Outcome {
+    signals::end_first_process_at_signal()?;
     let output = Output::new(arguments.json);
     match &arguments.command {
         Command::Completions { shell } => {
@@ -118,9 +119,7 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
             name,
             prefix,
             after,
-        } => {
-            signals::end_at_signal(Box::pin(watch::run(&client, name, prefix, after, output))).await
-        }
+        } => Box::pin(watch::run(&client, name, prefix, after, output)).await,
         Command::FenceCheck { name, token } => {
             locks::check_fencing_token(&client, &name, token, output).await
         }

@@ -4,14 +4,14 @@ use std::future::poll_fn;
 use std::io;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::task::Poll;
 
 use nix::sys::signal::{SigHandler, raise};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::process_table;
-use crate::exit::{self, Failure, Outcome};
+use crate::exit::{self, Failure};
 
 /// The signals that ask a program to end.
 pub(crate) const END: [i32; 3] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM];
@@ -23,6 +23,9 @@ const OF_TERMINAL: [i32; 3] = [libc::SIGINT, libc::SIGQUIT, libc::SIGWINCH];
 const KERNEL: i32 = -1;
 /// Stands for the sender of a signal that has not arrived.
 const NOBODY: i32 = -2;
+
+/// Whether the command has begun to catch the signals of [`END`] itself.
+static IS_END_CAUGHT: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sender {
@@ -45,9 +48,9 @@ struct Caught {
 
 impl Signals {
     /// Starts to catch these signals. A signal that was ignored when this process started (by `nohup`, or in a shell's
-    /// background job) stays ignored. The exception is SIGCHLD, which is always caught.
+    /// background job) stays ignored. The exception is SIGCHLD, which is always caught. The first call must name all
+    /// signals of [`END`].
     pub(crate) fn catch(numbers: &[i32]) -> Result<Self, Failure> {
-        let is_ignored = |number| is_in_set("SigIgn", std::process::id(), number);
         numbers
             .iter()
             .copied()
@@ -61,6 +64,7 @@ impl Signals {
             })
             .collect::<io::Result<_>>()
             .map(Self)
+            .inspect(|_| IS_END_CAUGHT.store(true, Ordering::Relaxed))
             .map_err(Failure::cannot("watch signals"))
     }
 
@@ -106,17 +110,31 @@ impl Signals {
     }
 }
 
-/// Runs a command that does not catch signals. The first process of a container would ignore them, so there this
-/// ends the command at the signals of [`END`].
-pub(crate) async fn end_at_signal(command: impl Future<Output = Outcome>) -> Outcome {
+/// The kernel drops the signals that the first process of a container does not catch. So there, this lets the signals
+/// of [`END`] end the process, until [`Signals::catch`] takes over. A task could not do that while the process reads
+/// from a terminal or a pipe.
+#[expect(unsafe_code, reason = "the handler must be async-signal-safe")]
+pub(crate) fn end_first_process_at_signal() -> Result<(), Failure> {
     if !process_table::is_first_process() {
-        return command.await;
+        return Ok(());
     }
-    let mut signals = Signals::catch(&END)?;
-    tokio::select! {
-        outcome = command => outcome,
-        number = signals.next() => Ok(die_of(number)),
+    for number in END.into_iter().filter(|number| !is_ignored(*number)) {
+        let status = exit::status_by_signal(number).into();
+        // SAFETY: the handler only reads a flag and calls `_exit`.
+        unsafe {
+            signal_hook_registry::register(number, move || {
+                if !IS_END_CAUGHT.load(Ordering::Relaxed) {
+                    libc::_exit(status);
+                }
+            })
+        }
+        .map_err(Failure::cannot("watch signals"))?;
     }
+    Ok(())
+}
+
+fn is_ignored(number: i32) -> bool {
+    is_in_set("SigIgn", std::process::id(), number)
 }
 
 /// Kills this process with a signal that it has received, so that a shell's loop or a service manager sees the signal.

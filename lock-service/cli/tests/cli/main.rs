@@ -5,6 +5,7 @@
 mod descendants;
 #[path = "../../../client/tests/client/fake_server.rs"]
 mod fake_server;
+mod first_process;
 mod inputs;
 mod lock;
 mod login;
