@@ -235,6 +235,8 @@ impl Cluster {
     /// Waits until all nodes have applied the same entries, and checks their states. No client may be running.
     pub async fn check(&self) {
         self.start_all().await;
+        // A command that was wrongly refused may still be on its way into the log.
+        sleep(PROPOSE_LIMIT).await;
         let last = self.commit_at(NODES[0]).await;
         // Proposals that nobody waits for may still arrive.
         let nodes = eventually(|| {
