@@ -11,6 +11,7 @@ use raft_core::testbed::faults::Fault;
 use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
 use strum::{EnumIter, EnumString};
+use test_support::new_secret;
 use tokio::time::{sleep, timeout};
 
 use super::http::{ANSWER_TIMEOUT, HttpClient};
@@ -146,8 +147,8 @@ impl Nemesis {
 
     /// Gives the clients an access token with a new name.
     pub async fn add_access_token(&mut self) {
-        let token = random::hex();
-        self.user = random::hex();
+        let token = new_secret();
+        self.user = new_secret();
         let add = json!({"name": self.user, "sha256": TokenHash::of(&token), "role": "lock"});
         if !self.administer("/v1/tokens", add).await {
             self.world
@@ -165,7 +166,7 @@ impl Nemesis {
     }
 
     async fn replace_access_token(&mut self) {
-        let token = random::hex();
+        let token = new_secret();
         let overlap_ms = random::one_of(&[0, 1_000]);
         let rotate =
             json!({"name": self.user, "sha256": TokenHash::of(&token), "overlap_ms": overlap_ms});

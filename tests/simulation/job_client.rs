@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_core::testbed::clock::now;
 use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
+use test_support::new_secret;
 use tokio::time::sleep;
 
 use super::habits::Habits;
@@ -52,7 +53,7 @@ impl JobClient {
         self.http.node = random::one_of(&NODES);
         let start = json!({
             "lock": LOCK, "once": run.to_string(), "max_attempts": u32::MAX, "retry_failed": true,
-            "lease": random::hex(), "request_id": random::hex(), "ttl_ms": TTL.as_millis(), "wait_ms": 500,
+            "lease": new_secret(), "request_id": new_secret(), "ttl_ms": TTL.as_millis(), "wait_ms": 500,
         });
         let answer = self.http.send_until_answered("/v1/start", &start).await;
         match (answer.status, answer.text("code")) {

@@ -9,6 +9,7 @@ use raft_core::testbed::clock::{note, now};
 use raft_core::testbed::hosts::Wanted;
 use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
+use test_support::new_secret;
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
@@ -52,9 +53,9 @@ impl Acquire {
             "wait_ms": random::one_of(&[0, 1_000, 10_000, 10_000, 10_000]),
         });
         if chance(habits.chooses_ids) {
-            body["lease"] = random::hex().into();
+            body["lease"] = new_secret().into();
             if chance(0.9) {
-                body["request_id"] = random::hex().into();
+                body["request_id"] = new_secret().into();
             }
         }
         Self {

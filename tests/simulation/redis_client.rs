@@ -12,6 +12,7 @@ use std::time::Duration;
 use raft_core::testbed::clock::{note, now};
 use raft_core::testbed::network::SocketState;
 use raft_core::testbed::random::{self, chance};
+use test_support::new_secret;
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
@@ -59,7 +60,7 @@ impl RedisClient {
             way: random::one_of(&[Way::OnlyIfFree, Way::Obtain, Way::ObtainForEver]),
             node: random::one_of(&NODES),
             connection: None,
-            value: random::hex(),
+            value: new_secret(),
             unanswered: Vec::new(),
             has_released: true,
         }
@@ -76,7 +77,7 @@ impl RedisClient {
             }
             let unanswered = std::mem::take(&mut self.unanswered);
             if self.way != Way::ObtainForEver && unanswered.iter().any(may_run_late) {
-                self.value = random::hex();
+                self.value = new_secret();
             } else {
                 is_exposed |= !unanswered.is_empty();
                 until_none_may_run_late(&unanswered).await;

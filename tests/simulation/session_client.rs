@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_core::testbed::clock::{note, now};
 use raft_core::testbed::random::{self, chance};
 use serde_json::{Value, json};
+use test_support::new_secret;
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
@@ -61,7 +62,7 @@ impl SessionClient {
 
     pub async fn run(mut self) {
         loop {
-            self.lease = random::hex();
+            self.lease = new_secret();
             let open = json!({"lease": self.lease, "ttl_ms": TTL_MS});
             self.http.send_until_answered("/v1/leases", &open).await;
             while self.renew().await {
@@ -91,7 +92,7 @@ impl SessionClient {
         (self.http.node, self.has_repeated) = (random::one_of(&NODES), false);
         let mut request = random_locks();
         request["lease"] = self.lease.clone().into();
-        request["request_id"] = random::hex().into();
+        request["request_id"] = new_secret().into();
         request["wait_ms"] = random::one_of(&[0, 500]).into();
         let ids = json!({"lease": self.lease, "request_id": request["request_id"]});
         let grant = match self.acquire(&request).await {
@@ -162,7 +163,7 @@ impl SessionClient {
         let first_node = self.http.node;
         let mut value = Value::Null;
         for _ in 0..2 {
-            value = random::hex().into();
+            value = new_secret().into();
             let update = json!({"lease": self.lease, "token": granted["token"], "value": value});
             self.http.send_in_order("/v1/update", &update).await;
         }

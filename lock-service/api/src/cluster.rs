@@ -171,6 +171,21 @@ pub struct MemberView {
     pub diverged: bool,
 }
 
+impl MemberView {
+    /// Whether the member answers and has no sickness.
+    #[doc(hidden)]
+    pub fn is_working(&self) -> bool {
+        self.reachable && self.sickness.is_none()
+    }
+}
+
+/// The size of the smallest majority of so many voters, for what the service reports. `raft-core` has its own, because
+/// neither crate may use the other.
+#[doc(hidden)]
+pub const fn majority_of(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node answers with what it knows, even without
 /// a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

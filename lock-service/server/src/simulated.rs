@@ -18,7 +18,7 @@ use crate::connections::client_connections::{Accepted, Activity, Listener};
 use crate::connections::tcp_state::ConnectionState;
 pub use crate::offline::restore::restore;
 pub use crate::offline::survivor::back_up;
-pub use crate::offline::verify::{Verdict, verify};
+pub use crate::offline::verify::{Soundness, verify};
 pub use crate::replica::machine::LockMachine;
 pub use crate::settings::config::ServeArgs;
 use crate::start::server::{self, Ports, Protection};

@@ -37,8 +37,3 @@ pub fn millis_of_any_scale(range: Range<u64>) -> Duration {
     let exponent = SOURCE.with_borrow_mut(|source| source.random_range(exponents));
     Duration::from_millis(exponent.exp() as u64)
 }
-
-/// 32 hexadecimal digits, for secrets and ids.
-pub fn hex() -> String {
-    format!("{:032x}", SOURCE.with_borrow_mut(RngExt::random::<u128>))
-}

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lock_api::{MAX_BATCH, path};
 use raft_core::testbed::random;
+use test_support::new_secret;
 
 use super::KEY;
 use super::plan::{Plan, Size};
@@ -71,7 +72,7 @@ fn start_waiter(world: &Arc<World>, plan: &Plan, name: String, mut body: Value, 
     let mut http = HttpClient::new(world.clone(), name.clone(), Some(ADMIN_TOKEN));
     http.node = random::one_of(&plan.nodes_of_waiters);
     http.time_limit = Some(plan.repeat_after);
-    body["lease"] = random::hex().into();
+    body["lease"] = new_secret().into();
     body["request_id"] = "r".into();
     body["wait_ms"] = json!(wait.as_millis());
     let (world, ends_at) = (world.clone(), now() + wait);

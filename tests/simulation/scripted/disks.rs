@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command};
-use lock_service::simulated::{Verdict, back_up, restore, verify};
+use lock_service::simulated::{Soundness, back_up, restore, verify};
 use raft_core::testbed::clock::note;
-use raft_core::testbed::random;
+use test_support::new_secret;
 
 use super::Cluster;
 
@@ -55,7 +55,7 @@ impl Cluster {
 
     /// The node may be running.
     pub fn snapshot_disk(&self, node: usize) -> DiskSnapshot {
-        let folder = PathBuf::from(random::hex());
+        let folder = PathBuf::from(new_secret());
         copy_folder(&self.data_dir(node), &folder);
         DiskSnapshot { node, folder }
     }
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Runs `palisaded backup` on a snapshot of the node's disk, and returns the name of the backup.
     pub fn back_up(&self, node: usize) -> String {
-        let (data, backup) = (self.snapshot_disk(node).folder, random::hex());
+        let (data, backup) = (self.snapshot_disk(node).folder, new_secret());
         let line = format!("backup --data-dir {} {backup}", data.display());
         back_up(&parse(&line), &mut Vec::new()).unwrap();
         backup
@@ -83,11 +83,11 @@ impl Cluster {
         restore(&parse(&line)).unwrap();
     }
 
-    /// Runs `palisaded verify` for a node that is down. Returns the verdict, and the report as JSON.
-    pub fn verify(&self, node: usize) -> (Verdict, String) {
+    /// Runs `palisaded verify` for a node that is down. Returns the soundness, and the report as JSON.
+    pub fn verify(&self, node: usize) -> (Soundness, String) {
         let line = format!("verify --json --data-dir {}", self.data_dir(node).display());
         let mut report = Vec::new();
-        let verdict = verify(&parse(&line), &mut report).unwrap();
-        (verdict, String::from_utf8(report).unwrap())
+        let soundness = verify(&parse(&line), &mut report).unwrap();
+        (soundness, String::from_utf8(report).unwrap())
     }
 }

@@ -9,6 +9,7 @@ use itertools::Itertools;
 use lock_client::LockGuard;
 use raft_core::testbed::clock::note;
 use raft_core::testbed::random;
+use test_support::new_secret;
 use test_support::properties::cases;
 
 use crate::scripted::*;
@@ -121,7 +122,7 @@ async fn hold_locks(cluster: &Cluster, longest: Duration) -> Vec<LockGuard> {
             .map(async |(ttl, number)| {
                 sleep(ttl / 3 * number / HOLDERS).await;
                 let stop_time = (ttl / 5).min(seconds(2)) + millis(100);
-                let request = cluster.real_client().lock(random::hex());
+                let request = cluster.real_client().lock(new_secret());
                 request
                     .ttl(ttl)
                     .stop_time(stop_time)
@@ -147,7 +148,7 @@ async fn measure_gap(client: Client, fault: impl Future<Output = ()>) -> Duratio
             () = &mut fault, if granted_at.is_some() && ended_at.is_none() => ended_at = Some(now()),
             _ = ticks.tick() => writes.push(async {
                 let sent_at = now();
-                client.granted(&Acquire::new(&random::hex()).with("ttl_ms", 20_000)).await;
+                client.granted(&Acquire::new(&new_secret()).with("ttl_ms", 20_000)).await;
                 sent_at
             }),
             Some(sent_at) = writes.next() => {

@@ -2,7 +2,7 @@
 //! But nodes that differ never keep running side by side, and fencing tokens do not fall.
 
 use lock_api::path;
-use lock_service::simulated::Verdict;
+use lock_service::simulated::Soundness;
 
 use crate::scripted::*;
 
@@ -57,8 +57,8 @@ async fn assert_stops_for_good(cluster: &Cluster, node: usize) {
         .assert_fails(node, &ADVICE, cluster.run([node]))
         .await;
     assert!(!cluster.log(node).contains("serving"));
-    let (verdict, report) = cluster.verify(node);
-    assert_eq!(verdict, Verdict::Damaged);
+    let (soundness, report) = cluster.verify(node);
+    assert_eq!(soundness, Soundness::Damaged);
     assert!(
         ADVICE.iter().all(|words| report.contains(words)),
         "{report}"

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use humantime::format_rfc3339_seconds;
+use lock_api::majority_of;
 use raft_core::{BackupInfo, Inspection, LogPosition, StartError};
 use serde_json::{Value, json};
 
@@ -39,7 +40,7 @@ pub struct VerifyArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
 #[repr(u8)]
-pub enum Verdict {
+pub enum Soundness {
     /// No problem was found.
     Sound = 0,
     /// A node cannot start with this data.
@@ -52,7 +53,7 @@ pub enum Verdict {
 /// Checks a data directory or a backup, and prints the result. It checks the checksums, the order of the log, the
 /// synced mark, and whether this build can read all commands and the snapshot. Unless the output is JSON, problems go
 /// to standard error. Fails with [`io::ErrorKind::InvalidInput`] if --config cannot be used. Blocking.
-pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
+pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Soundness> {
     let machine = LockMachine::new(NodeContext::default());
     let (kind, path, seen) = match &args.backup {
         None => {
@@ -75,32 +76,32 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
             ("backup", path.clone(), seen.map(describe_backup))
         }
     };
-    let (verdict, seen) = match seen {
-        Ok(seen) if seen.problems.is_empty() => (Verdict::Sound, seen),
-        Ok(seen) => (Verdict::Damaged, seen),
+    let (soundness, seen) = match seen {
+        Ok(seen) if seen.problems.is_empty() => (Soundness::Sound, seen),
+        Ok(seen) => (Soundness::Damaged, seen),
         Err(error) => {
-            let verdict = match &error {
+            let soundness = match &error {
                 StartError::Storage(io) if io.kind() == io::ErrorKind::InvalidData => {
-                    Verdict::Damaged
+                    Soundness::Damaged
                 }
-                _ => Verdict::Unknown,
+                _ => Soundness::Unknown,
             };
             let seen = Description {
                 json: json!({}),
                 lines: Vec::new(),
                 problems: vec![explain_error(&error)],
             };
-            (verdict, seen)
+            (soundness, seen)
         }
     };
     if args.json {
         let mut body = seen.json;
         body[kind] = json!(path);
-        body["verdict"] = json!(verdict.to_string());
+        body["verdict"] = json!(soundness.to_string());
         body["problems"] = json!(seen.problems);
         serde_json::to_writer_pretty(&mut *out, &body)?;
         writeln!(out)?;
-        return Ok(verdict);
+        return Ok(soundness);
     }
     let kind = kind.replace("data_dir", "directory");
     writeln!(out, "{kind:12}{}", path.display())?;
@@ -111,8 +112,8 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
         // Use standard error, because scripts often discard standard output, and cron mails standard error.
         let _ = writeln!(io::stderr(), "problem     {problem}");
     }
-    writeln!(out, "{verdict}")?;
-    Ok(verdict)
+    writeln!(out, "{soundness}")?;
+    Ok(soundness)
 }
 
 /// The result of a check, as JSON for programs and as lines for people.
@@ -167,7 +168,7 @@ fn purpose(seen: &Inspection) -> String {
         _ => format!(
             "a start of its node, which serves while {} of {voters} voters run. If the others are lost for good, make a \
              new cluster of it: `palisaded backup`",
-            voters / 2 + 1
+            majority_of(voters)
         ),
     }
 }
