@@ -59,7 +59,7 @@ mod types;
 
 pub use cluster::backup::{BackupInfo, Restored, restore, verify_backup};
 pub use cluster::bootstrap::{Bootstrapped, bootstrap_alone, check_start};
-pub use cluster::divergence::state_check::StateComparison;
+pub use cluster::checkpoints::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;

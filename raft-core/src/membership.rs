@@ -14,6 +14,14 @@ use crate::types::{Member, NodeId, StoredMembership};
 /// The longest name or address of a member, in bytes.
 pub const MAX_MEMBER_TEXT_BYTES: usize = 256;
 
+/// A member has caught up if it lags by at most this many entries. Under load, some entries are always in transit.
+pub(crate) const CAUGHT_UP_ENTRIES: u64 = 1_000;
+
+/// The size of the smallest majority of so many voters.
+pub(crate) const fn majority_of(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// Identifies a membership by its log entry. Ordered like the log.
 #[derive(
     Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -96,7 +104,7 @@ impl Membership {
     /// joint membership, the set with fewer spare voters counts.
     pub fn spare_voters(&self, working: &BTreeSet<NodeId>) -> Option<usize> {
         let spare = |voters: &BTreeSet<NodeId>| {
-            let majority = voters.len() / 2 + 1;
+            let majority = majority_of(voters.len());
             voters.intersection(working).count().checked_sub(majority)
         };
         self.voters.iter().map(spare).min().flatten()

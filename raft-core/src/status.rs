@@ -3,6 +3,8 @@
 mod health;
 pub(crate) mod view;
 
+use std::collections::BTreeSet;
+
 use openraft::{Instant as _, ServerState};
 use serde::{Deserialize, Serialize};
 
@@ -141,7 +143,7 @@ impl Status {
         let heard = |node: &NodeId| {
             let heartbeats = metrics.heartbeat.as_ref()?;
             let acked = heartbeats.get(node).copied().flatten();
-            let limit = timing.for_member(*node).silence();
+            let limit = timing.for_member(*node).contact_timeout;
             Some(*node == metrics.id || acked.is_some_and(|at| at.elapsed() < limit))
         };
         Self {
@@ -188,6 +190,13 @@ impl Status {
     pub fn member(&self, node: NodeId) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node == node)
     }
+}
+
+/// All members except this node.
+pub(crate) fn other_members(metrics: &Metrics) -> BTreeSet<NodeId> {
+    let members = metrics.membership_config.membership().nodes();
+    let members = members.map(|(node, _)| *node);
+    members.filter(|node| *node != metrics.id).collect()
 }
 
 #[cfg(test)]

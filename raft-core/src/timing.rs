@@ -10,31 +10,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::membership::majority_of;
 use crate::types::NodeId;
 
-/// A sync or a round trip counts up to this long, or up to the election timeout if that is more. Without such a limit, a
-/// disk that hangs would look like a slow one.
-const SLOWEST: Duration = Duration::from_millis(1_250);
 /// An answer can wait for a running write, for the log's synced mark if the disk does one sync at a time, for its own
 /// write, and for the network.
 const DELAYS_PER_ANSWER: u32 = 4;
-const ENTRIES_PER_DELAY: u32 = 3;
-const SILENCE: Duration = Duration::from_secs(1);
-const REPLY: Duration = Duration::from_secs(2);
-/// Longer than [`REPLY`], and short enough that a new leader is elected before most clients give up.
-const STALL: Duration = Duration::from_secs(3);
+/// For a question that needs no disk and no new connection.
+const ROUND_TRIPS_PER_ANSWER: u32 = 2;
 const MISSED_HEARTBEATS: u32 = 3;
-/// The other followers get this long to notice, too, that the leader is gone.
-const FIRST_TURN: Duration = Duration::from_millis(10);
-const ELECTION_STAGGER: Duration = Duration::from_millis(60);
-/// Enough for the followers to notice a silent leader, and for a second election after split votes.
-const STEP_DOWN_TIMEOUTS: u32 = 8;
-/// If no other node took over, an unhealthy leader serves for this many times as long before it steps down again.
-const STEP_DOWN_PAUSES: u32 = 10;
-/// Snapshots are synced in much larger pieces than the log, so they get this many times as long.
-const SNAPSHOT_PATIENCE: u32 = 3;
-/// Most elections end sooner, and then no client has to move to another node.
-const LEADER_LOSS: Duration = Duration::from_millis(400);
 
 pub(crate) const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const DEFAULT_ELECTION_TIMEOUT: (Duration, Duration) =
@@ -82,7 +66,7 @@ impl Delays {
         let majorities = voters.iter().flat_map(|voters| {
             let mut known = Vec::from_iter(self.0.iter().filter(|(node, _)| voters.contains(node)));
             known.sort_by_key(|(node, delay)| (Some(**node) == avoided, delay.total()));
-            known.into_iter().take(voters.len() / 2 + 1)
+            known.into_iter().take(majority_of(voters.len()))
         });
         majorities
             .map(|(_, delay)| *delay)
@@ -90,11 +74,74 @@ impl Delays {
     }
 }
 
+/// The time limits at one delay. [`Timing::derive`] has their values, in the same order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timing {
+    // What the limits follow.
     pub heartbeat_interval: Duration,
     pub election_timeout: (Duration, Duration),
     delay: Delay,
+    /// A sync or a round trip counts up to this long. Otherwise a disk that hangs would look like a slow one.
+    pub delay_cap: Duration,
+
+    // Elections.
+    /// The longest time between two decisions of liveness.
+    pub decision_interval: Duration,
+    /// After this long without a heartbeat, a follower probes whether the leader is gone.
+    pub heartbeat_timeout: Duration,
+    /// How long the leader's machine has to answer the probe.
+    pub probe_timeout: Duration,
+    /// For this long after a message from the leader, a follower rejects candidates.
+    pub lease_on_follower: Duration,
+    /// For this long after an answer of a quorum, the leader rejects candidates, proposes, and waits to confirm a read.
+    pub lease_on_leader: Duration,
+    /// The first candidate waits this long, so that the other followers notice, too, that the leader is gone.
+    pub first_turn_wait: Duration,
+    /// Each further candidate waits this much longer. Without turns, all would begin together and split the votes.
+    pub turn_interval: Duration,
+    /// openraft's timeouts cannot change while it runs, so they outlast `lease_on_leader` at any delay.
+    pub openraft_election_timeout: (Duration, Duration),
+
+    // Members that do not answer.
+    /// A member that sends nothing for this long may be gone. A leader that no quorum answers for this long reports no
+    /// leader.
+    pub contact_timeout: Duration,
+    /// A member that stays silent for this long after `contact_timeout` is lost.
+    pub member_loss_grace: Duration,
+    /// A node that has had no leader for this long reports the loss.
+    pub leader_loss_grace: Duration,
+    /// How long a member has to send its report.
+    pub report_timeout: Duration,
+    /// A member whose last report is older than this does not answer.
+    pub report_lifetime: Duration,
+    /// A change of the members, or a handover, goes on without those that it has not reached within this time.
+    pub quick_question_timeout: Duration,
+    /// A connection is replaced if a request is unanswered and the peer sends no reply for this long.
+    pub dead_connection_timeout: Duration,
+
+    // The end of a leadership.
+    /// A leader that no quorum answers for this long ends the tasks that run on the leader.
+    pub leader_tasks_timeout: Duration,
+    /// How long a transfer of the leadership may take.
+    pub handover_timeout: Duration,
+    /// How long a leader that steps down sends nothing.
+    pub step_down_duration: Duration,
+    /// If no other node has taken over, an unhealthy leader steps down again after this time.
+    pub step_down_interval: Duration,
+
+    // Replication and disks.
+    /// The leader leaves this time between entries that are in flight together. More of them would fill the window of
+    /// appends to a slow follower, and the next entry would wait for a whole further sync or round trip.
+    pub entry_spacing: Duration,
+    /// How long one commit or one confirmed read may take. After this long without a commit, the
+    /// [`Stamper`](crate::Stamper) is rebased, so that time during which nothing could commit does not count.
+    pub commit_timeout: Duration,
+    /// A write to the log that takes this long hangs.
+    pub log_write_timeout: Duration,
+    /// A write of a snapshot that takes this long hangs.
+    pub snapshot_write_timeout: Duration,
+    /// Without progress for this long, replication has stalled.
+    pub replication_timeout: Duration,
 }
 
 impl Default for Timing {
@@ -105,171 +152,102 @@ impl Default for Timing {
 
 impl Timing {
     pub fn new(heartbeat_interval: Duration, election_timeout: (Duration, Duration)) -> Self {
+        Self::derive(heartbeat_interval, election_timeout, Delay::default())
+    }
+
+    pub fn with_delay(&self, measured: Delay) -> Self {
+        Self::derive(self.heartbeat_interval, self.election_timeout, measured)
+    }
+
+    fn derive(
+        heartbeat_interval: Duration,
+        election_timeout: (Duration, Duration),
+        measured: Delay,
+    ) -> Self {
+        let (election_min, election_max) = election_timeout;
+        let delay_cap = ms(1_250).max(election_min);
+        let delay = Delay {
+            sync: measured.sync.min(delay_cap),
+            round_trip: measured.round_trip.min(delay_cap),
+        };
+        let delays = DELAYS_PER_ANSWER * delay.total();
+        let longest_delays = DELAYS_PER_ANSWER * 2 * delay_cap;
+        let round_trips = ROUND_TRIPS_PER_ANSWER * delay.round_trip;
+        let missed_heartbeats = MISSED_HEARTBEATS * heartbeat_interval;
+        let silence = ms(1_000).max(missed_heartbeats + heartbeat_interval);
+        // Enough for the followers to notice a silent leader, and for a second election after split votes.
+        let step_down_duration = 8 * (election_max + delay.total());
+        // Longer than a dead connection lasts, and short enough that a new leader is elected before most clients give up.
+        let log_write_timeout = ms(3_000).max(2 * election_max);
         Self {
             heartbeat_interval,
             election_timeout,
-            delay: Delay::default(),
+            delay,
+            delay_cap,
+
+            decision_interval: heartbeat_interval.min(DEFAULT_HEARTBEAT_INTERVAL),
+            heartbeat_timeout: missed_heartbeats + delay.round_trip,
+            probe_timeout: missed_heartbeats + round_trips,
+            // Heartbeats wait for no disk.
+            lease_on_follower: election_max + DELAYS_PER_ANSWER * delay.round_trip,
+            // Followers of 0.3.0 and older answer a heartbeat only after their syncs.
+            lease_on_leader: election_max + delays,
+            first_turn_wait: ms(10),
+            turn_interval: ms(60) + round_trips,
+            openraft_election_timeout: (
+                election_min + longest_delays,
+                election_max + longest_delays,
+            ),
+
+            contact_timeout: silence + delays,
+            member_loss_grace: ms(1_000),
+            // Most elections end sooner, and then no client has to move to another node.
+            leader_loss_grace: ms(400),
+            // The first report of a distant member comes before its delay is known.
+            report_timeout: 2 * delay_cap,
+            report_lifetime: ms(1_000) + round_trips,
+            quick_question_timeout: ms(500) + round_trips,
+            dead_connection_timeout: ms(2_000) + delays,
+
+            leader_tasks_timeout: silence.max(2 * election_max) + delays,
+            handover_timeout: ms(3_000) + delays,
+            step_down_duration,
+            step_down_interval: 10 * step_down_duration,
+
+            entry_spacing: delay.total() / 3,
+            commit_timeout: ms(1_000) + delays,
+            log_write_timeout,
+            // Snapshots are synced in much larger pieces than the log.
+            snapshot_write_timeout: 3 * log_write_timeout,
+            replication_timeout: log_write_timeout + delays,
         }
     }
 
-    pub fn with_delay(self, measured: Delay) -> Self {
-        let delay = Delay {
-            sync: measured.sync.min(self.slowest()),
-            round_trip: measured.round_trip.min(self.slowest()),
-        };
-        Self { delay, ..self }
+    /// One sync and one round trip.
+    pub fn delay(&self) -> Duration {
+        self.delay.total()
     }
 
-    /// The longest sync or round trip that the limits follow.
-    pub fn slowest(&self) -> Duration {
-        SLOWEST.max(self.election_timeout.0)
+    /// The limit for work that needs other members and their disks, if `on_fast_machines` is enough on those.
+    pub fn plus_delays(&self, on_fast_machines: Duration) -> Duration {
+        on_fast_machines + DELAYS_PER_ANSWER * self.delay()
+    }
+
+    /// Like [`Self::plus_delays`], for a question that needs no disk and no new connection.
+    pub fn plus_round_trips(&self, on_fast_machines: Duration) -> Duration {
+        on_fast_machines + ROUND_TRIPS_PER_ANSWER * self.delay.round_trip
     }
 
     /// An election timeout that would do for this delay. `None` if the limits follow the delay as they are.
     pub fn needed_election_timeout_ms(&self, usual: Delay) -> Option<u64> {
         let longest = usual.sync.max(usual.round_trip);
         let needed_ms = (longest.as_millis() as u64 * 3 / 2).next_multiple_of(100);
-        (longest > self.slowest()).then_some(needed_ms)
+        (longest > self.delay_cap).then_some(needed_ms)
     }
+}
 
-    pub fn delay(&self) -> Duration {
-        self.delay.total()
-    }
-
-    /// The limit for work that needs other members and their disks, if `on_fast_machines` is enough on those.
-    pub fn allow(&self, on_fast_machines: Duration) -> Duration {
-        on_fast_machines + DELAYS_PER_ANSWER * self.delay()
-    }
-
-    /// Like [`Self::allow`], for a question that needs no disk and no new connection.
-    pub fn allow_round_trip(&self, on_fast_machines: Duration) -> Duration {
-        on_fast_machines + 2 * self.delay.round_trip
-    }
-
-    /// A member that sends nothing for this long may be gone. A leader that no quorum answers for this long reports no
-    /// leader.
-    pub fn silence(&self) -> Duration {
-        self.allow(self.shortest_silence())
-    }
-
-    /// A member whose last report is older than this does not answer.
-    pub fn report_lifetime(&self) -> Duration {
-        self.allow_round_trip(SILENCE)
-    }
-
-    /// Before a change of the members, a member that does not answer within this time counts as silent.
-    pub fn answer(&self) -> Duration {
-        self.allow_round_trip(SILENCE / 2)
-    }
-
-    /// How long a member has for its report. The first answer from a distant member comes before its delay is known.
-    pub fn report_timeout(&self) -> Duration {
-        REPLY.max(2 * self.slowest())
-    }
-
-    fn shortest_silence(&self) -> Duration {
-        SILENCE.max((MISSED_HEARTBEATS + 1) * self.heartbeat_interval)
-    }
-
-    /// A leader that no quorum answers for this long ends the tasks that run on the leader.
-    pub fn leadership(&self) -> Duration {
-        self.allow(self.shortest_silence().max(2 * self.election_timeout.1))
-    }
-
-    /// For this long after a message from the leader, a follower rejects candidates. Heartbeats wait for no disk.
-    pub fn leader_lease(&self) -> Duration {
-        self.election_timeout.1 + DELAYS_PER_ANSWER * self.delay.round_trip
-    }
-
-    /// For this long after an answer of a quorum, the leader rejects candidates, proposes, and waits to confirm a read.
-    /// Followers of 0.3.0 and older answer a heartbeat only after their syncs.
-    pub fn quorum_answer(&self) -> Duration {
-        self.allow(self.election_timeout.1)
-    }
-
-    /// After this silence, a follower asks the leader's machine whether the leader is gone.
-    pub fn suspicion(&self) -> Duration {
-        MISSED_HEARTBEATS * self.heartbeat_interval + self.delay.round_trip
-    }
-
-    /// How long the leader's machine has to answer that question.
-    pub fn probe(&self) -> Duration {
-        self.allow_round_trip(MISSED_HEARTBEATS * self.heartbeat_interval)
-    }
-
-    /// How long a follower waits for its turn to run for election. Without turns, all would begin together and split the votes.
-    pub fn election_turn(&self, turn: u32) -> Duration {
-        FIRST_TURN + turn * self.allow_round_trip(ELECTION_STAGGER)
-    }
-
-    /// The longest time between two decisions of liveness.
-    pub fn tick(&self) -> Duration {
-        self.heartbeat_interval.min(DEFAULT_HEARTBEAT_INTERVAL)
-    }
-
-    /// A node that has had no leader for this long reports the loss.
-    pub fn leader_loss(&self) -> Duration {
-        LEADER_LOSS
-    }
-
-    /// A member that stays silent for this long after [`Self::silence`] is lost.
-    pub fn member_loss(&self) -> Duration {
-        SILENCE
-    }
-
-    /// A connection is replaced if a request is unanswered and the peer sends no reply for this long.
-    pub fn reply(&self) -> Duration {
-        self.allow(REPLY)
-    }
-
-    /// The leader leaves this time between entries that are in flight together. More of them would fill the window of
-    /// appends to a slow follower, and the next entry would wait for a whole further sync or round trip.
-    pub fn entry_spacing(&self) -> Duration {
-        self.delay() / ENTRIES_PER_DELAY
-    }
-
-    /// A write that takes this long hangs.
-    pub fn disk_stall(&self) -> Duration {
-        STALL.max(2 * self.election_timeout.1)
-    }
-
-    /// A write of a snapshot that takes this long hangs.
-    pub fn snapshot_stall(&self) -> Duration {
-        SNAPSHOT_PATIENCE * self.disk_stall()
-    }
-
-    /// Without progress for this long, replication has stalled.
-    pub fn stall(&self) -> Duration {
-        self.allow(self.disk_stall())
-    }
-
-    /// How long a transfer of the leadership may take.
-    pub fn transfer(&self) -> Duration {
-        self.allow(STALL)
-    }
-
-    /// How long an unhealthy leader is silent.
-    pub fn step_down(&self) -> Duration {
-        STEP_DOWN_TIMEOUTS * (self.election_timeout.1 + self.delay())
-    }
-
-    /// The time between two attempts of an unhealthy leader to step down.
-    pub fn step_down_pause(&self) -> Duration {
-        STEP_DOWN_PAUSES * self.step_down()
-    }
-
-    /// How long one commit or one confirmed read may take. After this long without a commit, the [`Stamper`](crate::Stamper) is rebased, so that time during which nothing
-    /// could commit does not count.
-    pub fn commit(&self) -> Duration {
-        self.allow(SILENCE)
-    }
-
-    /// The election timeouts for openraft, which cannot change while it runs. They outlast [`Self::quorum_answer`] at any delay.
-    pub fn longest_election_timeout(&self) -> (Duration, Duration) {
-        let slack = 2 * DELAYS_PER_ANSWER * self.slowest();
-        let (shortest, longest) = self.election_timeout;
-        (shortest + slack, longest + slack)
-    }
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
 }
 
 /// The current timing of a node. Clones share it.
@@ -319,30 +297,57 @@ impl SharedTiming {
 mod tests {
     use super::*;
 
-    const fn ms(count: u64) -> Duration {
-        Duration::from_millis(count)
-    }
-
     fn delay(sync_ms: u64, round_trip_ms: u64) -> Delay {
         let (sync, round_trip) = (ms(sync_ms), ms(round_trip_ms));
         Delay { sync, round_trip }
     }
 
     #[test]
-    fn limits_follow_the_delay_up_to_the_slowest() {
-        for (measured, suspicion, leader_lease, silence, stall) in [
-            (delay(0, 0), 150, 400, 1_000, 3_000),
-            (delay(300, 0), 150, 400, 2_200, 4_200),
-            (delay(0, 1_000), 1_150, 4_400, 5_000, 7_000),
-            (delay(60_000, 0), 150, 400, 6_000, 8_000),
-        ] {
-            let it = Timing::default().with_delay(measured);
-            assert_eq!(
-                [it.suspicion(), it.leader_lease(), it.silence(), it.stall()],
-                [suspicion, leader_lease, silence, stall].map(ms)
-            );
-            assert_eq!(it.disk_stall(), ms(3_000));
-        }
+    fn slow_disks_extend_only_the_limits_for_answers_that_wait_for_a_disk() {
+        let (fast, sync) = (Timing::default(), 300);
+        let slow = fast.with_delay(delay(sync, 0));
+        assert_eq!(slow.contact_timeout, fast.contact_timeout + 4 * ms(sync));
+        assert_eq!(
+            slow.replication_timeout,
+            fast.replication_timeout + 4 * ms(sync)
+        );
+        // Heartbeats wait for no disk.
+        assert_eq!(slow.heartbeat_timeout, fast.heartbeat_timeout);
+        assert_eq!(slow.lease_on_follower, fast.lease_on_follower);
+        // A disk that hangs must not extend its own limit.
+        assert_eq!(slow.log_write_timeout, fast.log_write_timeout);
+    }
+
+    #[test]
+    fn slow_network_extends_the_limits_for_heartbeats_too() {
+        let (fast, trip) = (Timing::default(), 1_000);
+        let slow = fast.with_delay(delay(0, trip));
+        // The next heartbeat is sent when the last one is answered.
+        assert_eq!(slow.heartbeat_timeout, fast.heartbeat_timeout + ms(trip));
+        assert_eq!(
+            slow.lease_on_follower,
+            fast.lease_on_follower + 4 * ms(trip)
+        );
+        assert_eq!(slow.contact_timeout, fast.contact_timeout + 4 * ms(trip));
+        assert_eq!(
+            slow.replication_timeout,
+            fast.replication_timeout + 4 * ms(trip)
+        );
+        assert_eq!(slow.log_write_timeout, fast.log_write_timeout);
+    }
+
+    #[test]
+    fn limits_follow_a_delay_only_up_to_the_cap() {
+        let hanging = Timing::default().with_delay(delay(60_000, 60_000));
+        let cap = 1_250;
+        assert_eq!(hanging.delay, delay(cap, cap));
+        assert_eq!(hanging, Timing::default().with_delay(delay(cap, cap)));
+    }
+
+    #[test]
+    fn stall_lasts_three_seconds_as_health_documents() {
+        assert_eq!(Timing::default().log_write_timeout, ms(3_000));
+        assert_eq!(Timing::default().replication_timeout, ms(3_000));
     }
 
     #[test]
@@ -350,14 +355,19 @@ mod tests {
         // The syncs of the members 0, 1, and so on, where 0 ms stands for no answer. Member 0 leads.
         type Numbers = &'static [u64];
         let cases: [(Numbers, &[Numbers], u64); 8] = [
+            // Of three voters, both followers are needed to take over.
             (&[1, 2, 900], &[&[0, 1, 2]], 900),
             (&[900, 2, 3], &[&[0, 1, 2]], 3),
+            // The leader counts if the others are too few.
             (&[900, 2, 0], &[&[0, 1, 2]], 900),
+            (&[900], &[&[0]], 900),
+            // The slow member is a learner.
             (&[1, 2, 3, 900], &[&[0, 1, 2]], 3),
+            // Of five voters, the slowest is needed only while another is silent.
             (&[1, 2, 3, 4, 900], &[&[0, 1, 2, 3, 4]], 4),
             (&[1, 2, 3, 0, 900], &[&[0, 1, 2, 3, 4]], 900),
+            // During a change, the new voters need a majority too.
             (&[1, 2, 3, 900], &[&[0, 1, 2], &[0, 1, 3]], 900),
-            (&[900], &[&[0]], 900),
         ];
         for (syncs, voters, expected) in cases {
             let answering = (0..).zip(syncs).filter(|(_, sync)| **sync > 0);
@@ -382,13 +392,16 @@ mod tests {
             for measured in [delay(0, 0), delay(u32::MAX.into(), u32::MAX.into())] {
                 let timeout = (ms(timeout_ms), ms(2 * timeout_ms));
                 let it = Timing::new(ms(timeout_ms / 4), timeout).with_delay(measured);
-                assert!(it.silence() > 3 * it.heartbeat_interval, "{it:?}");
-                assert!(it.suspicion() < it.leader_lease(), "{it:?}");
+                assert!(it.contact_timeout > 3 * it.heartbeat_interval, "{it:?}");
+                assert!(it.heartbeat_timeout < it.lease_on_follower, "{it:?}");
                 assert!(
-                    it.quorum_answer() <= it.longest_election_timeout().1,
+                    it.lease_on_leader <= it.openraft_election_timeout.1,
                     "{it:?}"
                 );
-                assert!(it.reply() < it.stall(), "{it:?}");
+                assert!(
+                    it.dead_connection_timeout < it.replication_timeout,
+                    "{it:?}"
+                );
             }
         }
     }
@@ -402,7 +415,8 @@ mod tests {
         );
         assert_eq!(
             default.needed_election_timeout_ms(delay(2_000, 1)),
-            Some(3_000)
+            Some(3_000),
+            "the sync, and half of it as a margin"
         );
         let raised = Timing::new(ms(750), (ms(3_000), ms(6_000)));
         assert_eq!(raised.needed_election_timeout_ms(delay(2_000, 1)), None);

@@ -8,7 +8,7 @@
 //! The version rises as late as possible, because until then a member can go back to its older build.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -158,9 +158,9 @@ impl MembershipCoordinator {
                 .iter()
                 .map(|(node, member)| self.check_understands(*node, member, version));
             try_join_all(asked).await?;
-            let divergence = self.divergence.get().and_then(Weak::upgrade);
-            let divergence = divergence.ok_or(MembershipError::NoLeader)?;
-            divergence.check_all_agree(CONFIRM_TIMEOUT / 2).await?;
+            self.checkpoints
+                .check_all_agree(CONFIRM_TIMEOUT / 2)
+                .await?;
             confirmed.extend(members.into_keys());
         }
     }
@@ -206,7 +206,10 @@ impl MembershipCoordinator {
                 address,
                 Some(node),
                 &request,
-                self.dialer.timing.for_member(node).allow(ANSWER_TIMEOUT),
+                self.dialer
+                    .timing
+                    .for_member(node)
+                    .plus_delays(ANSWER_TIMEOUT),
             );
             match reply.await {
                 Ok(Reply::CommandVersion(version)) => Some(version),

@@ -62,7 +62,7 @@ async fn transfer_to_voter_with_space(coordinator: &MembershipCoordinator) {
         view.status.membership.is_voter(*node) && !view.reports[node].progress.low_on_space
     };
     for voter in view.working().into_iter().filter(can_lead) {
-        let deadline = Instant::now() + coordinator.timing().transfer();
+        let deadline = Instant::now() + coordinator.timing().handover_timeout;
         match coordinator.transfer(Some(voter), deadline).await {
             Ok(leader) => {
                 tracing::warn!(%leader, "handed the leadership over, because this disk is nearly full");

@@ -4,13 +4,13 @@
 //! leader. So the leader first checks that the successor stores a new entry.
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::membership_coordinator::MembershipCoordinator;
+use super::membership_rules::LeaderView;
 use crate::error::ProposeError;
 use crate::machine::Priority;
 use crate::membership::MembershipError;
-use crate::status::{Metrics, stored_index};
 use crate::trace::Trace;
 use crate::types::NodeId;
 
@@ -39,26 +39,13 @@ impl MembershipCoordinator {
         let (mut group, view) = (self.leader_view(), self.view());
         group.heard.retain(|node| view.sickness(*node).is_none());
         group.successor(to)?;
-        let mut metrics = self.router.metrics.clone();
-        let last_before = metrics.borrow_watched().last_log_index;
+        let last_before = self.router.metrics.borrow_watched().last_log_index;
         self.commit_last_entry(deadline).await?;
         // In an idle cluster, only a new entry shows that a disk has begun to hang. The first voter to store it will do.
-        let choose = |now: &Metrics| {
-            let mut group = group.clone();
-            group
-                .heard
-                .retain(|node| stored_index(now, *node) > last_before);
-            group.successor(to)
-        };
-        let limit = self.dialer.timing.for_all_members().commit();
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        // However the wait ends, the metrics say who has stored the entry.
-        let _ = timeout(
-            limit.min(time_left / 2),
-            metrics.wait_until(|now| choose(now).is_ok()),
-        )
-        .await;
-        let successor = choose(&metrics.borrow_watched())?;
+        let has_successor = |storing: &LeaderView| storing.successor(to).is_ok();
+        let limit = self.dialer.timing.for_all_members().commit_timeout;
+        let storing = self.wait_until_stored(&group, last_before, limit, deadline, has_successor);
+        let successor = storing.await.successor(to)?;
         // The leader or the membership may have changed meanwhile.
         let term = self.leading_term()?;
         self.leader_view().successor(Some(successor))?;
@@ -74,7 +61,7 @@ impl MembershipCoordinator {
 
     /// Commits the command of `StateMachine::before_handover`, or else an empty entry.
     async fn commit_last_entry(&self, deadline: Instant) -> Result<(), MembershipError> {
-        let deadline = deadline.min(Instant::now() + self.timing().commit());
+        let deadline = deadline.min(Instant::now() + self.timing().commit_timeout);
         let command = self.machine.before_handover(self.command_version());
         let Some(command) = command.map_err(|error| MembershipError::Raft(error.to_string()))?
         else {
@@ -111,14 +98,14 @@ impl MembershipCoordinator {
 
     /// Ends the leadership of this node, whose removal is committed. If the transfer fails, the others elect a leader.
     pub(super) async fn step_down_after_removal(&self) {
-        let deadline = Instant::now() + self.timing().transfer();
+        let deadline = Instant::now() + self.timing().handover_timeout;
         let transfer = async {
             let _changing = self.changing.lock().await;
             let term = self.begin_transfer(None, deadline).await?;
             // The successor needs this node until its election begins. Nobody tells a removed node of the new term.
             let mut reports = self.view().reports;
             while reports.values().all(|it| it.progress.term <= term) {
-                sleep(self.timing().tick()).await;
+                sleep(self.timing().decision_interval).await;
                 reports = self.view().reports;
             }
             Ok(())
@@ -135,7 +122,7 @@ impl MembershipCoordinator {
 
     /// Tries to transfer leadership, because this node is about to stop.
     pub(crate) async fn transfer_before_stop(&self) {
-        let deadline = Instant::now() + self.timing().transfer();
+        let deadline = Instant::now() + self.timing().handover_timeout;
         match self.transfer(None, deadline).await {
             Ok(leader) => {
                 tracing::info!(%leader, "handed the leadership over before the stop");
@@ -165,7 +152,7 @@ impl MembershipCoordinator {
             if is_majority(&others) || !can_be_majority {
                 return;
             }
-            sleep(self.timing().tick()).await;
+            sleep(self.timing().decision_interval).await;
         }
     }
 }

@@ -3,7 +3,7 @@
 //! `membership_rules` decides whether a change is allowed. Only one change or transfer runs at a time. A change that
 //! has begun continues even if its caller stops waiting.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -14,17 +14,17 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::divergence::Divergence;
-use super::health::HealthWatch;
-use super::membership_rules::{CAUGHT_UP_ENTRIES, LeaderView};
+use super::checkpoints::Checkpoints;
+use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
 use crate::liveness::Liveness;
+use crate::liveness::health::HealthWatch;
 use crate::machine::ErasedMachine;
 use crate::membership::{
-    ForwardedRequest, Membership, MembershipChange, MembershipError, MembershipReply,
-    MembershipRequest, MembershipVersion,
+    CAUGHT_UP_ENTRIES, ForwardedRequest, Membership, MembershipChange, MembershipError,
+    MembershipReply, MembershipRequest, MembershipVersion,
 };
 use crate::network::{CallError, Dialer, Reply, Request};
 use crate::status::{ClusterView, Metrics, Status, stored_index};
@@ -48,8 +48,7 @@ pub(crate) struct MembershipCoordinator {
     pub refused_version: Mutex<Option<RefusedVersion>>,
     /// Locked while this node, as the leader, raises the version of commands.
     pub raising_version: Arc<Mutex<()>>,
-    /// Set once, at the start.
-    pub divergence: OnceLock<Weak<Divergence>>,
+    pub checkpoints: Checkpoints,
     pub liveness: Arc<Liveness>,
 }
 
@@ -330,7 +329,7 @@ impl MembershipCoordinator {
     /// Without this question, the leader would notice a silent member only after a while.
     async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());
-        let limit = limit.min(self.dialer.timing.for_all_members().answer());
+        let limit = limit.min(self.dialer.timing.for_all_members().quick_question_timeout);
         let view = self.fresh_view(limit).await;
         group.heard.retain(|node| {
             // A member that catches up stays, so that the rules can say by how much it lags.
@@ -348,24 +347,42 @@ impl MembershipCoordinator {
         group: &mut LeaderView,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
-        let mut metrics = self.router.metrics.clone();
-        let (began, last_before) = (Instant::now(), metrics.borrow_watched().last_log_index);
+        let began = Instant::now();
+        let last_before = self.router.metrics.borrow_watched().last_log_index;
         self.commit_empty_entry(deadline).await?;
-        let has_stored = |now: &Metrics, node: &NodeId| stored_index(now, *node) > last_before;
-        let all = metrics.wait_until(|now| group.heard.iter().all(|node| has_stored(now, node)));
+        // After a majority has stored it, the others get the time for a commit, or as long as the majority took.
+        let limit = self.dialer.timing.for_all_members().commit_timeout;
+        let limit = limit.max(began.elapsed());
+        let has_all = |storing: &LeaderView| storing.heard == group.heard;
+        *group = self
+            .wait_until_stored(group, last_before, limit, deadline, has_all)
+            .await;
+        Ok(())
+    }
+
+    /// Returns `group`, in which only the members that have stored an entry after `last_before` count as heard. Waits
+    /// until these are enough, but at most for `limit`, and for half of the time until the deadline.
+    pub(super) async fn wait_until_stored(
+        &self,
+        group: &LeaderView,
+        last_before: Option<u64>,
+        limit: Duration,
+        deadline: Instant,
+        is_enough: impl Fn(&LeaderView) -> bool + Sync,
+    ) -> LeaderView {
+        let storing = |now: &Metrics| {
+            let mut group = group.clone();
+            group
+                .heard
+                .retain(|node| stored_index(now, *node) > last_before);
+            group
+        };
+        let mut metrics = self.router.metrics.clone();
+        let enough = metrics.wait_until(|now| is_enough(&storing(now)));
         let time_left = deadline.saturating_duration_since(Instant::now());
         // However the wait ends, the metrics say who has stored the entry.
-        // After a majority has stored it, the others get the time for a commit, or as long as the majority took.
-        let limit = self
-            .dialer
-            .timing
-            .for_all_members()
-            .commit()
-            .max(began.elapsed());
-        let _ = timeout(limit.min(time_left / 2), all).await;
-        let now = metrics.borrow_watched();
-        group.heard.retain(|node| has_stored(&now, node));
-        Ok(())
+        let _ = timeout(limit.min(time_left / 2), enough).await;
+        storing(&metrics.borrow_watched())
     }
 
     pub(super) async fn commit_empty_entry(

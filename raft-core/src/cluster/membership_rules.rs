@@ -8,12 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::ChangeMembers;
 
 use crate::membership::{
-    MAX_MEMBER_TEXT_BYTES, MemberField, Membership, MembershipChange, MembershipError,
+    CAUGHT_UP_ENTRIES, MAX_MEMBER_TEXT_BYTES, MemberField, Membership, MembershipChange,
+    MembershipError, majority_of,
 };
 use crate::types::{Member, NodeId};
-
-/// A member has caught up if it lags by at most this many entries. Under load, some entries are always in transit.
-pub(super) const CAUGHT_UP_ENTRIES: u64 = 1_000;
 
 /// What the leader knows.
 #[derive(Clone, Debug)]
@@ -150,7 +148,7 @@ impl LeaderView {
 
     fn check_live(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
         let live = voters.intersection(&self.heard).count();
-        let needed = voters.len() / 2 + 1;
+        let needed = majority_of(voters.len());
         if live < needed {
             return Err(MembershipError::QuorumLost {
                 voters: voters.len(),

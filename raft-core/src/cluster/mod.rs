@@ -1,15 +1,14 @@
-//! Manages the set of nodes: how nodes find their cluster, how members come and go, and who leads.
+//! Manages the set of nodes: how nodes find their cluster, and how members come and go.
 //!
 //! `node/start.rs` calls what every node needs:
 //!
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
 //!   `duplicate_node` looks for a second process with the same identity.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
-//!   `liveness_task` does what the rules of `liveness` decide, with `leader_probe`. `votes` answers candidates.
-//!   `free_space` watches the disk. `peer_requests` serves the other members. `health` keeps the view of all members.
+//!   `free_space` watches the disk. `peer_requests` serves the other members.
 //!   `moved_members` finds members that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
-//!   `divergence` stops a node whose data contradicts the data of the others.
+//!   `divergence` stops a node whose data contradicts the data of the others. `checkpoints` gets the hashes of their states.
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
@@ -20,14 +19,12 @@
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod bootstrap_permission;
+pub(crate) mod checkpoints;
 mod command_version;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
 pub(crate) mod free_space;
-pub(crate) mod health;
-mod leader_probe;
 mod leadership_transfer;
-pub(crate) mod liveness_task;
 pub(crate) mod membership_coordinator;
 mod membership_rules;
 pub(crate) mod moved_members;
@@ -35,4 +32,3 @@ pub(crate) mod peer_requests;
 pub(crate) mod rolled_back_follower;
 pub(crate) mod self_membership;
 pub(crate) mod survivor;
-mod votes;

@@ -15,9 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
-use super::votes::{answer_pre_vote, answer_vote, take_over};
 use crate::consensus::reads::confirm_read_index;
 use crate::error::ProposeError;
+use crate::liveness::votes::{answer_pre_vote, answer_vote, take_over};
 use crate::network::{Caller, Received, Replies, Reply, Request};
 use crate::runtime::blocking;
 use crate::storage::log::LogStore;
@@ -123,12 +123,12 @@ impl PeerRequests {
                     Err(error) => Reply::Failed(error.to_string()),
                 },
             ),
-            Request::Checkpoint => Ok(match self.divergence.append_checkpoint().await {
+            Request::Checkpoint => Ok(match self.coordinator.checkpoints.append().await {
                 Ok(index) => Reply::Checkpoint { index },
                 Err(error) => Reply::Failed(error.to_string()),
             }),
             Request::StateHash { index, build } => {
-                Ok(self.divergence.answer_hash(index, build).await)
+                Ok(self.coordinator.checkpoints.answer_hash(index, build).await)
             }
             // Otherwise the leader would wait for a hash that never comes.
             Request::CommandVersion if self.divergence.is_found() => {

@@ -11,7 +11,7 @@ use openraft::errors::RaftError;
 use openraft::raft::TransferLeaderRequest;
 
 use super::membership_coordinator::MembershipCoordinator;
-use super::votes::vote_by_term_and_log;
+use crate::liveness::votes::vote_by_term_and_log;
 use crate::metrics::ROLLED_BACK_FOLLOWERS;
 use crate::network::LostEntries;
 use crate::types::{LogId, NodeId, TypeConfig, Vote};

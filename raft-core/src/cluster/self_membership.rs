@@ -296,7 +296,7 @@ impl SelfMembership {
         &self,
         change: MembershipChange,
     ) -> Result<Membership, MembershipError> {
-        let deadline = Instant::now() + self.coordinator.timing().allow(ASK_TIMEOUT);
+        let deadline = Instant::now() + self.coordinator.timing().plus_delays(ASK_TIMEOUT);
         let asked = self.coordinator.request_change(change, None, deadline);
         asked.await
     }
@@ -312,7 +312,7 @@ impl SelfMembership {
         };
         let mut outcome = MembershipError::NoLeader;
         for address in self.bootstrap.members_to_join() {
-            let deadline = Instant::now() + self.coordinator.timing().allow(ASK_TIMEOUT);
+            let deadline = Instant::now() + self.coordinator.timing().plus_delays(ASK_TIMEOUT);
             let asked = self
                 .coordinator
                 .call(None, &address, what.clone(), deadline, true);
@@ -344,7 +344,7 @@ impl SelfMembership {
         // Heartbeats wait for no disk, so slow disks are no reason to ask later.
         let timing = self.coordinator.timing();
         if self.coordinator.raft.is_leader()
-            || self.coordinator.liveness.leader_silent_for() < timing.suspicion()
+            || self.coordinator.liveness.leader_silent_for() < timing.heartbeat_timeout
         {
             return None;
         }
@@ -360,7 +360,7 @@ impl SelfMembership {
             .map(|(node, member)| (Some(*node), member.peer_address.clone()))
             .chain(given.into_iter().map(|address| (None, address)));
         // The time to connect, and the time to ask.
-        let limit = timing.allow_round_trip(timing.allow_round_trip(REMOVAL_TIMEOUT));
+        let limit = timing.plus_round_trips(timing.plus_round_trips(REMOVAL_TIMEOUT));
         // One answer is enough, so a silent member does not delay it.
         let mut answers: FuturesUnordered<_> = asked
             .map(|member| ask_for_memberships(&self.coordinator.dialer, [member], limit))

@@ -155,7 +155,7 @@ impl Applier {
     fn publish_progress(&mut self, last: Option<LogId>) {
         let at = Instant::now();
         self.publisher.get_mut().send_if_modified(|applied| {
-            let stalled = at - applied.at > self.timing.get().commit();
+            let stalled = at - applied.at > self.timing.get().commit_timeout;
             *applied = AppliedProgress {
                 last,
                 at,

@@ -25,9 +25,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
-use crate::liveness::Liveness;
 use crate::machine::{ErasedMachine, MachineFailure, Stamper};
 use crate::storage::log::Backlog;
+use crate::timing::SharedTiming;
 use crate::trace::LeaderStep;
 use crate::types::{Callback, Proposal, ProposalId, TypeConfig};
 
@@ -73,7 +73,9 @@ pub(crate) struct Proposer {
     pub raft: Raft<TypeConfig, Applier>,
     pub queue: mpsc::Receiver<QueuedProposal>,
     pub log: Arc<Backlog>,
-    pub liveness: Arc<Liveness>,
+    pub timing: SharedTiming,
+    /// False on a leader that has lost its quorum.
+    pub has_quorum: Box<dyn Fn() -> bool + Send>,
     pub applied: AppliedReceiver,
     pub stamper: Box<dyn Stamper>,
     /// The term in which this node is the leader. Set when the node has applied the first entry of this term.
@@ -100,7 +102,7 @@ impl Proposer {
             next = self.collect_batch(&mut batch, previous.take()).await;
             // Do not wait between these checks and the stamp. Otherwise, a pause of the process could count as cluster
             // time.
-            if self.is_leader(term) && self.has_quorum() && self.wait_until_leading(term).await {
+            if self.is_leader(term) && (self.has_quorum)() && self.wait_until_leading(term).await {
                 let (done, in_flight) = oneshot::channel();
                 previous = Some(Submitted {
                     in_flight,
@@ -137,7 +139,7 @@ impl Proposer {
             // Wait for the previous entry, but not for long.
             if in_flight.try_recv() == Err(TryRecvError::Empty) {
                 let longest = (2 * self.log.last_sync()).clamp(MIN_BATCH_DELAY, MAX_BATCH_DELAY);
-                let spaced = at + self.liveness.timing.get().entry_spacing();
+                let spaced = at + self.timing.get().entry_spacing;
                 let limit = spaced.max(Instant::now() + longest);
                 match timeout_at(limit, in_flight).await {
                     Ok(_) => callers += 1 + self.queue.len(),
@@ -255,12 +257,6 @@ impl Proposer {
             .is_ok_and(|leader| leader.term() == term)
     }
 
-    fn has_quorum(&self) -> bool {
-        !self
-            .liveness
-            .has_lost_quorum(&self.raft.metrics().borrow_watched())
-    }
-
     /// Waits until this node has applied everything that earlier leaders committed. Rebases the stamper if time has
     /// passed that must not count as cluster time. Returns whether this node can propose in `term`.
     async fn wait_until_leading(&mut self, term: u64) -> bool {
@@ -270,10 +266,10 @@ impl Proposer {
                 let applied = self.applied.borrow_watched();
                 (
                     applied.stalls,
-                    applied.at.elapsed() > self.liveness.timing.get().commit(),
+                    applied.at.elapsed() > self.timing.get().commit_timeout,
                 )
             };
-            // A stall is a pause of more than `Timing::commit` between two applied entries. An entry that was stamped
+            // A stall is a pause of more than `Timing::commit_timeout` between two applied entries. An entry that was stamped
             // before a stall may have ended that stall already, so also check whether the number of stalls has changed.
             if stalled || stalls != self.stalls {
                 self.stalls = stalls;
@@ -287,7 +283,7 @@ impl Proposer {
         let (_, since) = *self.election.insert(known.unwrap_or((term, now)));
         while self.applied.borrow_and_update().term() < term {
             // Without a majority, the first entry is never applied. Callers learn that nothing was proposed, and retry.
-            let limit = self.liveness.timing.get().commit();
+            let limit = self.timing.get().commit_timeout;
             if !self.is_leader(term) || since.elapsed() > limit {
                 return false;
             }

@@ -50,7 +50,7 @@ async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Opti
         Err(forward) => forward,
     };
     let link = links.link_to(forward.leader_id?)?;
-    match link.call(&Request::ReadIndex, timing.commit()).await {
+    match link.call(&Request::ReadIndex, timing.commit_timeout).await {
         Ok(Reply::ReadIndex(index)) => index,
         _ => None,
     }
@@ -61,7 +61,7 @@ pub(crate) async fn confirm_read_index(
     raft: &Raft<TypeConfig, Applier>,
     timing: Timing,
 ) -> Option<u64> {
-    timeout(timing.quorum_answer(), read_index(raft))
+    timeout(timing.lease_on_leader, read_index(raft))
         .await
         .ok()?
         .ok()

@@ -1,14 +1,20 @@
 //! Decides who should lead, and who is lost.
 //!
-//! `rules` has all decisions, and [`Timing`] all thresholds. `cluster::liveness_task` gathers the facts and acts.
-//! `cluster::votes` answers other candidates.
+//! - `rules` has all decisions, and [`Timing`] all time limits.
+//! - `task` gathers the facts for the rules, and does what they decide.
+//! - `health` finds out which members answer and work, and `leader_probe` whether a silent leader is gone.
+//! - `votes` answers other candidates.
 //!
 //! openraft's timeouts are fixed while it runs, and no value suits both fast and slow machines. So its timer is off, and
 //! its timeouts are long.
 
-pub(crate) mod rules;
+pub(crate) mod health;
+mod leader_probe;
+mod rules;
+pub(crate) mod task;
 #[cfg(test)]
 mod tests;
+pub(crate) mod votes;
 
 use std::time::Duration;
 
@@ -24,7 +30,7 @@ use crate::types::{NodeId, Vote};
 
 /// Lets openraft wait for the slowest cluster that `timing` allows.
 pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
-    let (shortest, longest) = timing.longest_election_timeout();
+    let (shortest, longest) = timing.openraft_election_timeout;
     config.election_timeout_min = shortest.as_millis() as u64;
     config.election_timeout_max = longest.as_millis() as u64;
     // openraft logs a reply that takes longer than this as a failure. A follower gets its next heartbeat after it has
@@ -40,9 +46,9 @@ pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
 /// Lets the other parts of a node tell the [`Rules`] what happens, and ask them.
 pub(crate) struct Liveness {
     pub timing: SharedTiming,
-    pub rules: Mutex<Rules>,
+    rules: Mutex<Rules>,
     /// Wakes the task.
-    pub has_news: Notify,
+    has_news: Notify,
 }
 
 impl Liveness {
@@ -109,11 +115,11 @@ impl Liveness {
     /// Whether this is a leader that should propose nothing, so that its callers know their outcome and try another node.
     pub fn has_lost_quorum(&self, metrics: &Metrics) -> bool {
         let answered_at = quorum(metrics).and_then(|quorum| quorum.answered_at);
-        answered_at.is_some_and(|at| at.elapsed() > self.timing.get().quorum_answer())
+        answered_at.is_some_and(|at| at.elapsed() > self.timing.get().lease_on_leader)
     }
 
     /// See [`Rules::is_in_lease`].
-    pub fn is_in_lease(&self, metrics: &Metrics) -> bool {
+    fn is_in_lease(&self, metrics: &Metrics) -> bool {
         self.rules
             .lock()
             .is_in_lease(Instant::now(), self.timing.get(), quorum(metrics))
@@ -121,7 +127,7 @@ impl Liveness {
 }
 
 /// `None` unless this node leads.
-pub(crate) fn quorum(metrics: &Metrics) -> Option<Quorum> {
+fn quorum(metrics: &Metrics) -> Option<Quorum> {
     let now = Instant::now();
     let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
     let answered_at = metrics.last_quorum_acked.map(|at| now - at.elapsed());

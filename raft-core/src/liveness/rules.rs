@@ -45,7 +45,7 @@ pub(crate) struct Leader {
     pub hears_majority: bool,
     pub hears_another_voter: bool,
     /// Its sickness, if the others can take over and would do better.
-    pub curable_sickness: Option<Sickness>,
+    pub step_down_reason: Option<Sickness>,
 }
 
 /// What a leader knows of the answers of a quorum.
@@ -133,7 +133,7 @@ impl Contact {
 
     /// When the leader's lease ends. `None` if this node has no leader.
     fn lease_end(&self, timing: Timing) -> Option<Instant> {
-        (self.has_heard && self.gone_at.is_none()).then(|| self.at + timing.leader_lease())
+        (self.has_heard && self.gone_at.is_none()).then(|| self.at + timing.lease_on_follower)
     }
 }
 
@@ -175,7 +175,7 @@ impl Rules {
             actions: Vec::new(),
             leading_term: None,
             lost_members: BTreeSet::new(),
-            next_at: facts.now + facts.timing.tick(),
+            next_at: facts.now + facts.timing.decision_interval,
         };
         let quorum = match &facts.role {
             Role::Leader(leader) => {
@@ -192,7 +192,7 @@ impl Rules {
             (self.without_leader_since, self.has_reported_loss) = (None, false);
         } else {
             let since = *self.without_leader_since.get_or_insert(facts.now);
-            if !self.has_reported_loss && facts.now - since >= facts.timing.leader_loss() {
+            if !self.has_reported_loss && facts.now - since >= facts.timing.leader_loss_grace {
                 self.has_reported_loss = true;
                 decision.actions.push(Action::ReportLeaderLost);
             }
@@ -205,7 +205,7 @@ impl Rules {
         // A leader that sends nothing may only be busy. The probe finds out whether it is worth waiting for.
         let is_suspected = follower.turn.is_some()
             && !contact.has_probed_silence
-            && decision.is_due(contact.at + facts.timing.suspicion(), now);
+            && decision.is_due(contact.at + facts.timing.heartbeat_timeout, now);
         contact.has_probed_silence |= is_suspected;
         if (std::mem::take(&mut contact.has_closed) || is_suspected) && contact.gone_at.is_none() {
             decision.actions.push(Action::ProbeLeader);
@@ -224,10 +224,11 @@ impl Rules {
     /// When this voter next runs for election.
     fn election_at(&self, timing: Timing, follower: &Follower, turn: u32) -> Instant {
         let (contact, patience) = (&self.contact, follower.patience);
+        let wait_for_turn = timing.first_turn_wait + turn * timing.turn_interval;
         let first = match (contact.gone_at, contact.lease_end(timing)) {
             _ if follower.is_only_voter => contact.at,
-            (Some(gone_at), _) => gone_at + timing.election_turn(turn),
-            (None, Some(end)) => end + timing.election_timeout.0 + timing.election_turn(turn),
+            (Some(gone_at), _) => gone_at + wait_for_turn,
+            (None, Some(end)) => end + timing.election_timeout.0 + wait_for_turn,
             // It has just started.
             (None, None) => contact.at + patience,
         };
@@ -236,13 +237,13 @@ impl Rules {
             // Its last request for pre-votes may still succeed.
             contact
                 .ran_at
-                .map(|at| at + timing.allow_round_trip(patience)),
+                .map(|at| at + timing.plus_round_trips(patience)),
             // The other candidate asks for the vote only after its own sync. Yielding again could keep everybody waiting
             // for a candidate that cannot win.
             contact.yielded_at.map(|at| at + 2 * timing.delay()),
             // After split votes, the candidates try again in turns. On slow machines, chance alone is too little.
             self.election
-                .map(|(_, at)| at + timing.allow(patience) + 2 * turn * timing.delay()),
+                .map(|(_, at)| at + timing.plus_delays(patience) + 2 * turn * timing.delay()),
         ];
         not_before.into_iter().flatten().fold(first, Instant::max)
     }
@@ -257,7 +258,7 @@ impl Rules {
             decision.actions.push(Action::SendHeartbeats);
         }
         let unanswered = self.unanswered_for(now, leader.quorum);
-        let has_quorum = unanswered <= timing.leadership();
+        let has_quorum = unanswered <= timing.leader_tasks_timeout;
         decision.leading_term = (leader.is_ready && has_quorum).then_some(term);
 
         let may_step_down = |pause: Duration| {
@@ -265,18 +266,19 @@ impl Rules {
                 .is_none_or(|(of, at)| of != term || now - at >= pause)
         };
         let sickness = leader
-            .curable_sickness
-            .filter(|_| unanswered <= timing.silence());
-        let gives_up = sickness.is_some() && may_step_down(timing.step_down_pause());
+            .step_down_reason
+            .filter(|_| unanswered <= timing.contact_timeout);
+        let gives_up = sickness.is_some() && may_step_down(timing.step_down_interval);
         // The voters that still hear this leader reject candidates, and the others may need their votes. It is silent
         // for half of the time, in case its quorum comes back.
-        let frees_minority =
-            !has_quorum && leader.hears_another_voter && may_step_down(2 * timing.step_down());
+        let frees_minority = !has_quorum
+            && leader.hears_another_voter
+            && may_step_down(2 * timing.step_down_duration);
         if gives_up || frees_minority {
             self.stepped_down = Some((term, now));
             decision.actions.push(Action::StepDown {
                 term,
-                silence: timing.step_down(),
+                silence: timing.step_down_duration,
                 sickness,
             });
         }
@@ -289,7 +291,7 @@ impl Rules {
         let since = |member| self.silent_since.get(member).copied().unwrap_or(now);
         self.silent_since = silent.map(|member| (*member, since(member))).collect();
         let silent = self.silent_since.iter();
-        let lost = silent.filter(|(_, since)| now - **since >= timing.member_loss());
+        let lost = silent.filter(|(_, since)| now - **since >= timing.member_loss_grace);
         decision.lost_members = lost.map(|(member, _)| *member).collect();
     }
 
@@ -303,15 +305,15 @@ impl Rules {
     /// Whether this node leads with a quorum, or hears its leader, or has just started. `quorum` is set if it leads.
     pub fn has_leader(&self, now: Instant, timing: Timing, quorum: Option<Quorum>) -> bool {
         match quorum {
-            Some(quorum) => self.unanswered_for(now, quorum) <= timing.silence(),
-            None => now - self.contact.at < timing.silence(),
+            Some(quorum) => self.unanswered_for(now, quorum) <= timing.contact_timeout,
+            None => now - self.contact.at < timing.contact_timeout,
         }
     }
 
     /// Whether this node rejects candidates, because its leader's lease or its own still runs.
     pub fn is_in_lease(&self, now: Instant, timing: Timing, quorum: Option<Quorum>) -> bool {
         let end = match quorum {
-            Some(quorum) => quorum.answered_at.map(|at| at + timing.quorum_answer()),
+            Some(quorum) => quorum.answered_at.map(|at| at + timing.lease_on_leader),
             None => self.contact.lease_end(timing),
         };
         end.is_some_and(|end| now < end)
@@ -336,7 +338,7 @@ impl Rules {
 
     /// `timing` has the limits for the successor.
     pub fn record_handover(&mut self, now: Instant, timing: Timing) {
-        self.handover_ends_at = Some(now + timing.quorum_answer());
+        self.handover_ends_at = Some(now + timing.lease_on_leader);
     }
 
     pub fn record_pre_vote(&mut self, now: Instant) {

@@ -1,4 +1,6 @@
 //! The rules as tables. All times are milliseconds since the start.
+//!
+//! A row has a story, and the first two times at which the node acts.
 
 use std::time::Duration;
 
@@ -9,14 +11,36 @@ use crate::status::Sickness;
 use crate::timing::{Delay, Timing};
 use crate::types::NodeId;
 
+// The limits of `Timing::default()`, on fast machines.
+const HEARTBEAT_INTERVAL: u64 = 50;
+const HEARTBEAT_TIMEOUT: u64 = 3 * HEARTBEAT_INTERVAL;
+const ELECTION_MIN: u64 = 200;
+const ELECTION_MAX: u64 = 400;
+const LEASE: u64 = ELECTION_MAX;
+const FIRST_TURN_WAIT: u64 = 10;
+const TURN_INTERVAL: u64 = 60;
+const CONTACT_TIMEOUT: u64 = 1_000;
+const LEADER_TASKS_TIMEOUT: u64 = 1_000;
+const MEMBER_LOSS_GRACE: u64 = 1_000;
+const LEADER_LOSS_GRACE: u64 = 400;
+const STEP_DOWN_DURATION: u64 = 8 * ELECTION_MAX;
+const STEP_DOWN_INTERVAL: u64 = 10 * STEP_DOWN_DURATION;
+
+/// The random election timeout that the follower has drawn.
+const PATIENCE: u64 = 300;
+/// A sync of [`SlowDisks`].
+const SYNC: u64 = 700;
+/// A round trip in a [`SlowNetwork`].
+const TRIP: u64 = 500;
+
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
-    Sync(u64),
-    RoundTrip(u64),
+    SlowDisks,
+    SlowNetwork,
     CannotServe,
     // On a follower.
     LeaderSends,
@@ -44,7 +68,7 @@ fn follower() -> Role {
         turn: Some(0),
         is_only_voter: false,
         open_election: None,
-        patience: ms(300),
+        patience: ms(PATIENCE),
     })
 }
 
@@ -57,7 +81,7 @@ fn leader() -> Role {
         silent_members: [].into(),
         hears_majority: true,
         hears_another_voter: true,
-        curable_sickness: None,
+        step_down_reason: None,
     })
 }
 
@@ -82,8 +106,8 @@ fn play(role: Role, story: Story, is_wanted: impl Fn(&Decision) -> bool) -> Vec<
                 })
             };
             match (*event, &mut facts.role) {
-                (Sync(sync), _) => facts.timing = delay(sync, 0),
-                (RoundTrip(round_trip), _) => facts.timing = delay(0, round_trip),
+                (SlowDisks, _) => facts.timing = delay(SYNC, 0),
+                (SlowNetwork, _) => facts.timing = delay(0, TRIP),
                 (CannotServe, _) => facts.can_serve = false,
                 (LeaderSends, _) => rules.record_leaders_message(now),
                 (LeaderCloses, _) => rules.record_closed_connection(),
@@ -95,7 +119,7 @@ fn play(role: Role, story: Story, is_wanted: impl Fn(&Decision) -> bool) -> Vec<
                 (IsOnlyVoter, Role::Follower(it)) => it.is_only_voter = true,
                 (QuorumAnswers(answers), _) => is_answered = answers,
                 (Applies, Role::Leader(it)) => it.is_ready = true,
-                (DiskHangs, Role::Leader(it)) => it.curable_sickness = Some(Sickness::DiskHangs),
+                (DiskHangs, Role::Leader(it)) => it.step_down_reason = Some(Sickness::DiskHangs),
                 (MemberFallsSilent, Role::Leader(it)) => it.silent_members = [NodeId(2)].into(),
                 (HearsOnly(others), Role::Leader(it)) => {
                     (it.hears_majority, it.hears_another_voter) = (others > 1, others > 0)
@@ -126,24 +150,68 @@ fn assert_times(role: fn() -> Role, is_wanted: fn(&Decision) -> bool, table: &[(
     }
 }
 
+/// At `first`, and again after `interval`.
+fn repeated(first: u64, interval: u64) -> [u64; 2] {
+    [first, first + interval]
+}
+
+fn runs_for_election(decision: &Decision) -> bool {
+    decision.actions.contains(&Action::RunForElection)
+}
+
 #[test]
 #[rustfmt::skip]
-fn voter_runs_for_election_after_the_lease_or_the_probe() {
-    assert_times(follower, |it| it.actions.contains(&Action::RunForElection), &[
-        (&[], &[300, 600]),
-        (&[(0, IsOnlyVoter)], &[0, 300]),
+fn voter_that_has_just_started_waits_for_a_leader() {
+    assert_times(follower, runs_for_election, &[
+        (&[], &repeated(PATIENCE, PATIENCE)),
+        // The only voter has nobody to wait for, and a learner never runs.
+        (&[(0, IsOnlyVoter)], &repeated(0, PATIENCE)),
         (&[(0, Turn(None))], &[]),
-        (&[(0, LeaderSends)], &[610, 910]),
-        (&[(0, LeaderSends), (500, LeaderSends)], &[1_110, 1_410]),
-        (&[(0, LeaderSends), (0, Sync(300))], &[610, 910]),
-        (&[(0, LeaderSends), (0, RoundTrip(500)), (0, Turn(Some(1)))], &[3_670, 4_970]),
-        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Sync(1_000))], &[30, 330]),
-        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1)))], &[90, 390]),
-        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, RoundTrip(500))], &[1_090, 2_390]),
-        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, Sync(300)), (30, GrantsPreVote)], &[630, 930]),
-        (&[(0, Sync(1_000)), (0, LeaderHandsOver), (50, LeaderSends)], &[4_400, 4_700]),
-        (&[(0, Sync(300)), (100, Votes)], &[1_600, 1_900]),
-        (&[(0, Sync(300)), (100, Votes), (0, Turn(Some(1)))], &[2_200, 2_500]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn voter_runs_for_election_after_the_lease_of_a_silent_leader() {
+    let wait = LEASE + ELECTION_MIN + FIRST_TURN_WAIT;
+    assert_times(follower, runs_for_election, &[
+        (&[(0, LeaderSends)], &repeated(wait, PATIENCE)),
+        // Each message renews the lease.
+        (&[(0, LeaderSends), (500, LeaderSends)], &repeated(500 + wait, PATIENCE)),
+        // Neither heartbeats nor pre-votes wait for a disk.
+        (&[(0, LeaderSends), (0, SlowDisks)], &repeated(wait, PATIENCE)),
+        // The lease gets four round trips more. The first voter's turn gets two, as does each request for pre-votes.
+        (&[(0, LeaderSends), (0, SlowNetwork), (0, Turn(Some(1)))],
+            &repeated((wait + 4 * TRIP) + (TURN_INTERVAL + 2 * TRIP), PATIENCE + 2 * TRIP)),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn voter_waits_only_for_its_turn_if_the_leader_is_gone() {
+    let first_turn = 20 + FIRST_TURN_WAIT;
+    assert_times(follower, runs_for_election, &[
+        (&[(0, LeaderSends), (20, LeaderIsGone), (0, SlowDisks)], &repeated(first_turn, PATIENCE)),
+        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1)))], &repeated(first_turn + TURN_INTERVAL, PATIENCE)),
+        // The first voter needs longer to ask the others.
+        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, SlowNetwork)],
+            &repeated(first_turn + TURN_INTERVAL + 2 * TRIP, PATIENCE + 2 * TRIP)),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn voter_leaves_another_candidate_time_for_its_syncs() {
+    let election = PATIENCE + 4 * SYNC;
+    assert_times(follower, runs_for_election, &[
+        // After the pre-votes, the candidate stores its own vote, perhaps behind a running write.
+        (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, SlowDisks), (30, GrantsPreVote)],
+            &repeated(30 + 2 * SYNC, PATIENCE)),
+        // A successor has as long as a leader's own lease, even if a last heartbeat arrives late.
+        (&[(0, SlowDisks), (0, LeaderHandsOver), (50, LeaderSends)], &repeated(LEASE + 4 * SYNC, PATIENCE)),
+        // If an election has no winner, the voters try again, two syncs apart.
+        (&[(0, SlowDisks), (100, Votes)], &repeated(100 + election, PATIENCE)),
+        (&[(0, SlowDisks), (100, Votes), (0, Turn(Some(1)))], &repeated(100 + election + 2 * SYNC, PATIENCE)),
     ]);
 }
 
@@ -151,11 +219,13 @@ fn voter_runs_for_election_after_the_lease_or_the_probe() {
 #[rustfmt::skip]
 fn follower_probes_once_for_each_silence_and_closed_connection() {
     assert_times(follower, |it| it.actions.contains(&Action::ProbeLeader), &[
-        (&[(0, LeaderSends)], &[150]),
-        (&[(0, LeaderSends), (1_000, LeaderSends)], &[150, 1_150]),
-        (&[(0, LeaderSends), (0, RoundTrip(500))], &[650]),
-        (&[(0, LeaderSends), (10, LeaderCloses)], &[10, 150]),
+        (&[(0, LeaderSends)], &[HEARTBEAT_TIMEOUT]),
+        (&[(0, LeaderSends), (1_000, LeaderSends)], &[HEARTBEAT_TIMEOUT, 1_000 + HEARTBEAT_TIMEOUT]),
+        (&[(0, LeaderSends), (0, SlowNetwork)], &[HEARTBEAT_TIMEOUT + TRIP]),
+        (&[(0, LeaderSends), (10, LeaderCloses)], &[10, HEARTBEAT_TIMEOUT]),
+        // The first probe has settled it.
         (&[(0, LeaderSends), (10, LeaderCloses), (20, LeaderIsGone)], &[10]),
+        // A learner would not run for election anyway.
         (&[(0, LeaderSends), (0, Turn(None))], &[]),
     ]);
 }
@@ -163,11 +233,16 @@ fn follower_probes_once_for_each_silence_and_closed_connection() {
 #[test]
 #[rustfmt::skip]
 fn leader_steps_down_if_it_is_unhealthy_or_holds_a_minority() {
+    let past_timeout = LEADER_TASKS_TIMEOUT + 1;
     assert_times(leader, |it| it.actions.iter().any(|it| matches!(it, Action::StepDown { .. })), &[
         (&[(0, QuorumAnswers(true))], &[]),
-        (&[(0, QuorumAnswers(true)), (100, DiskHangs)], &[100, 32_100]),
-        (&[(0, QuorumAnswers(true)), (101, QuorumAnswers(false)), (101, HearsOnly(1))], &[1_101, 7_501]),
-        (&[(0, HearsOnly(1))], &[1_001, 7_401]),
+        (&[(0, QuorumAnswers(true)), (100, DiskHangs)], &repeated(100, STEP_DOWN_INTERVAL)),
+        // The last answer comes at 100. Without a quorum, the leader is silent for half of the time.
+        (&[(0, QuorumAnswers(true)), (101, QuorumAnswers(false)), (101, HearsOnly(1))],
+            &repeated(100 + past_timeout, 2 * STEP_DOWN_DURATION)),
+        // If no quorum has ever answered, the time counts from the election.
+        (&[(0, HearsOnly(1))], &repeated(past_timeout, 2 * STEP_DOWN_DURATION)),
+        // A leader that is alone keeps nobody from voting.
         (&[(0, HearsOnly(0))], &[]),
     ]);
 }
@@ -175,11 +250,15 @@ fn leader_steps_down_if_it_is_unhealthy_or_holds_a_minority() {
 #[test]
 #[rustfmt::skip]
 fn leader_sends_heartbeats_and_runs_its_tasks_while_it_has_a_quorum() {
-    assert_times(leader, |it| it.actions.contains(&Action::SendHeartbeats), &[(&[], &[0, 50])]);
+    const IN_TIME: u64 = LEADER_TASKS_TIMEOUT - 100;
+    const TOO_LATE: u64 = LEADER_TASKS_TIMEOUT + 100;
+    assert_times(leader, |it| it.actions.contains(&Action::SendHeartbeats), &[(&[], &repeated(0, HEARTBEAT_INTERVAL))]);
     assert_times(leader, |it| it.leading_term == Some(1), &[
+        // It has not applied the entries of earlier leaders.
         (&[(0, QuorumAnswers(true))], &[]),
-        (&[(0, QuorumAnswers(true)), (5, Applies), (10, QuorumAnswers(false)), (900, QuorumAnswers(true))], &[5]),
-        (&[(0, QuorumAnswers(true)), (5, Applies), (10, QuorumAnswers(false)), (1_100, QuorumAnswers(true))], &[5, 1_100]),
+        // The tasks go on through a short gap. After a long one, they begin again.
+        (&[(0, QuorumAnswers(true)), (5, Applies), (10, QuorumAnswers(false)), (IN_TIME, QuorumAnswers(true))], &[5]),
+        (&[(0, QuorumAnswers(true)), (5, Applies), (10, QuorumAnswers(false)), (TOO_LATE, QuorumAnswers(true))], &[5, TOO_LATE]),
     ]);
 }
 
@@ -187,24 +266,30 @@ fn leader_sends_heartbeats_and_runs_its_tasks_while_it_has_a_quorum() {
 #[rustfmt::skip]
 fn only_a_leader_with_a_majority_calls_a_member_lost() {
     assert_times(leader, |it| it.lost_members.contains(&NodeId(2)), &[
-        (&[(100, MemberFallsSilent)], &[1_100]),
+        (&[(100, MemberFallsSilent)], &[100 + MEMBER_LOSS_GRACE]),
+        // The leader may be cut off itself, so the time begins again when its majority is back.
         (&[(100, MemberFallsSilent), (900, HearsOnly(1))], &[]),
-        (&[(100, MemberFallsSilent), (900, HearsOnly(1)), (2_000, HearsOnly(2))], &[3_000]),
+        (&[(100, MemberFallsSilent), (900, HearsOnly(1)), (2_000, HearsOnly(2))], &[2_000 + MEMBER_LOSS_GRACE]),
     ]);
 }
 
 #[test]
 #[rustfmt::skip]
 fn node_reports_each_loss_of_its_leader_once() {
+    const WAIT: u64 = CONTACT_TIMEOUT + LEADER_LOSS_GRACE;
+    const IN_TIME: u64 = WAIT - 100;
+    const TOO_LATE: u64 = WAIT + 100;
     let reports: fn(&Decision) -> bool = |it| it.actions.contains(&Action::ReportLeaderLost);
     assert_times(follower, reports, &[
-        (&[(0, LeaderSends)], &[1_400]),
-        (&[(0, LeaderSends), (1_300, LeaderSends)], &[2_700]),
-        (&[(0, LeaderSends), (2_000, LeaderSends)], &[1_400, 3_400]),
+        (&[(0, LeaderSends)], &[WAIT]),
+        (&[(0, LeaderSends), (IN_TIME, LeaderSends)], &[IN_TIME + WAIT]),
+        (&[(0, LeaderSends), (TOO_LATE, LeaderSends)], &[WAIT, TOO_LATE + WAIT]),
     ]);
     assert_times(leader, reports, &[
         (&[(0, QuorumAnswers(true))], &[]),
-        (&[(0, QuorumAnswers(true)), (100, CannotServe)], &[500]),
-        (&[], &[1_401]),
+        // A node knows at once that it cannot serve.
+        (&[(0, QuorumAnswers(true)), (100, CannotServe)], &[100 + LEADER_LOSS_GRACE]),
+        // A leader keeps its quorum up to and including the timeout.
+        (&[], &[WAIT + 1]),
     ]);
 }

@@ -152,7 +152,7 @@ impl Dialer {
         is_spare: bool,
     ) -> io::Result<(NodeId, Stream)> {
         let address = &self.detours.address_of(to, address);
-        let step = STEP_TIMEOUT.max(self.timing.get().slowest());
+        let step = STEP_TIMEOUT.max(self.timing.get().delay_cap);
         let open = async {
             let connect = self.channel.connect(address, &self.names);
             let stream = within(2 * step, connect).await?;
@@ -166,7 +166,7 @@ impl Dialer {
     }
 
     fn spare_timeout(&self, to: NodeId) -> Duration {
-        self.timing.for_member(to).allow_round_trip(SPARE_TIMEOUT)
+        self.timing.for_member(to).plus_round_trips(SPARE_TIMEOUT)
     }
 
     /// Like [`use_spare`](Self::use_spare), but fails after [`SPARE_TIMEOUT`].

@@ -44,7 +44,12 @@ impl PeerLink {
     pub async fn connection(&self) -> Result<Arc<Connection>, CallError> {
         let mut state = self.state.lock().await;
         if let Some(open) = &state.open
-            && open.is_usable(self.dialer.timing.for_member(self.to).reply())
+            && open.is_usable(
+                self.dialer
+                    .timing
+                    .for_member(self.to)
+                    .dead_connection_timeout,
+            )
         {
             return Ok(open.clone());
         }
@@ -106,7 +111,10 @@ impl PeerLinks {
 
     /// How long `member` has for a reply.
     pub fn reply_timeout(&self, member: NodeId) -> Duration {
-        self.dialer.timing.for_member(member).reply()
+        self.dialer
+            .timing
+            .for_member(member)
+            .dead_connection_timeout
     }
 
     /// The link to a member or to the leader; `None` for other nodes.

@@ -28,9 +28,8 @@ use tokio_util::sync::DropGuard;
 
 use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
-use crate::cluster::divergence::state_check::StateComparison;
+use crate::cluster::checkpoints::StateComparison;
 use crate::cluster::divergence::{Divergence, Finding};
-use crate::cluster::liveness_task::News;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::self_membership::State;
 use crate::config::Config;
@@ -41,6 +40,7 @@ use crate::consensus::reads::Ask;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
 use crate::failure::{NodeFailure, StartError};
 use crate::liveness::Liveness;
+use crate::liveness::task::News;
 use crate::machine::{
     ErasedResponse, MachineFailure, Priority, Stamper, StateMachine, encode_readable,
 };
@@ -279,7 +279,7 @@ impl RaftNode {
             .liveness
             .timing
             .for_all_members()
-            .allow_round_trip(limit)
+            .plus_round_trips(limit)
             .min(time_left);
         Box::pin(self.coordinator.health.fresh_view(limit, || self.status()))
     }
@@ -287,7 +287,7 @@ impl RaftNode {
     /// A time limit for a proposal or a read: `on_fast_machines`, plus four syncs and round trips of the fastest
     /// majority that could take over from the leader, as this node has just measured them.
     pub fn time_limit(&self, on_fast_machines: Duration) -> Duration {
-        self.liveness.timing.get().allow(on_fast_machines)
+        self.liveness.timing.get().plus_delays(on_fast_machines)
     }
 
     /// Like [`time_limit`](Self::time_limit), for work that needs even the slowest member.
@@ -295,13 +295,19 @@ impl RaftNode {
         self.liveness
             .timing
             .for_all_members()
-            .allow(on_fast_machines)
+            .plus_delays(on_fast_machines)
     }
 
     /// How long one sync and one round trip take in the fastest working majority without `member`, as this node has
     /// just measured them. Elections and commits take a few times as long while that member is stopped.
     pub fn delay_without(&self, member: NodeId) -> Delay {
-        let (mut delays, view) = (self.liveness.timing.delays(), self.view());
+        self.delay_in_view_without(&self.view(), member)
+    }
+
+    /// Like [`delay_without`](Self::delay_without), for a caller that has a view already.
+    #[doc(hidden)]
+    pub fn delay_in_view_without(&self, view: &ClusterView, member: NodeId) -> Delay {
+        let mut delays = self.liveness.timing.delays();
         delays.0.retain(|node, _| view.sickness(*node).is_none());
         delays.of_fastest_majority(&view.status.membership.voters, Some(member))
     }
@@ -385,7 +391,7 @@ impl RaftNode {
         &self,
         deadline: std::time::Instant,
     ) -> BoxFuture<'_, Result<StateComparison, CompareError>> {
-        Box::pin(self.divergence.compare_states(deadline.into()))
+        Box::pin(self.coordinator.checkpoints.compare_states(deadline.into()))
     }
 
     /// Whether this node is the leader, as far as it knows. To wait for that, see [`while_leader`](Self::while_leader).

@@ -18,11 +18,10 @@ use super::RaftNode;
 use super::watchdog::watch_main_loop;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
+use crate::cluster::checkpoints::Checkpoints;
 use crate::cluster::divergence::Divergence;
 use crate::cluster::duplicate_node::refuse_duplicate;
 use crate::cluster::free_space::watch_free_space;
-use crate::cluster::health::HealthWatch;
-use crate::cluster::liveness_task::{LivenessTask, News};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
@@ -39,6 +38,8 @@ use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::answer_reads;
 use crate::error::{DataFault, corrupt_data, with_context};
 use crate::failure::{NodeFailure, StartError, divergence_message, run_blocking};
+use crate::liveness::health::HealthWatch;
+use crate::liveness::task::{LivenessTask, News};
 use crate::liveness::{Liveness, turn_off_timer};
 use crate::machine::{Build, ErasedMachine, MachineFailure, Stamper};
 use crate::metrics::{describe, register_outcomes};
@@ -220,6 +221,14 @@ async fn start_parts(
         log.backlog(),
         snapshots.writes.clone(),
     ));
+    let checkpoints = Checkpoints {
+        raft: raft.clone(),
+        machine: machine.clone(),
+        links: links.clone(),
+        liveness: liveness.clone(),
+        build,
+        hashes: hashes.clone(),
+    };
     let coordinator = Arc::new(MembershipCoordinator {
         raft: raft.clone(),
         router: router.clone(),
@@ -230,25 +239,22 @@ async fn start_parts(
         changing: Arc::default(),
         refused_version: Mutex::default(),
         raising_version: Arc::default(),
-        divergence: OnceLock::new(),
+        checkpoints,
         liveness: liveness.clone(),
     });
     let divergence = Arc::new(Divergence::new(
         coordinator.clone(),
-        build,
-        hashes.clone(),
         config.data_directory.clone(),
     ));
-    coordinator
-        .divergence
-        .get_or_init(|| Arc::downgrade(&divergence));
 
     // Start the tasks. They end with the node.
+    let (contact, metrics) = (liveness.clone(), raft.metrics());
     let proposer = Proposer {
         raft: raft.clone(),
         queue: queued,
         log: log.backlog(),
-        liveness: liveness.clone(),
+        timing: liveness.timing.clone(),
+        has_quorum: Box::new(move || !contact.has_lost_quorum(&metrics.borrow_watched())),
         applied,
         stamper,
         leading_term: None,
@@ -317,12 +323,13 @@ async fn start_parts(
     let view = move || viewer.view();
     tasks.spawn(update_gauges(router.clone(), log.backlog(), view.clone()));
     let ((leading_term, leadership), news) = (watch::channel(None), News::default());
+    let state = self_membership.clone();
     let liveness_task = LivenessTask {
         raft: raft.clone(),
         liveness: liveness.clone(),
         health: coordinator.health.clone(),
         view: Box::new(view),
-        membership: self_membership.clone(),
+        is_removed: Box::new(move || matches!(*state.borrow(), State::Removed(_))),
         names: coordinator.dialer.names.clone(),
         silence,
         leading_term,

@@ -80,7 +80,7 @@ impl ClusterView {
     }
 
     /// The sickness of the node that has this view, if the others can take over and would do better.
-    pub(crate) fn curable_sickness(&self) -> Option<Sickness> {
+    pub(crate) fn step_down_reason(&self) -> Option<Sickness> {
         let own = &self.status.progress;
         // If a command takes long to apply, it does so on the next leader too.
         let is_ahead = |report: &Report| report.progress.applied_index > own.applied_index;

@@ -13,7 +13,7 @@
 //! so it keeps only the same build from starting.
 
 pub(crate) mod log_check;
-pub(crate) mod state_check;
+mod state_check;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -28,11 +29,10 @@ use tokio::time::{Instant, timeout};
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
-use crate::consensus::state_hashes::StateHashes;
 use crate::failure::{NodeFailure, StartError, run_blocking};
-use crate::machine::Build;
 use crate::metrics::DIVERGED_MEMBERS;
 use crate::network::Request;
+use crate::status::other_members;
 use crate::storage::diverged_builds;
 use crate::types::NodeId;
 
@@ -60,8 +60,6 @@ pub(crate) enum Mark {
 
 pub(crate) struct Divergence {
     coordinator: Arc<MembershipCoordinator>,
-    build: Build,
-    hashes: Arc<StateHashes>,
     data_directory: PathBuf,
     finding: watch::Sender<Finding>,
     /// The other nodes that have said that they have diverged.
@@ -71,16 +69,9 @@ pub(crate) struct Divergence {
 }
 
 impl Divergence {
-    pub fn new(
-        coordinator: Arc<MembershipCoordinator>,
-        build: Build,
-        hashes: Arc<StateHashes>,
-        data_directory: PathBuf,
-    ) -> Self {
+    pub fn new(coordinator: Arc<MembershipCoordinator>, data_directory: PathBuf) -> Self {
         Self {
             coordinator,
-            build,
-            hashes,
             data_directory,
             finding: watch::Sender::new(Finding::None),
             peers: Mutex::default(),
@@ -201,7 +192,8 @@ impl Divergence {
 
     async fn tell_members(&self) {
         let peers = &self.coordinator.router.peers;
-        let told = self.other_members().map(async |member| {
+        let others = other_members(&self.coordinator.router.metrics.borrow_watched());
+        let told = others.into_iter().map(async |member| {
             if let Err(error) = peers
                 .call_apart(member, &Request::Diverged, STOP_TIMEOUT)
                 .await
@@ -210,11 +202,5 @@ impl Divergence {
             }
         });
         join_all(told).await;
-    }
-
-    fn other_members(&self) -> impl Iterator<Item = NodeId> + use<> {
-        let me = self.coordinator.identity.node;
-        let members = self.coordinator.status().membership.members;
-        members.into_keys().filter(move |member| *member != me)
     }
 }

@@ -1,38 +1,27 @@
-//! Compares the states of all members at the same log index.
+//! Stops this node if its state differs from that of the other members.
 //!
-//! The leader appends a checkpoint, regularly and on request. Each node hashes its state at that entry (see
-//! `consensus::state_hashes`), asks the other members for their hashes, and decides for itself whether it must stop.
-//!
-//! A new version of the machine may have another type of state. So a node neither gives its hash to a member of another
-//! version, nor counts that member's hash.
+//! The leader appends a checkpoint, regularly and on request. At each one, every node asks the other members for their
+//! hashes, and decides for itself whether it must stop.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use itertools::Itertools;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Divergence, Mark};
-use crate::error::CompareError;
+use crate::cluster::checkpoints::{Answer, Checkpoints, HASH_TIMEOUT, StateComparison};
 use crate::failure::{NodeFailure, StartError, run_blocking};
-use crate::machine::{Build, MachineFailure};
-use crate::membership::{Membership, MembershipError};
-use crate::network::{Reply, Request};
+use crate::machine::MachineFailure;
+use crate::membership::{Membership, majority_of};
 use crate::storage::diverged_builds;
-use crate::types::{NodeId, Proposal, StateHash};
+use crate::types::{NodeId, StateHash};
 
 /// A checkpoint comes this long after an election, and after a member has connected again.
 const EARLY_CHECKPOINT: Duration = Duration::from_secs(10);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node waits for a member to apply a checkpoint and hash its state.
-const HASH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time limit for committing a checkpoint.
-pub(crate) const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a start waits for a leader that lets it compare a state which has differed before.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const RECHECK_PAUSE: Duration = Duration::from_millis(100);
@@ -41,29 +30,11 @@ const SUSPECT_THE_CODE: &str = "Both run the same build. Suspect the state machi
     `freeze_for_comparison` may not be deterministic, or its state may depend on when a node was upgraded. A corrected \
     build may start with this data directory. The rest applies only if the code is right";
 
-/// The result of [`RaftNode::compare_states`](crate::RaftNode::compare_states).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct StateComparison {
-    /// The log index at which the members have hashed their states.
-    pub index: u64,
-    /// The hash of each member. `None` if the member has not answered in time, or has another
-    /// [`COMMAND_VERSION`](crate::StateMachine::COMMAND_VERSION) than the node that asks.
-    pub hashes: BTreeMap<NodeId, Option<StateHash>>,
-}
-
-/// A member's answer to the request for its hash.
-struct Answer {
-    member: NodeId,
-    hash: Option<StateHash>,
-    has_same_build: bool,
-}
-
 /// What a comparison means for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Standing {
     /// Nothing shows that the node is wrong.
-    Continue,
+    NotContradicted,
     /// A majority of the voters has this other hash.
     Outvoted(StateHash),
     /// No majority agrees, and the leader has this other hash. Either node may be wrong, but only one may serve.
@@ -83,21 +54,30 @@ impl StateComparison {
                 .iter()
                 .filter(|other| **other == Some(*hash))
                 .count()
-                > of_voters.len() / 2
+                >= majority_of(of_voters.len())
         })
     }
 
-    fn verdict(&self, own: StateHash, membership: &Membership, leader: Option<NodeId>) -> Verdict {
+    fn standing(
+        &self,
+        own: StateHash,
+        membership: &Membership,
+        leader: Option<NodeId>,
+    ) -> Standing {
         let of_leader = leader.and_then(|leader| *self.hashes.get(&leader)?);
         match (self.hash_of_majority(membership), of_leader) {
-            (Some(right), _) if right != own => Verdict::Outvoted(right),
-            (None, Some(other)) if other != own => Verdict::DiffersFromLeader(other),
-            _ => Verdict::Continue,
+            (Some(right), _) if right != own => Standing::Outvoted(right),
+            (None, Some(other)) if other != own => Standing::DiffersFromLeader(other),
+            _ => Standing::NotContradicted,
         }
     }
 }
 
 impl Divergence {
+    fn checkpoints(&self) -> &Checkpoints {
+        &self.coordinator.checkpoints
+    }
+
     /// Appends a checkpoint now and then, while this node leads. Runs for the life of the node.
     pub async fn append_checkpoints(self: Arc<Self>) {
         let mut led_term = None;
@@ -111,7 +91,7 @@ impl Divergence {
             }
             if Instant::now() >= *self.checkpoint_due.lock() {
                 *self.checkpoint_due.lock() = Instant::now() + CHECKPOINT_INTERVAL;
-                if let Err(error) = self.append_checkpoint().await {
+                if let Err(error) = self.checkpoints().append().await {
                     tracing::debug!(%error, "no checkpoint was appended");
                     self.hasten_checkpoint();
                 }
@@ -125,116 +105,6 @@ impl Divergence {
         *due = (Instant::now() + EARLY_CHECKPOINT).min(*due);
     }
 
-    /// Commits a checkpoint and returns its index. Only for the leader.
-    pub async fn append_checkpoint(&self) -> Result<u64, CompareError> {
-        if self.coordinator.machine.freeze_for_comparison().is_none() {
-            return Err(CompareError::Unsupported);
-        }
-        let written = self.coordinator.raft.client_write(Proposal::checkpoint());
-        let limit = self.coordinator.timing().allow(CHECKPOINT_TIMEOUT);
-        match tokio::time::timeout(limit, written).await {
-            Ok(Ok(written)) => Ok(written.log_id.index),
-            Ok(Err(_)) | Err(_) => Err(CompareError::NoLeader),
-        }
-    }
-
-    /// Lets the leader append a checkpoint, and collects the hashes of all members.
-    pub async fn compare_states(&self, deadline: Instant) -> Result<StateComparison, CompareError> {
-        if self.coordinator.machine.freeze_for_comparison().is_none() {
-            return Err(CompareError::Unsupported);
-        }
-        let index = timeout_at(deadline, self.request_checkpoint())
-            .await
-            .map_err(|_| CompareError::NoLeader)??;
-        let limit = deadline.saturating_duration_since(Instant::now());
-        let others = self
-            .ask_for_hashes(index, limit)
-            .map(|answer| (answer.member, answer.hash))
-            .collect::<BTreeMap<_, _>>();
-        let (own, mut hashes) = tokio::join!(self.hashes.wait_for(index, limit), others);
-        hashes.insert(self.coordinator.identity.node, own);
-        Ok(StateComparison { index, hashes })
-    }
-
-    /// Fails unless all members have the same state, or the machine has nothing to compare. Only for the leader. `limit`
-    /// is for hashing this node's state.
-    pub async fn check_all_agree(&self, limit: Duration) -> Result<(), MembershipError> {
-        let index = match self.append_checkpoint().await {
-            Ok(index) => index,
-            Err(CompareError::Unsupported) => return Ok(()),
-            Err(_) => return Err(MembershipError::NoLeader),
-        };
-        // The others hash meanwhile, so their own time limit is enough even for a large state.
-        let own = self.hashes.wait_for(index, limit).await;
-        let answers = self.ask_for_hashes(index, HASH_TIMEOUT);
-        let mut hashes: BTreeMap<_, _> = answers.map(|it| (it.member, it.hash)).collect().await;
-        hashes.insert(self.coordinator.identity.node, own);
-        if !hashes.values().flatten().all_equal() {
-            return Err(MembershipError::StatesDiffer);
-        }
-        match hashes.into_iter().find(|(_, hash)| hash.is_none()) {
-            Some((node, _)) => Err(MembershipError::NotCompared { node }),
-            None => Ok(()),
-        }
-    }
-
-    async fn request_checkpoint(&self) -> Result<u64, CompareError> {
-        let router = &self.coordinator.router;
-        let timing = self.coordinator.timing();
-        let leader = self
-            .coordinator
-            .status()
-            .progress
-            .leader
-            .ok_or(CompareError::NoLeader)?;
-        if leader == self.coordinator.identity.node {
-            return self.append_checkpoint().await;
-        }
-        let limit = 2 * timing.allow(CHECKPOINT_TIMEOUT);
-        match router
-            .peers
-            .call_apart(leader, &Request::Checkpoint, limit)
-            .await
-        {
-            Ok(Reply::Checkpoint { index }) => Ok(index),
-            Ok(_) | Err(_) => Err(CompareError::NoLeader),
-        }
-    }
-
-    /// Answers a member with the build `caller`, which asks for the hash at the checkpoint `index`.
-    pub async fn answer_hash(&self, index: u64, caller: Option<Build>) -> Reply {
-        let hash = if self.build.can_agree_with(caller) {
-            self.hashes.wait_for(index, HASH_TIMEOUT).await
-        } else {
-            None
-        };
-        let build = Some(self.build);
-        Reply::StateHash { hash, build }
-    }
-
-    /// Asks the other members for their hashes at the checkpoint `index`. Yields the answers as they arrive.
-    fn ask_for_hashes(&self, index: u64, limit: Duration) -> impl Stream<Item = Answer> {
-        let (peers, own) = (&self.coordinator.router.peers, self.build);
-        let ask = move |member| async move {
-            let request = Request::StateHash {
-                index,
-                build: Some(own),
-            };
-            let (hash, build) = match peers.call_apart(member, &request, limit).await {
-                Ok(Reply::StateHash { hash, build }) => (hash, build),
-                Ok(_) | Err(_) => (None, None),
-            };
-            Answer {
-                member,
-                hash: hash.filter(|_| own.can_agree_with(build)),
-                has_same_build: own.is_same_as(build),
-            }
-        };
-        self.other_members()
-            .map(ask)
-            .collect::<FuturesUnordered<_>>()
-    }
-
     /// If this node's state has differed before, compares the state at once. The data may be to blame, and
     /// the node must not serve it until the next regular checkpoint. Returns whether the state differs again.
     pub async fn recheck(&self) -> Result<bool, StartError> {
@@ -245,7 +115,7 @@ impl Divergence {
         }
         let checkpoint = async {
             loop {
-                match self.request_checkpoint().await {
+                match self.checkpoints().request().await {
                     Ok(index) => return index,
                     Err(_) => sleep(RECHECK_PAUSE).await,
                 }
@@ -255,7 +125,10 @@ impl Divergence {
         let Ok(index) = timeout_at(Instant::now() + RECHECK_TIMEOUT, checkpoint).await else {
             return Ok(false);
         };
-        let hashed = self.hashes.newest_after(index.saturating_sub(1));
+        let hashed = self
+            .checkpoints()
+            .hashes
+            .newest_after(index.saturating_sub(1));
         if let Ok((index, own)) = tokio::time::timeout(HASH_TIMEOUT, hashed).await
             && self.check_hash(index, own).await
         {
@@ -269,7 +142,7 @@ impl Divergence {
     pub async fn check_hashes(self: Arc<Self>) {
         let mut checked = 0;
         loop {
-            let (index, own) = self.hashes.newest_after(checked).await;
+            let (index, own) = self.checkpoints().hashes.newest_after(checked).await;
             checked = index;
             self.check_hash(index, own).await;
         }
@@ -281,7 +154,7 @@ impl Divergence {
         let hashes = [(self.coordinator.identity.node, Some(own))].into();
         let mut comparison = StateComparison { index, hashes };
         let membership = self.coordinator.status().membership;
-        let mut answers = self.ask_for_hashes(index, HASH_TIMEOUT);
+        let mut answers = self.checkpoints().ask_for_hashes(index, HASH_TIMEOUT);
         let mut of_same_build = Vec::new();
         while let Some(Answer {
             member,
@@ -295,15 +168,15 @@ impl Divergence {
                 self.peers.lock().remove(&member);
             }
             // A node that is outvoted must not serve while it waits for slow members.
-            if comparison.verdict(own, &membership, None) != Verdict::Continue {
+            if comparison.standing(own, &membership, None) != Standing::NotContradicted {
                 break;
             }
         }
         let leader = self.coordinator.status().progress.leader;
-        let (whose, other, is_outvoted) = match comparison.verdict(own, &membership, leader) {
-            Verdict::Outvoted(right) => ("a majority", right, true),
-            Verdict::DiffersFromLeader(other) => ("the leader", other, false),
-            Verdict::Continue => {
+        let (whose, other, is_outvoted) = match comparison.standing(own, &membership, leader) {
+            Standing::Outvoted(right) => ("a majority", right, true),
+            Standing::DiffersFromLeader(other) => ("the leader", other, false),
+            Standing::NotContradicted => {
                 if !comparison.hashes.values().flatten().all_equal() {
                     tracing::error!(index, %own, "another member has a different state at this log index");
                 }
@@ -324,7 +197,7 @@ impl Divergence {
 
     /// Stops this node, whose state differs from that of the same build.
     fn report_state(&self, why: String, is_outvoted: bool) {
-        let (why, mark) = match self.build.code {
+        let (why, mark) = match self.checkpoints().build.code {
             Some(code) => {
                 let why = format!("{why}. {SUSPECT_THE_CODE}");
                 (why.clone(), Mark::OneBuild(code, why))
@@ -341,13 +214,13 @@ impl Divergence {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
     use crate::types::{Member, StoredMembership};
 
     /// Nodes 1 to 3 are voters, and node 4 is a learner. The hash 0 stands for no answer. Judges node 1.
-    fn verdict(hashes: [u8; 4], leader: Option<u64>) -> Verdict {
+    fn standing(hashes: [u8; 4], leader: Option<u64>) -> Standing {
         let nodes = (1..=4).map(|node| (NodeId(node), Member::default()));
         let voters: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         let nodes: BTreeMap<NodeId, Member> = nodes.collect();
@@ -359,7 +232,7 @@ mod tests {
         let hashes = hashes.map(|byte| (byte > 0).then_some(hash(byte)));
         let hashes = (1..).map(NodeId).zip(hashes).collect();
         let comparison = StateComparison { index: 9, hashes };
-        comparison.verdict(own, &Membership::new(&stored, true), leader.map(NodeId))
+        comparison.standing(own, &Membership::new(&stored, true), leader.map(NodeId))
     }
 
     fn hash(byte: u8) -> StateHash {
@@ -367,20 +240,20 @@ mod tests {
     }
 
     #[test]
-    fn verdict_prefers_a_majority_to_the_leader() {
-        assert_eq!(verdict([7, 8, 8, 7], Some(1)), Verdict::Outvoted(hash(8)));
-        assert_eq!(verdict([7, 8, 8, 0], None), Verdict::Outvoted(hash(8)));
-        assert_eq!(verdict([7, 8, 7, 8], Some(2)), Verdict::Continue);
+    fn standing_prefers_a_majority_to_the_leader() {
+        assert_eq!(standing([7, 8, 8, 7], Some(1)), Standing::Outvoted(hash(8)));
+        assert_eq!(standing([7, 8, 8, 0], None), Standing::Outvoted(hash(8)));
+        assert_eq!(standing([7, 8, 7, 8], Some(2)), Standing::NotContradicted);
     }
 
     #[test]
-    fn verdict_without_a_majority_lets_the_leader_serve() {
-        assert_eq!(verdict([7, 8, 0, 8], Some(1)), Verdict::Continue);
+    fn standing_without_a_majority_lets_the_leader_serve() {
+        assert_eq!(standing([7, 8, 0, 8], Some(1)), Standing::NotContradicted);
         assert_eq!(
-            verdict([7, 8, 0, 7], Some(2)),
-            Verdict::DiffersFromLeader(hash(8))
+            standing([7, 8, 0, 7], Some(2)),
+            Standing::DiffersFromLeader(hash(8))
         );
-        assert_eq!(verdict([7, 8, 0, 0], Some(3)), Verdict::Continue);
-        assert_eq!(verdict([7, 8, 0, 0], None), Verdict::Continue);
+        assert_eq!(standing([7, 8, 0, 0], Some(3)), Standing::NotContradicted);
+        assert_eq!(standing([7, 8, 0, 0], None), Standing::NotContradicted);
     }
 }

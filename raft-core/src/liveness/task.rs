@@ -20,10 +20,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::health::HealthWatch;
 use super::leader_probe::{Probe, probe};
-use super::self_membership::State;
+use super::rules::{Action, Facts, Follower, Leader, Quorum, Role};
+use super::{Liveness, quorum};
 use crate::consensus::apply::Applier;
-use crate::liveness::rules::{Action, Facts, Follower, Leader, Quorum, Role};
-use crate::liveness::{Liveness, quorum};
 use crate::network::Silence;
 use crate::simulated_host::random;
 use crate::status::{ClusterView, Metrics};
@@ -41,7 +40,8 @@ pub(crate) struct LivenessTask {
     pub liveness: Arc<Liveness>,
     pub health: Arc<HealthWatch>,
     pub view: Box<dyn Fn() -> ClusterView + Send + Sync>,
-    pub membership: watch::Receiver<State>,
+    /// Whether this node was removed, or has found a second cluster.
+    pub is_removed: Box<dyn Fn() -> bool + Send + Sync>,
     pub names: Arc<HostNames>,
     pub silence: Silence,
     pub leading_term: watch::Sender<Option<u64>>,
@@ -134,11 +134,11 @@ impl LivenessTask {
             quorum,
             // openraft keeps running on a node that has found a second cluster.
             is_ready: applied.is_some_and(|applied| applied.leader_id.term == quorum.term)
-                && !matches!(*self.membership.borrow(), State::Removed(_)),
+                && !(self.is_removed)(),
             silent_members: members(false),
             hears_majority: status.membership.spare_voters(&heard).is_some(),
             hears_another_voter: heard.iter().any(is_other_voter),
-            curable_sickness: view.curable_sickness(),
+            step_down_reason: view.step_down_reason(),
         }
     }
 
@@ -183,7 +183,12 @@ impl LivenessTask {
         let Some((leader, address)) = find_leader() else {
             return;
         };
-        let answer = probe(&self.names, &address, self.liveness.timing.get().probe()).await;
+        let answer = probe(
+            &self.names,
+            &address,
+            self.liveness.timing.get().probe_timeout,
+        )
+        .await;
         let is_same_leader = find_leader().is_some_and(|(now, _)| now == leader);
         let mut rules = self.liveness.rules.lock();
         let is_gone = match answer {

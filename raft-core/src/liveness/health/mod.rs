@@ -25,9 +25,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use self::checks::{Checks, INTERVAL};
 use self::peers::Peers;
-use crate::liveness::Liveness;
+use super::Liveness;
 use crate::network::{PeerLinks, Reply, Request};
-use crate::status::{ClusterView, Health, MetricsReceiver, Status};
+use crate::status::{ClusterView, Health, MetricsReceiver, Status, other_members};
 use crate::storage::log::Backlog;
 use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::timing::{Delay, SharedTiming};
@@ -98,7 +98,7 @@ impl HealthWatch {
     /// Adds the last reports of the members that answer to this node's `status`.
     pub fn view(&self, status: Status) -> ClusterView {
         let (now, max_age) = (Instant::now(), |node| {
-            self.timing.for_member(node).report_lifetime()
+            self.timing.for_member(node).report_lifetime
         });
         let reports = self.findings.lock().peers.reports(now, max_age);
         ClusterView::new(status, reports, now.into_std())
@@ -107,19 +107,12 @@ impl HealthWatch {
     /// Like [`Self::view`], but asks all members first. Those that do not answer within `limit` are left out.
     pub async fn fresh_view(&self, limit: Duration, status: impl Fn() -> Status) -> ClusterView {
         let began = Instant::now();
-        let questions = self.others().into_iter();
+        let questions = other_members(&self.metrics.borrow_watched()).into_iter();
         join_all(questions.map(|node| timeout(limit, self.ask(node)))).await;
         let mut view = self.view(status());
         view.reports
             .retain(|_, report| report.at >= began.into_std());
         view
-    }
-
-    fn others(&self) -> BTreeSet<NodeId> {
-        let metrics = self.metrics.borrow_watched();
-        let members = metrics.membership_config.membership().nodes();
-        let members = members.map(|(node, _)| *node);
-        members.filter(|node| *node != metrics.id).collect()
     }
 
     /// Asks a member for its report, and records the outcome. Returns `node`.
@@ -128,7 +121,7 @@ impl HealthWatch {
         let answer = async {
             // The time to connect is no round trip.
             let connection = self.links.link_to(node)?.connection().await.ok()?;
-            let (asked_at, limit) = (Instant::now(), self.timing.get().report_timeout());
+            let (asked_at, limit) = (Instant::now(), self.timing.get().report_timeout);
             match connection.call(&Request::Status, limit).await {
                 Ok(Reply::Status(progress)) => Some((progress, asked_at)),
                 _ => None,
@@ -163,7 +156,7 @@ impl HealthWatch {
                     asked.remove(&node);
                 }
                 _ = ticks.tick() => {
-                    let others = self.others();
+                    let others = other_members(&self.metrics.borrow_watched());
                     self.findings.lock().peers.keep_members(|node| others.contains(&node));
                     let idle = others.into_iter().filter(|node| asked.insert(*node));
                     questions.extend(idle.map(|node| self.ask(node)));

@@ -8,8 +8,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::HealthWatch;
 use super::stall::Stall;
-use crate::cluster::membership_rules::CAUGHT_UP_ENTRIES;
 use crate::consensus::gauges::set;
+use crate::membership::CAUGHT_UP_ENTRIES;
 use crate::metrics as names;
 use crate::status::{ClusterView, Health, MemberHealth, Metrics, Role, Status, stored_index};
 use crate::timing::{Delay, Timing};
@@ -86,7 +86,7 @@ impl<'a> Checks<'a> {
                  requests that need this node can fail. Check its disk and its network",
                 usual.sync.as_millis(),
                 usual.round_trip.as_millis(),
-                self.timing.slowest().as_millis()
+                self.timing.delay_cap.as_millis()
             );
         }
         needed_ms
@@ -101,8 +101,8 @@ impl<'a> Checks<'a> {
         // Several snapshots can be written at once, so the end of one write says nothing about the others.
         let snapshot_stall = self.snapshot.check(snapshot_age > INTERVAL, 0, INTERVAL);
         (
-            log_stall >= self.timing.disk_stall(),
-            snapshot_stall.min(snapshot_age) >= self.timing.snapshot_stall(),
+            log_stall >= self.timing.log_write_timeout,
+            snapshot_stall.min(snapshot_age) >= self.timing.snapshot_write_timeout,
         )
     }
 
@@ -117,7 +117,7 @@ impl<'a> Checks<'a> {
         let progress = (metrics.last_applied, self.watch.snapshot_writes.finished());
         let stall = self.apply.check(has_work, progress, INTERVAL);
         gauge!(names::APPLY_STALL_SECONDS).set(stall);
-        stall >= self.timing.stall()
+        stall >= self.timing.replication_timeout
     }
 
     /// Returns whether this node leads with a quorum, and has stalled in committing its entries.
@@ -127,7 +127,7 @@ impl<'a> Checks<'a> {
         let progress = (own.term, own.committed_index);
         let stall = self.commit.check(has_work, progress, INTERVAL);
         gauge!(names::COMMIT_STALL_SECONDS).set(stall);
-        stall >= self.timing.stall()
+        stall >= self.timing.replication_timeout
     }
 
     /// On the leader, returns what it sees of each member.
@@ -144,7 +144,7 @@ impl<'a> Checks<'a> {
             let has_work = stored_index < own.last_log_index;
             let lasted = stall.check(has_work, (own.term, stored_index), INTERVAL);
             self.members.insert(node, stall);
-            let has_stalled = lasted >= self.watch.timing.for_member(node).stall();
+            let has_stalled = lasted >= self.watch.timing.for_member(node).replication_timeout;
             let report = view.reports.get(&node).filter(|_| node != status.node);
             let sickness = report.and_then(|report| report.progress.health.sickness());
             if let Some(sickness) = sickness {

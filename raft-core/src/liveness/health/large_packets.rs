@@ -46,7 +46,7 @@ impl HealthWatch {
                     due_at: Instant::now(),
                 });
             }
-            let limit = self.timing.for_all_members().commit();
+            let limit = self.timing.for_all_members().commit_timeout;
             join_all(probes.values_mut().map(|probe| probe.send_if_due(limit))).await;
             let failing = probes
                 .iter()

@@ -8,15 +8,15 @@ use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteResponse};
 use tokio::time::{Instant, timeout};
 
+use super::Liveness;
 use crate::consensus::apply::Applier;
-use crate::liveness::Liveness;
 use crate::network::{PeerLinks, Request, VoteRequest};
 use crate::types::{LogId, TypeConfig, Vote};
 
 type Answer = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 
 /// Says whether this node would vote for a candidate. That binds nobody. `last_log_id` is this node's.
-pub(super) async fn answer_pre_vote(
+pub(crate) async fn answer_pre_vote(
     raft: &Raft<TypeConfig, Applier>,
     liveness: &Liveness,
     request: VoteRequest,
@@ -32,7 +32,7 @@ pub(super) async fn answer_pre_vote(
     Ok(VoteResponse::new(vote, last_log_id, is_granted))
 }
 
-pub(super) async fn answer_vote(
+pub(crate) async fn answer_vote(
     raft: &Raft<TypeConfig, Applier>,
     liveness: &Liveness,
     request: VoteRequest,
@@ -52,7 +52,7 @@ pub(super) async fn answer_vote(
 ///
 /// openraft asks for votes only after it has stored its own, which costs one more sync. So the successor also asks at
 /// once, as etcd's candidates do. Only the answers to openraft's own requests count, and by then the votes are stored.
-pub(super) async fn take_over(
+pub(crate) async fn take_over(
     raft: &Raft<TypeConfig, Applier>,
     liveness: &Liveness,
     links: &PeerLinks,
@@ -72,7 +72,7 @@ pub(super) async fn take_over(
         // The election ends the old leader's term. Entries that it has not committed by then would wait for the next.
         let (mut metrics, last) = (raft.metrics(), request.last_log_id().copied());
         let committed = metrics.wait_until(|now| now.local_committed >= last);
-        let _ = timeout(links.timing().commit(), committed).await;
+        let _ = timeout(links.timing().commit_timeout, committed).await;
     }
     let handled = raft.handle_transfer_leader(request).await?;
     if is_successor && handled.is_ok() {
@@ -82,13 +82,13 @@ pub(super) async fn take_over(
             connection.send(&early).await.ok()
         }));
         // Whoever is not reached in time gets only openraft's request.
-        let _ = timeout(links.timing().answer(), asked).await;
+        let _ = timeout(links.timing().quick_question_timeout, asked).await;
     }
     Ok(handled)
 }
 
 /// Lets openraft decide a vote without its own, much longer lease.
-pub(super) async fn vote_by_term_and_log(
+pub(crate) async fn vote_by_term_and_log(
     raft: &Raft<TypeConfig, Applier>,
     vote: Vote,
     last_log_id: Option<LogId>,
