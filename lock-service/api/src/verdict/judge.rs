@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Finding, StopVerdict, Verdict};
-use crate::{ClusterResponse, END_EARLIER, MemberSickness, MemberView, NodeId};
+use crate::{ClusterResponse, END_EARLIER, MemberSickness, MemberView, NodeId, majority_of};
 
 /// What the answering node knows, besides its view of the members.
 #[derive(Debug, Clone, Default)]
@@ -37,8 +37,8 @@ impl Verdict {
         let judge = Judge {
             cluster,
             facts,
-            majority: voters.len() / 2 + 1,
-            working: select(&voters, works),
+            majority: majority_of(voters.len()),
+            working: select(&voters, MemberView::is_working),
             voters,
             members,
         };
@@ -64,6 +64,12 @@ impl Verdict {
                 .collect(),
         }
     }
+}
+
+/// Whether a member may stop, and why.
+enum MayStop {
+    Yes(String),
+    No(String),
 }
 
 struct Judge<'a> {
@@ -255,30 +261,49 @@ impl Judge<'_> {
     }
 
     fn judge_stop(&self, member: &MemberView, is_up: bool) -> StopVerdict {
-        let answer = self.may_stop(member, is_up);
+        let (may_stop, reason) = match self.may_stop(member, is_up) {
+            MayStop::Yes(reason) => (true, reason),
+            MayStop::No(reason) => (false, reason),
+        };
         StopVerdict {
             node_id: member.node_id,
-            may_stop: answer.is_ok(),
+            may_stop,
             // A learner can become a voter while the caller waits.
-            is_final: answer.is_ok() || self.members.len() <= 2,
-            reason: answer.unwrap_or_else(|reason| reason),
+            is_final: may_stop || self.members.len() <= 2,
+            reason,
         }
     }
 
-    /// Returns the reason for yes, or for no.
-    fn may_stop(&self, member: &MemberView, is_up: bool) -> Result<String, String> {
+    fn may_stop(&self, member: &MemberView, is_up: bool) -> MayStop {
         let (name, all, majority) = (&member.name, self.voters.len(), self.majority);
         if !member.voter {
-            return Ok(format!("{name} is a learner, which has no vote"));
+            return MayStop::Yes(format!("{name} is a learner, which has no vote"));
         }
         if member.sickness == Some(MemberSickness::DiskHangs) && !is_up {
-            return Ok(format!(
+            return MayStop::Yes(format!(
                 "the cluster grants no locks now, and {name} has a disk that hangs"
             ));
         }
-        let is_other = |voter: &MemberView| voter.node_id != member.node_id;
-        let left = select(&self.working, is_other);
-        Err(if all == 1 {
+        let left = select(&self.working, |voter| voter.node_id != member.node_id);
+        if let Some(obstacle) = self.find_obstacle(member, &left, is_up) {
+            return MayStop::No(obstacle);
+        }
+        let enough = format!(
+            "without {name}, {} of {all} voters work, and {majority} must",
+            left.len()
+        );
+        self.judge_ttl(member, enough)
+    }
+
+    /// Returns why the working voters that are `left` would grant no locks without `member`.
+    fn find_obstacle(
+        &self,
+        member: &MemberView,
+        left: &[&MemberView],
+        is_up: bool,
+    ) -> Option<String> {
+        let (name, all, majority) = (&member.name, self.voters.len(), self.majority);
+        let obstacle = if all == 1 {
             format!(
                 "{name} is the only voter, so no lock is granted or renewed while it is stopped"
             )
@@ -288,7 +313,7 @@ impl Judge<'_> {
             "the voters are changing; if this does not end, run `palisade members finish-change`"
                 .to_owned()
         } else if left.len() < majority {
-            let troubles = select(&self.voters, is_other)
+            let troubles = select(&self.voters, |voter| voter.node_id != member.node_id)
                 .into_iter()
                 .filter_map(describe_trouble);
             format!(
@@ -298,37 +323,34 @@ impl Judge<'_> {
             )
         } else if !is_up {
             "the cluster grants no locks now; see `palisade status`".to_owned()
-        } else if !left.iter().any(|it| count_reached(it, &left) >= majority) {
+        } else if !left.iter().any(|it| count_reached(it, left) >= majority) {
             format!("without {name}, too few voters reach each other; see `palisade status`")
         } else if left.iter().all(|voter| voter.low_on_space) {
             format!("the disks of all voters except {name} are nearly full")
         } else {
-            let enough = format!(
-                "without {name}, {} of {all} voters work, and {majority} must",
-                left.len()
-            );
-            // The cluster does without a member that is down already.
-            let needed_ms = self
-                .facts
-                .needed_ttl_ms
-                .get(&member.node_id)
-                .filter(|_| member.reachable);
-            let Some(&needed_ms) = needed_ms else {
-                return Ok(enough);
-            };
-            let slow = format!(
-                "the other voters are so slow that the default TTL may not survive the stop of {name}. It takes a TTL of at least {}",
-                rounded_up(needed_ms)
-            );
-            match self
-                .facts
-                .shortest_ttl_ms
-                .filter(|ttl_ms| *ttl_ms < needed_ms)
-            {
-                Some(ttl_ms) => format!("{slow}, and a lease has {}", rounded_up(ttl_ms)),
-                None => return Ok(format!("{enough}. But {slow}, which all leases have now")),
+            return None;
+        };
+        Some(obstacle)
+    }
+
+    /// Decides whether the leases survive the stop of `member`. `enough` says that the other voters suffice.
+    fn judge_ttl(&self, member: &MemberView, enough: String) -> MayStop {
+        let needed_ms = self.facts.needed_ttl_ms.get(&member.node_id);
+        // The cluster does without a member that is down already.
+        let Some(&needed_ms) = needed_ms.filter(|_| member.reachable) else {
+            return MayStop::Yes(enough);
+        };
+        let slow = format!(
+            "the other voters are so slow that the default TTL may not survive the stop of {}. It takes a TTL of at least {}",
+            member.name,
+            rounded_up(needed_ms)
+        );
+        match self.facts.shortest_ttl_ms {
+            Some(ttl_ms) if ttl_ms < needed_ms => {
+                MayStop::No(format!("{slow}, and a lease has {}", rounded_up(ttl_ms)))
             }
-        })
+            _ => MayStop::Yes(format!("{enough}. But {slow}, which all leases have now")),
+        }
     }
 }
 
@@ -364,10 +386,6 @@ fn rounded_up(ms: u64) -> String {
         seconds @ ..600 => format!("{seconds}s"),
         seconds => format!("{}m", seconds.div_ceil(60)),
     }
-}
-
-fn works(member: &MemberView) -> bool {
-    member.reachable && member.sickness.is_none()
 }
 
 fn cannot_connect(from: &MemberView, to: &MemberView) -> bool {

@@ -23,7 +23,7 @@ fn judge(members: &str, change: Change) -> Verdict {
     let working = voters().filter(|it| it["reachable"] == true && it["sickness"].is_null());
     let cluster = json!({
         "cluster_id": "c0ffee00000000000000000000000000", "answered_by": id('a'), "term": 3, "members": members,
-        "leader": {"node_id": id('a'), "name": "a"}, "may_fail": working.count().checked_sub(voters().count() / 2 + 1),
+        "leader": {"node_id": id('a'), "name": "a"}, "may_fail": working.count().checked_sub(crate::majority_of(voters().count())),
     });
     let (mut cluster, mut facts) = (
         serde_json::from_value(cluster).unwrap(),

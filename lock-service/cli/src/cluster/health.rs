@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lock_api::{
     ClusterResponse, ErrorCode, LeasesQuery, MemberSickness, MemberView, NodeFacts, Verdict,
+    majority_of,
 };
 use lock_client::{Client, Error};
 use tokio::time::{sleep, timeout};
@@ -118,7 +119,8 @@ async fn check_older_node(
     }
     cluster.commits = Some(is_confirmed && is_committed);
     let counted = verdict(&cluster);
-    let spare = counted.working_voters.checked_sub(counted.voters / 2 + 1);
+    let majority = majority_of(counted.voters as usize) as u32;
+    let spare = counted.working_voters.checked_sub(majority);
     cluster.may_fail = spare.filter(|_| !cluster.joint);
     Ok(cluster)
 }

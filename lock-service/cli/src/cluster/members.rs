@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use futures::future::try_join_all;
 use lock_api::{
     AddressRequest, FinishChangeRequest, MemberRequest, MemberView, MembershipResponse,
-    MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest,
+    MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest, majority_of,
 };
 use lock_client::Client;
 
@@ -284,9 +284,8 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
     let verdict = health::verdict(&cluster);
     let (voters, healthy) = (verdict.voters, verdict.working_voters);
-    let is_working = |it: &MemberView| it.voter && it.reachable && it.sickness.is_none();
     let mut members = cluster.members.iter();
-    let is_healthy = |member: &&MemberView| member.node_id == id && is_working(member);
+    let is_healthy = |it: &&MemberView| it.node_id == id && it.voter && it.is_working();
     let Some(member) = members.find(is_healthy) else {
         return Ok(());
     };
@@ -296,7 +295,7 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
          only return as a new one, without its data.",
         member.name,
         healthy - 1,
-        left / 2 + 1,
+        majority_of(left as usize),
     ));
     confirm(false, "Remove it?")
 }

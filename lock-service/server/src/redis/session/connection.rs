@@ -191,7 +191,7 @@ impl Session {
         let others = membership
             .voters
             .iter()
-            .map(|voters| voters.len() / 2)
+            .map(|voters| lock_api::majority_of(voters.len()) - 1)
             .min();
         Ok(Reply::Integer(
             i64::try_from(others.unwrap_or(0)).unwrap_or(0),
