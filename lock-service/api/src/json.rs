@@ -81,7 +81,9 @@ fn encode_body(body: &impl serde::Serialize) -> serde_json::Result<String> {
     String::from_utf8(text).map_err(serde::ser::Error::custom)
 }
 
-pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, InvalidRequest> {
+/// Decodes any type as [`RequestBody::from_json`] does.
+#[doc(hidden)]
+pub fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, InvalidRequest> {
     // Editors on Windows begin files with a byte-order mark.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     // Without this check, serde would accept an array as a struct, with one element for each field.

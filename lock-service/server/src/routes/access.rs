@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use lock_api::{ErrorCode, LeaseSecret, path};
+use lock_api::{ErrorCode, LeaseSecret, decode_request, path};
 use lock_model::{LockTable, Refusal};
 use serde::Deserialize;
 
@@ -61,8 +61,7 @@ impl Shared {
         else {
             return Ok(());
         };
-        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-        let Ok(named) = serde_json::from_slice::<NamedLeases>(body) else {
+        let Ok(named) = decode_request::<NamedLeases>(body) else {
             return Err(expired);
         };
         let secrets = named.lease.iter().chain(named.leases.iter().flatten());
