@@ -15,6 +15,7 @@
 //! - **Starting and configuring:** `command_line`, `start`, `settings`, `setup`, `files`.
 //! - **Offline tools:** `offline`.
 //! - **Serving:** `connections`, `http`, `auth`, `routes`, `redis`, `service`, `throttle`, `events`.
+//! - **Asking other servers:** `http_client`.
 //! - **The replicated lock table:** `replica`, `cluster_clock`.
 //! - **Observing:** `telemetry`, `status`, and the files of the web page in `console/`.
 
@@ -25,6 +26,7 @@ mod connections;
 mod events;
 mod files;
 mod http;
+mod http_client;
 mod offline;
 mod redis;
 mod redis_lease;

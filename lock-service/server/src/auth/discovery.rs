@@ -4,12 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use axum::body::{Body, to_bytes};
-use axum::http::{HeaderValue, Request, StatusCode, Uri, header};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use axum::http::{HeaderValue, StatusCode, Uri};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -19,9 +14,15 @@ use tokio::time::timeout;
 use super::keys::KeySet;
 use crate::files::new_files::read_file;
 use crate::files::trusted_authorities::tls_client;
+use crate::http_client::{HttpClient, Limits, RequestError};
 
+/// For both requests of a fetch together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_ANSWER_BYTES: usize = 256 << 10;
+const LIMITS: Limits = Limits {
+    connect_timeout: None,
+    timeout: FETCH_TIMEOUT,
+    max_answer_bytes: 256 << 10,
+};
 
 /// A file that this node uses for one issuer only.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +78,7 @@ impl IssuerAccess {
         };
         timeout(FETCH_TIMEOUT, fetch)
             .await
-            .map_err(|_| anyhow!("no answer in {FETCH_TIMEOUT:?}"))?
+            .map_err(|_| RequestError::TimedOut(FETCH_TIMEOUT))?
     }
 
     /// Checks that all files can be used. Blocking.
@@ -93,13 +94,8 @@ impl IssuerAccess {
             file.map(|file| file.path.clone())
         };
         let tls = tls_client("--issuer-ca", own(&self.authorities).as_deref())?;
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.with_no_client_auth())
-            .https_only()
-            .enable_http1()
-            .build();
         Ok(IssuerClient {
-            http: Client::builder(TokioExecutor::new()).build(connector),
+            http: HttpClient::new(tls.with_no_client_auth(), LIMITS),
             authorization: own(&self.credentials)
                 .as_deref()
                 .map(read_credentials)
@@ -121,31 +117,23 @@ fn read_credentials(path: &Path) -> anyhow::Result<HeaderValue> {
 }
 
 struct IssuerClient {
-    http: Client<HttpsConnector<HttpConnector>, Body>,
+    http: HttpClient,
     authorization: Option<HeaderValue>,
 }
 
 impl IssuerClient {
-    /// An error never quotes the answer, which could repeat the credentials.
+    /// `address` must come from [`https_address`]. An error never quotes the answer, which could repeat the credentials.
     async fn get<T: DeserializeOwned>(&self, address: Uri) -> anyhow::Result<T> {
-        // Some issuers refuse requests without a user agent.
-        let mut request = Request::get(&address).header(header::USER_AGENT, "palisaded");
-        if let Some(authorization) = &self.authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
-        }
-        let answer = self
-            .http
-            .request(request.body(Body::empty())?)
-            .await
-            .map_err(|error| {
-                let cause = anyhow::Error::new(error).root_cause().to_string();
-                let advice = if cause.contains("certificate") {
+        let answer = self.http.get(address.clone(), self.authorization.clone());
+        let answer = answer.await.map_err(|error| {
+            let advice = match error {
+                RequestError::Certificate(_) => {
                     "; the node's --issuer-ca must name exactly this issuer, and its CA"
-                } else {
-                    ""
-                };
-                anyhow!("{address}: {cause}{advice}")
-            })?;
+                }
+                RequestError::TimedOut(_) | RequestError::Failed(_) => "",
+            };
+            anyhow!("{address}: {error}{advice}")
+        })?;
         let advice = match answer.status() {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 "; give the nodes a token that it accepts, with --issuer-token-file"
@@ -157,9 +145,7 @@ impl IssuerClient {
             "{address}: HTTP {}{advice}",
             answer.status()
         );
-        let body = to_bytes(Body::new(answer.into_body()), MAX_ANSWER_BYTES).await;
-        let body = body.map_err(|error| anyhow!("{address}: {error}"))?;
-        serde_json::from_slice(&body)
+        serde_json::from_slice(answer.body())
             .map_err(|_| anyhow!("{address}: the answer is not the expected JSON"))
     }
 }

@@ -14,6 +14,12 @@ pub fn tls_builder() -> anyhow::Result<ConfigBuilder<ClientConfig, WantsVerifier
     Ok(ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?)
 }
 
+/// For plain HTTP, which must work on a machine that has no CAs.
+pub fn trust_nobody() -> anyhow::Result<ClientConfig> {
+    let builder = tls_builder()?.with_root_certificates(RootCertStore::empty());
+    Ok(builder.with_no_client_auth())
+}
+
 /// Trusts only the CAs in the file `authorities`, or else the machine's. Errors call the file `what`. Blocking.
 pub fn tls_client(
     what: &str,

@@ -148,7 +148,7 @@ impl Renewal<'_> {
         // Firewalls often open the port for peers only to the other nodes. The API tells when the certificate for peers
         // expires, provided that the node can use it.
         let details = read_file(&self.operator.join(ADMIN_TOKEN))
-            .and_then(|token| Ok(details(host, &self.clients.roots, token.trim())?))
+            .and_then(|token| details(host, &self.clients.roots, token.trim()))
             .map_err(|on_api| {
                 anyhow!(
                     "`{}` uses the new certificate for clients, but its certificate for peers cannot be seen from here: \

@@ -1,11 +1,13 @@
 //! Asks a running node for its members, and which certificates it uses and accepts. All functions are blocking.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
+use axum::http::StatusCode;
 use lock_api::{ClusterResponse, NodeResponse, path};
 use raft_core::{certificates_with_key, server_name};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,14 +15,21 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, ClientConnection, RootCertStore, StreamOwned,
 };
 use serde::de::DeserializeOwned;
+use tokio::runtime::Builder;
 
 use super::certificates::{Purpose, address};
 use super::cluster::port;
 use crate::files::new_files::read_file;
+use crate::files::trusted_authorities::tls_builder;
+use crate::http_client::{HttpClient, Limits};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_ANSWER_BYTES: u64 = 1 << 20;
+const LIMITS: Limits = Limits {
+    connect_timeout: Some(CONNECT_TIMEOUT),
+    timeout: CONNECT_TIMEOUT.saturating_add(ANSWER_TIMEOUT),
+    max_answer_bytes: 1 << 20,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
@@ -99,7 +108,11 @@ pub fn peer_certificate(
 }
 
 /// Asks the node at `host` for its details, with an access token.
-pub fn details(host: &str, roots: &RootCertStore, access_token: &str) -> io::Result<NodeResponse> {
+pub fn details(
+    host: &str,
+    roots: &RootCertStore,
+    access_token: &str,
+) -> anyhow::Result<NodeResponse> {
     get(host, path::NODE, roots, access_token)
 }
 
@@ -108,7 +121,7 @@ pub fn cluster_view(
     host: &str,
     roots: &RootCertStore,
     access_token: &str,
-) -> io::Result<ClusterResponse> {
+) -> anyhow::Result<ClusterResponse> {
     get(host, path::CLUSTER, roots, access_token)
 }
 
@@ -117,27 +130,30 @@ fn get<T: DeserializeOwned>(
     path: &str,
     roots: &RootCertStore,
     access_token: &str,
-) -> io::Result<T> {
-    let mut stream = connect(host, Purpose::Http, roots, None)?;
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {access_token}\r\nconnection: close\r\n\r\n",
-        address(host, port(Purpose::Http))
+) -> anyhow::Result<T> {
+    let client = HttpClient::new(tls_config(roots, None)?, LIMITS);
+    let url = format!("https://{}{path}", address(host, port(Purpose::Http)));
+    let authorization = format!("Bearer {access_token}").try_into();
+    let authorization = authorization.context("the access token must be one line of text")?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let answer = runtime.block_on(client.get(url.parse()?, Some(authorization)))?;
+    let (version, status) = (answer.version(), answer.status());
+    ensure!(
+        status == StatusCode::OK,
+        "it answers `{version:?} {status}`"
     );
-    stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    match stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer) {
-        // If the answer is incomplete, it is not valid JSON.
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
-        _ => {}
-    }
-    let answer = String::from_utf8_lossy(&answer);
-    match answer.split_once("\r\n\r\n") {
-        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(serde_json::from_str(body)?),
-        _ => Err(io::Error::other(format!(
-            "it answers `{}`",
-            answer.lines().next().unwrap_or_default()
-        ))),
-    }
+    Ok(serde_json::from_slice(answer.body())?)
+}
+
+fn tls_config(
+    roots: &RootCertStore,
+    ours: Option<&PeerCertificate>,
+) -> anyhow::Result<ClientConfig> {
+    let builder = tls_builder()?.with_root_certificates(roots.clone());
+    Ok(match ours {
+        Some(ours) => builder.with_client_auth_cert(ours.chain.clone(), ours.key.clone_key())?,
+        None => builder.with_no_client_auth(),
+    })
 }
 
 /// Connects to the port of a node, and does the handshake.
@@ -148,17 +164,7 @@ fn connect(
     ours: Option<&PeerCertificate>,
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
     let address = address(host, port(purpose));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_root_certificates(roots.clone());
-    let config = match ours {
-        Some(ours) => builder
-            .with_client_auth_cert(ours.chain.clone(), ours.key.clone_key())
-            .map_err(io::Error::other)?,
-        None => builder.with_no_client_auth(),
-    };
+    let config = tls_config(roots, ours).map_err(io::Error::other)?;
     let mut tls = ClientConnection::new(Arc::new(config), server_name(&address)?)
         .map_err(io::Error::other)?;
     let mut tcp = connect_tcp(&address)?;

@@ -10,19 +10,19 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::http::Uri;
 use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, DEFAULT_REDIS_PORT, path};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
+
+use crate::files::trusted_authorities::trust_nobody;
+use crate::http_client::{HttpClient, Limits};
 
 /// Prints a line, and ignores errors. So the cluster keeps running if standard output is closed, as with `| head`.
 macro_rules! say {
@@ -36,7 +36,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the cluster is not ready within this time, a message says so.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_millis(100);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_LIMITS: Limits = Limits {
+    connect_timeout: None,
+    timeout: Duration::from_secs(2),
+    max_answer_bytes: 64 << 10,
+};
 
 /// The nodes do not inherit these variables, because they conflict with the settings of a development cluster.
 const CONFLICTING_VARIABLES: [&str; 5] = [
@@ -114,7 +118,8 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
     }
     // Report what happens to the nodes, until somebody stops the cluster or all nodes have ended.
     tokio::pin!(shutdown);
-    let ready = timeout(READY_TIMEOUT, wait_until_ready(&http));
+    let client = HttpClient::new(trust_nobody().map_err(io::Error::other)?, REQUEST_LIMITS);
+    let ready = timeout(READY_TIMEOUT, wait_until_ready(&client, &http));
     tokio::pin!(ready);
     let mut waits_for_ready = true;
     loop {
@@ -307,15 +312,14 @@ fn start_node(
     command.spawn()
 }
 
-async fn wait_until_ready(nodes: &[SocketAddr]) {
-    let http: Client<_, Body> = Client::builder(TokioExecutor::new()).build_http();
+async fn wait_until_ready(client: &HttpClient, nodes: &[SocketAddr]) {
     for node in nodes {
         let url: Uri = format!("http://{node}{}", path::READYZ)
             .parse()
             .unwrap_or_default();
         let is_ready = async || {
-            let answer = timeout(REQUEST_TIMEOUT, http.get(url.clone())).await;
-            matches!(answer, Ok(Ok(answer)) if answer.status().is_success())
+            let answer = client.get(url.clone(), None).await;
+            answer.is_ok_and(|answer| answer.status().is_success())
         };
         while !is_ready().await {
             sleep(READY_PAUSE).await;

@@ -23,7 +23,7 @@ use opentelemetry_sdk::trace::{
 };
 use tokio::sync::Semaphore;
 
-use super::http_client::CollectorClient;
+use super::collector::CollectorClient;
 use super::losses::Losses;
 use super::recorder::SpanRecorder;
 use super::settings::TraceConfig;

@@ -5,8 +5,8 @@
 //! OpenTelemetry's SDK, which the [`Exporter`] sets up. A request that is not traced has no span, so the spans of its
 //! parts are disabled.
 
+mod collector;
 mod exporter;
-mod http_client;
 mod losses;
 mod recorder;
 mod sampling;

@@ -1,33 +1,26 @@
-//! The exporter's HTTP client: hyper and rustls, as everywhere in Palisade.
+//! Sends the exporter's batches to the collector, and records what it refuses.
 //!
 //! The body of a collector's answer is never logged, because it can repeat the secrets in the request's headers.
 
-use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response};
 use bytes::Bytes;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use opentelemetry_http::{HttpClient, HttpError};
+use opentelemetry_http::HttpError;
 use opentelemetry_otlp::Protocol;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
 use raft_core::{certificates_with_key, read_certificate_file};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
 
 use super::losses::Losses;
 use super::settings::TraceConfig;
-use crate::files::trusted_authorities::{tls_builder, tls_client};
+use crate::files::trusted_authorities::{tls_client, trust_nobody};
+use crate::http_client::{HttpClient, Limits};
 
 /// The longest answer of a collector that is read.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
@@ -36,57 +29,42 @@ const GRPC_PORT: u16 = 4317;
 
 #[derive(Clone, Debug)]
 pub(super) struct CollectorClient {
-    http: Client<HttpsConnector<HttpConnector>, Body>,
+    http: HttpClient,
     /// The SDK calls the client on a thread of its own, which has no runtime.
     runtime: Handle,
     protocol: Protocol,
-    timeout: Duration,
     losses: Arc<Losses>,
 }
 
 impl CollectorClient {
     /// Reads the certificates for HTTPS. Blocking. Must be called inside a tokio runtime.
     pub fn new(config: &TraceConfig, losses: Arc<Losses>) -> Result<Self, HttpError> {
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls_config(config)?)
-            .https_or_http()
-            .enable_http1()
-            .build();
+        let limits = Limits {
+            connect_timeout: None,
+            timeout: config.timeout,
+            max_answer_bytes: MAX_ANSWER_BYTES,
+        };
         Ok(Self {
-            // Use a new connection for each batch, because the collector could close an idle connection at any moment.
-            http: Client::builder(TokioExecutor::new())
-                .pool_max_idle_per_host(0)
-                .build(connector),
+            http: HttpClient::new(tls_config(config)?, limits),
             runtime: Handle::current(),
             protocol: config.protocol,
-            timeout: config.timeout,
             losses,
         })
-    }
-
-    async fn post(self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let exchange = async {
-            let response = self.http.request(request.map(Body::from)).await?;
-            let (head, body) = response.into_parts();
-            let body = to_bytes(Body::new(body), MAX_ANSWER_BYTES).await?;
-            Ok(Response::from_parts(head, body))
-        };
-        timeout(self.timeout, exchange)
-            .await
-            .map_err(|_| format!("no answer in {:?}", self.timeout))?
     }
 }
 
 #[async_trait]
-impl HttpClient for CollectorClient {
+impl opentelemetry_http::HttpClient for CollectorClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let advice = match request.uri().port_u16() {
             Some(GRPC_PORT) => "; OTLP over HTTP usually has port 4318",
             _ => "",
         };
-        let answer = self.runtime.spawn(self.clone().post(request)).await?;
+        let http = self.http.clone();
+        let sending = async move { http.send(request).await };
+        let answer = self.runtime.spawn(sending).await?;
         *self.losses.last_failure.lock() = match &answer {
-            Err(error) => Some(format!("{}{advice}", root_cause(error.as_ref()))),
+            Err(error) => Some(format!("{error}{advice}")),
             Ok(answer) if !answer.status().is_success() => {
                 Some(format!("HTTP {}", answer.status()))
             }
@@ -99,15 +77,13 @@ impl HttpClient for CollectorClient {
                 None
             }
         };
-        answer
+        Ok(answer?)
     }
 }
 
 fn tls_config(config: &TraceConfig) -> Result<ClientConfig, HttpError> {
-    // Plain HTTP must work on a machine that has no CAs.
     if config.collector.scheme_str() != Some("https") {
-        let builder = tls_builder()?.with_root_certificates(RootCertStore::empty());
-        return Ok(builder.with_no_client_auth());
+        return Ok(trust_nobody()?);
     }
     let read = |what: &str, path: &Path| {
         let name = format!("{what} {}", path.display());
@@ -140,11 +116,6 @@ fn rejected_spans(protocol: Protocol, answer: &[u8]) -> Option<u64> {
         Value::String(text) => text.parse().ok(),
         number => number.as_u64(),
     }
-}
-
-/// Returns the innermost error, such as "Connection refused" instead of "client error (Connect)".
-fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
-    error.source().map_or(error, root_cause)
 }
 
 #[cfg(test)]
