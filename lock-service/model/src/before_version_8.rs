@@ -4,7 +4,7 @@
 use crate::state::LockTable;
 use crate::{LockName, Timestamp, Token};
 
-/// A [`Command::CompareAndChange`](crate::Command::CompareAndChange) that names this lock is refused from model version
+/// A [`Operation::CompareAndChange`](crate::Operation::CompareAndChange) that names this lock is refused from model version
 /// 8 on, as if the lock had changed. This is a name and not a field, because older builds must read the command.
 pub const ONLY_BEFORE_VERSION_8: &str = "@redis-db0";
 

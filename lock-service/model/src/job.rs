@@ -1,9 +1,8 @@
 //! What commands, events and refusals say about a job. The encodings are disk formats.
 
 use std::fmt;
-use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::{JobResult, Once, ResultMessage, Token};
 
@@ -14,20 +13,6 @@ pub struct Job {
     /// Since model version 10. The normal encoding leaves the field out, so that older builds can read the job.
     #[serde(skip)]
     pub schedule: Option<Schedule>,
-}
-
-/// The encoding of [`Job`] with all fields.
-pub(crate) mod complete {
-    use super::*;
-
-    pub(crate) fn serialize<S: Serializer>(job: &Arc<Job>, to: S) -> Result<S::Ok, S::Error> {
-        (&job.once, job.schedule).serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Job>, D::Error> {
-        let (once, schedule) = Deserialize::deserialize(from)?;
-        Ok(Arc::new(Job { once, schedule }))
-    }
 }
 
 /// The dates that a request gives for its job, in milliseconds since 1970. No grant or refusal depends on them.

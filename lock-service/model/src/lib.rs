@@ -17,15 +17,15 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let mut table = LockTable::new();
-//! let bootstrap = Command::Bootstrap {
+//! let bootstrap = Operation::Bootstrap {
 //!     cluster_id: ClusterId([7; 16]),
 //!     token_floor: Token(100),
 //!     settings: Settings::default(),
 //!     model_version: ModelVersion::LATEST,
 //! };
-//! table.apply(Entry { index: 1, now: Timestamp(0) }, &bootstrap);
+//! table.apply(Entry { index: 1, now: Timestamp(0) }, &bootstrap.into());
 //!
-//! let acquire = Command::Acquire(Acquire {
+//! let acquire = Operation::Acquire(Acquire {
 //!     lease: LeaseId([1; 16]),
 //!     request: RequestId::new("first")?,
 //!     body: BodyHash([0; 16]),
@@ -35,8 +35,10 @@
 //!     wait_ms: 0,
 //!     value: None,
 //!     lock_delay_ms: 0,
+//!     minimum_hold_ms: 0,
+//!     kind: AcquireKind::All { node: None },
 //! });
-//! let outcome = table.apply(Entry { index: 2, now: Timestamp(10) }, &acquire);
+//! let outcome = table.apply(Entry { index: 2, now: Timestamp(10) }, &acquire.into());
 //! let Response::Granted(granted) = outcome.response else { return Err("not granted".into()) };
 //! assert_eq!(granted.grants[0].token, Token(101));
 //! # Ok(())
@@ -79,7 +81,7 @@
 //! | jobs, and the histories of locks | `job`, `history` |
 //! | reading the state | `read` |
 //! | how much memory the state takes | `memory`, `memory_use` |
-//! | snapshots | `snapshot` |
+//! | stored commands, snapshots and model versions | `formats/` |
 //! | what must always be true | `invariants` |
 
 #![forbid(unsafe_code)]
@@ -102,6 +104,7 @@ mod command;
 mod commands;
 mod decided_requests;
 mod event;
+mod formats;
 mod histories;
 mod history;
 mod invariants;
@@ -118,10 +121,8 @@ mod refusal;
 mod restore_needs;
 mod rules;
 mod settings;
-mod snapshot;
 mod state;
 mod timestamp;
-mod version_1;
 mod waiters;
 mod work;
 
@@ -129,10 +130,13 @@ pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefus
 pub use apply::WAIT_WITHOUT_CLIENT_MS;
 pub use before_version_8::ONLY_BEFORE_VERSION_8;
 pub use command::{
-    Acquire, Attempt, AttemptState, BodyHash, Command, ComparedLock, Entry, LockChange,
-    LockRequest, ModelVersion, NodeNumber, ONE_OF_MAX, SeenHolder, UnknownModelVersion,
+    Acquire, AcquireKind, Attempt, AttemptState, BodyHash, Command, ComparedLock, Conditions,
+    Entry, LockChange, LockRequest, NodeNumber, ONE_OF_MAX, Operation, SeenHolder,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
+pub use formats::{
+    Frozen, ModelVersion, ReadError, StoredAcquire, StoredCommand, UnknownModelVersion,
+};
 pub use history::{
     Dated, DueDate, HOLDS_MAX, History, HoldEnd, RUNS_MAX, RecordedHold, RunAttempt,
 };
@@ -146,7 +150,7 @@ pub use memory::{Growth, HistoryGrowth};
 pub use outcome::{
     Cancelled, EntryOutcome, Grant, Granted, Queued, Released, Renewal, Renewed, Response,
 };
-pub use quota::{Quota, Usage};
+pub use quota::{Quota, QuotaChange, Usage};
 pub use read::{
     Counts, Fence, HeldSince, HolderView, LeaseSummary, LeaseView, LockSummary, LockView,
     ObstacleView, QueuePlace, WaitView, WaiterView,
@@ -155,6 +159,5 @@ pub use recent_changes::{COMMAND_LIFETIME_MS, Moment};
 pub use refusal::{Field, Limit, LockHeldReason, Refusal};
 pub use rules::Rules;
 pub use settings::{Settings, SettingsError};
-pub use snapshot::{Frozen, ReadError};
 pub use state::{Delay as DelayView, DelayCounts, DelayReason, LockTable, Origin};
 pub use timestamp::Timestamp;

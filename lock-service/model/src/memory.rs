@@ -10,7 +10,7 @@ use crate::recent_changes::Subject;
 use crate::state::{LastGrant, Lease, LockTable, Needs, Tombstone, Wait};
 use crate::{
     Acquire, Command, History, LeaseId, LockChange, LockHeldReason, LockName, LockRequest,
-    Metadata, Mode, Owner, Principal, RecordedHold, Refusal, RequestId, Value,
+    Metadata, Mode, Operation, Owner, Principal, RecordedHold, Refusal, RequestId, Value,
 };
 
 const LEASE: u64 = 550;
@@ -86,14 +86,8 @@ impl LockTable {
     /// What the command would add to this state. `None` for a repeat, and for all that only keeps, frees or
     /// administers.
     pub fn growth<'a>(&'a self, command: &'a Command) -> Option<Growth<'a>> {
-        let (lease, bytes) = match command.inner() {
-            Command::OpenLease {
-                lease,
-                owner,
-                metadata,
-                ..
-            }
-            | Command::OpenLeaseFor {
+        let (lease, bytes) = match &command.operation {
+            Operation::OpenLease {
                 lease,
                 owner,
                 metadata,
@@ -103,26 +97,13 @@ impl LockTable {
                     !self.leases.contains_key(lease) && !self.tombstones.contains_key(lease);
                 (None, is_new.then(|| empty_lease_bytes(owner, metadata))?)
             }
-            Command::Acquire(acquire)
-            | Command::AcquireFor { acquire, .. }
-            | Command::AcquireAt { acquire, .. } => (
-                Some(acquire.lease),
-                self.acquire_bytes(acquire, Needs::All)?,
-            ),
-            Command::AcquireOneOf { acquire, .. } => (
-                Some(acquire.lease),
-                self.acquire_bytes(acquire, Needs::One)?,
-            ),
-            Command::Start { acquire, .. } | Command::StartScheduled { acquire, .. } => (
-                Some(acquire.lease),
-                self.acquire_bytes(acquire, Needs::All)? + HISTORY + JOB,
-            ),
+            Operation::Acquire(acquire) => (Some(acquire.lease), self.acquire_bytes(acquire)?),
             // A cancel that comes before its request is remembered.
-            Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
+            Operation::Cancel { lease, request } => {
                 let is_new = self.is_new_request(*lease, *request);
                 (Some(*lease), is_new.then_some(TOMBSTONE + REFUSAL)?)
             }
-            Command::Update {
+            Operation::Update {
                 lease,
                 token,
                 value,
@@ -134,7 +115,7 @@ impl LockTable {
                     value_bytes(value.as_ref()).saturating_sub(before),
                 )
             }
-            Command::CompareAndChange { owner, locks, .. } => {
+            Operation::CompareAndChange { owner, locks } => {
                 let is_free = |name| self.locks.get(name).is_none_or(|lock| lock.is_free());
                 let grants = locks.iter().filter_map(|compared| match &compared.change {
                     Some(LockChange::Grant { value, .. }) if is_free(&compared.lock) => Some(
@@ -150,7 +131,7 @@ impl LockTable {
         };
         let principal = match lease.and_then(|id| self.leases.get(&id)) {
             Some(lease) => lease.principal.as_ref(),
-            None => command.principal(),
+            None => command.principal.as_ref(),
         };
         let history = self.history_growth(command);
         (bytes > 0).then_some(Growth {
@@ -162,11 +143,10 @@ impl LockTable {
 
     /// `None` unless the command is a job's request whose run is not over.
     fn history_growth(&self, command: &Command) -> Option<HistoryGrowth> {
-        let (Command::Start { acquire, job, .. } | Command::StartScheduled { acquire, job, .. }) =
-            command.inner()
-        else {
+        let Operation::Acquire(acquire) = &command.operation else {
             return None;
         };
+        let job = acquire.job()?;
         let Some(history) = self.history(&acquire.locks.first()?.lock) else {
             return Some(HistoryGrowth::Begins);
         };
@@ -178,11 +158,14 @@ impl LockTable {
         DELAY + text_bytes(lock.bytes())
     }
 
-    fn acquire_bytes(&self, acquire: &Acquire, needs: Needs) -> Option<u64> {
+    fn acquire_bytes(&self, acquire: &Acquire) -> Option<u64> {
         if !self.is_new_request(acquire.lease, acquire.request) {
             return None;
         }
-        let mut bytes = request_bytes(&acquire.locks, acquire.value.as_ref(), needs);
+        let mut bytes = request_bytes(&acquire.locks, acquire.value.as_ref(), acquire.needs());
+        if acquire.job().is_some() {
+            bytes += HISTORY + JOB;
+        }
         if !self.leases.contains_key(&acquire.lease) {
             bytes += empty_lease_bytes(&acquire.owner, &Metadata::default());
         }

@@ -1,7 +1,7 @@
 //! Quotas: how much of the cluster one principal (one access token) can use. Quotas are part of the replicated state,
 //! so they count the principal's requests to all nodes together.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 /// How much each principal can have at once. The defaults are half of what the default [`Settings`](crate::Settings)
 /// allow the whole cluster, so that one principal cannot use up the cluster.
@@ -32,6 +32,27 @@ impl Default for Quota {
     }
 }
 
+/// New limits for the [`Quota`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuotaChange {
+    pub leases_max: u64,
+    pub tombstones_max: u64,
+    pub queue_places_max: u64,
+    /// `None` keeps this limit.
+    pub locks_max: Option<u64>,
+}
+
+impl QuotaChange {
+    pub(crate) fn over(self, before: Quota) -> Quota {
+        Quota {
+            leases_max: self.leases_max,
+            tombstones_max: self.tombstones_max,
+            queue_places_max: self.queue_places_max,
+            locks_max: self.locks_max.unwrap_or(before.locks_max),
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     pub leases: u64,
@@ -40,20 +61,6 @@ pub struct Usage {
     /// Locks that the principal's leases hold, plus locks that are delayed because of these leases, plus the histories
     /// that they have begun. A lock that is held during its minimum hold counts twice.
     pub locks: u64,
-}
-
-/// The encoding of [`Quota`] with all fields, since model version 4.
-pub(crate) mod complete {
-    use super::*;
-
-    pub(crate) fn serialize<S: Serializer>(quota: &Quota, to: S) -> Result<S::Ok, S::Error> {
-        (quota, quota.locks_max).serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Quota, D::Error> {
-        let (quota, locks_max) = Deserialize::deserialize(from)?;
-        Ok(Quota { locks_max, ..quota })
-    }
 }
 
 #[cfg(test)]
@@ -68,7 +75,7 @@ mod tests {
         let apply = |table: &mut LockTable, line| {
             let (index, now) = (table.last_position().index + 1, Timestamp(0));
             let command = command(&mut Words::of(line)).unwrap();
-            table.apply(Entry { index, now }, &command).response
+            table.apply(Entry { index, now }, &command.into()).response
         };
         apply(&mut table, "bootstrap version=3");
         table.quota.locks_max = 1;

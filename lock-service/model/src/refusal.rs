@@ -191,7 +191,7 @@ pub enum Refusal {
     SecretNeeded { lock: LockName },
     #[error(transparent)]
     Tokens(TokenRefusal),
-    /// See [`Command::IfUnchanged`](crate::Command::IfUnchanged). Nothing is remembered: the node can read again.
+    /// See [`Conditions::unchanged_since`](crate::Conditions::unchanged_since). The node can read again.
     #[error("the command is too old, or what it would change has changed since its node read it")]
     Outdated,
     #[error("a job needs exactly one lock, which is exclusive")]
@@ -205,7 +205,7 @@ pub enum Refusal {
     ResultDiffers,
     #[error("a job holds the lock {lock}, or waits for it")]
     HistoryInUse { lock: LockName },
-    /// See [`Command::IfRepeated`](crate::Command::IfRepeated). Nothing is remembered: the client can get a new token.
+    /// See [`Conditions::must_be_repeat`](crate::Conditions::must_be_repeat). The client can get a new token.
     #[error("the access token has expired, and the request is new")]
     NotRepeated,
 }

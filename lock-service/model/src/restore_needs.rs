@@ -73,7 +73,7 @@ impl LockTable {
         }
     }
 
-    /// To what [`Command::RaiseTokens`](crate::Command::RaiseTokens) raises the counter of fencing tokens: a quarter of
+    /// To what [`Operation::RaiseTokens`](crate::Operation::RaiseTokens) raises the counter of fencing tokens: a quarter of
     /// the way from this cluster's first fencing token to where a restored cluster would begin.
     ///
     /// That is still faster than a cluster issues fencing tokens. But it leaves a restored cluster ahead, even if the old
@@ -109,7 +109,7 @@ impl LockTable {
 
     /// Whether the fencing tokens follow the clock that gives `floor` only after a [`RaiseTokens`] with this floor.
     ///
-    /// [`RaiseTokens`]: crate::Command::RaiseTokens
+    /// [`RaiseTokens`]: crate::Operation::RaiseTokens
     pub fn must_learn_of_late_clock(&self, floor: Token) -> bool {
         self.rules().always_follows_clock()
             && self.late_clock.is_none()
@@ -139,7 +139,7 @@ impl LockTable {
         Token(floor.saturating_sub(self.token_lead()))
     }
 
-    /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).
+    /// See [`Operation::SetTokenLead`](crate::Operation::SetTokenLead).
     pub fn token_lead(&self) -> u64 {
         self.restore_needs.token_lead
     }

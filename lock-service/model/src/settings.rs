@@ -11,8 +11,8 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 /// The replicated settings. A new cluster has `Settings::default()`. [`Settings::validate`] checks the values.
 ///
 /// Never add, remove or move a field. The encoding is part of snapshots, of
-/// [`Command::Bootstrap`](crate::Command::Bootstrap) and of
-/// [`Command::ChangeSettings`](crate::Command::ChangeSettings). A new setting needs new commands and snapshot formats.
+/// [`Operation::Bootstrap`](crate::Operation::Bootstrap) and of
+/// [`Operation::ChangeSettings`](crate::Operation::ChangeSettings). A new setting needs new commands and snapshot formats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The shortest TTL of a lease, in milliseconds. Default 2 s.

@@ -22,7 +22,7 @@ use crate::{
 
 /// The state of the lock service, the same on every node.
 ///
-/// A new table is empty, and accepts only [`Command::Bootstrap`](crate::Command::Bootstrap). Cloning is cheap.
+/// A new table is empty, and accepts only [`Operation::Bootstrap`](crate::Operation::Bootstrap). Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct LockTable {
     pub(crate) cluster: Option<Cluster>,
@@ -90,7 +90,7 @@ pub(crate) struct Cluster {
 /// What a restore and the Redis port must know of the past. Empty before model version 8.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoreNeeds {
-    /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).
+    /// See [`Operation::SetTokenLead`](crate::Operation::SetTokenLead).
     pub(crate) token_lead: u64,
     /// The counter of fencing tokens when this cluster began, was restored, or got model version 8.
     pub(crate) first_token: Token,

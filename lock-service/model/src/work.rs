@@ -4,7 +4,7 @@
 //! needs a new model version.
 
 use crate::state::{Held, LockTable};
-use crate::{Acquire, Command, LeaseId, LockName, Position, RequestId};
+use crate::{Acquire, LeaseId, LockName, Operation, Position, RequestId};
 
 /// To free this many names takes about as long as to change one lock.
 const NAMES_PER_LOCK: u64 = 64;
@@ -15,19 +15,18 @@ const REPEATED_NAMES_PER_LOCK: u64 = 4;
 
 impl LockTable {
     /// The work of the command itself. The grants and expiries that it causes have their own limit for each entry.
-    pub fn work_of(&self, command: &Command) -> u64 {
-        match command.inner() {
-            Command::Renew { leases } => leases.iter().map(|id| self.work_of_renewal(*id)).sum(),
-            Command::Revoke { lease }
-            | Command::RevokeById { lease, .. }
-            | Command::ForceRelease { lease, .. } => self.work_of_lease(*lease),
-            Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
-                self.work_of_request(*lease, request)
-            }
-            Command::Release { tokens, .. } => tokens.len() as u64,
-            Command::CompareAndChange { locks, .. } => locks.len() as u64,
-            Command::ForgetAll { locks } => locks.len() as u64,
-            other => other.acquire().map_or(1, |it| self.work_of_acquire(it)),
+    pub fn work_of(&self, operation: &Operation) -> u64 {
+        match operation {
+            Operation::Renew { leases } => leases.iter().map(|id| self.work_of_renewal(*id)).sum(),
+            Operation::Revoke { lease }
+            | Operation::RevokeById { lease, .. }
+            | Operation::ForceRelease { lease, .. } => self.work_of_lease(*lease),
+            Operation::Cancel { lease, request } => self.work_of_request(*lease, request),
+            Operation::Release { tokens, .. } => tokens.len() as u64,
+            Operation::CompareAndChange { locks, .. } => locks.len() as u64,
+            Operation::ForgetAll { locks } => locks.len() as u64,
+            Operation::Acquire(acquire) => self.work_of_acquire(acquire),
+            _ => 1,
         }
     }
 

@@ -622,7 +622,7 @@ pub fn make_token(name: &str, role: impl Into<FileRole>, prefixes: &[String]) ->
 
 #[cfg(test)]
 mod tests {
-    use lock_model::{ClusterId, Command, ModelVersion, Response, Settings, Timestamp, Token};
+    use lock_model::{ClusterId, ModelVersion, Operation, Response, Settings, Timestamp, Token};
 
     use super::*;
 
@@ -658,14 +658,18 @@ mod tests {
         // Without the lock table, the node cannot know whether the cluster has replaced this access token.
         assert!(auth.caller(Some("first")).is_none());
         let mut table = LockTable::new();
-        let mut apply = |command| {
+        let mut apply = |operation: Operation| {
             let (index, now) = (table.last_position().index + 1, Timestamp(0));
-            let outcome = table.apply(lock_model::Entry { index, now }, &command);
+            let outcome = table.apply(lock_model::Entry { index, now }, &operation.into());
             let is_refused = matches!(outcome.response, Response::Refused(_));
             assert!(!is_refused, "{outcome:?}");
             auth.update_from(&table);
         };
-        apply(Command::Bootstrap {
+        let change = |change| Operation::ChangeTokens {
+            change,
+            terms: None,
+        };
+        apply(Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             token_floor: Token(0),
             settings: Settings::default(),
@@ -674,10 +678,10 @@ mod tests {
         assert!(auth.caller(None).is_none());
         let first = auth.caller(Some("first")).unwrap();
         assert!(first.may(Role::Admin, ""));
-        apply(Command::ChangeTokens(auth.initial_admin_change().unwrap()));
+        apply(change(auth.initial_admin_change().unwrap()));
         assert!(auth.initial_admin_change().is_none());
         assert_eq!(auth.recheck(&first).unwrap().name(), first.name());
-        apply(Command::ChangeTokens(TokenChange::Rotate {
+        apply(change(TokenChange::Rotate {
             name: first.principal().unwrap(),
             hash: hash("second"),
             overlap_ms: 0,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lock_model::{Command, Principal};
+use lock_model::{Operation, Principal};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -58,13 +58,12 @@ impl Default for Throttles {
 }
 
 impl Throttles {
-    pub fn of(&self, command: &Command) -> &Throttle {
-        match command.inner() {
-            Command::Renew { .. } => &self.renewals,
-            Command::Release { .. }
-            | Command::Cancel { .. }
-            | Command::CancelFor { .. }
-            | Command::Revoke { .. } => &self.releases,
+    pub fn of(&self, operation: &Operation) -> &Throttle {
+        match operation {
+            Operation::Renew { .. } => &self.renewals,
+            Operation::Release { .. } | Operation::Cancel { .. } | Operation::Revoke { .. } => {
+                &self.releases
+            }
             _ => &self.changes,
         }
     }

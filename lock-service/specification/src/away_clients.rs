@@ -1,6 +1,6 @@
 //! Skips waiting requests whose clients are away, and releases locks whose holders cannot know of the grant.
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, *};
 
 use crate::attempts::Attempts;
 use crate::state::*;

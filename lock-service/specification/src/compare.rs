@@ -1,6 +1,6 @@
 //! Leases without a secret, for Redis clients. Whoever knows the current state of such a lease's lock can change it.
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, *};
 
 use crate::numbers::{FOREVER_MS, after};
 use crate::quotas::check_size;

@@ -1,6 +1,6 @@
 //! The rules for jobs, runs and the histories of locks.
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, StoredCommand as Command, *};
 
 use crate::quotas::check_limit;
 use crate::state::Thing;

@@ -35,16 +35,16 @@ use lock_model::*;
 
 use quotas::principal_of;
 use settings::check_settings;
-use time::unwrapped;
 
 pub use attempts::Attempts;
 /// The types of commands and responses.
 pub use lock_model::{
-    Cancelled, Command, Entry, EntryOutcome, Event, EventKind, LeaseId, LockName, Position,
-    RequestId, Response, Timestamp, WaitEnd,
+    Cancelled, Entry, EntryOutcome, Event, EventKind, LeaseId, LockName, Position, RequestId,
+    Response, StoredCommand as Command, Timestamp, WaitEnd,
 };
 pub use record::{AppliedCommand, AppliedLog, difference};
 pub use state::{Decided, Delay, Hold, Lease, OlderAnswer, Specification, Tombstone, Wait};
+pub use time::{acquire_of, unwrapped};
 
 impl Specification {
     /// Applies a command of the log, and returns the outcome that every node must produce.

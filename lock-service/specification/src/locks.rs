@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, *};
 
 use crate::numbers::{LAST_TOKEN, after, left_ms};
 use crate::quotas::{check_limit, check_size};

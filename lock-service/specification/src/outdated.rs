@@ -1,6 +1,6 @@
 //! A command that names the moment at which its node has read the state runs only if nothing has outdated it since.
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, StoredCommand as Command, *};
 
 use crate::numbers::after;
 use crate::state::Thing;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, *};
 
 use crate::numbers::{after, left_ms};
 use crate::quotas::{check_limit, check_size};

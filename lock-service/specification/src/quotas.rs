@@ -1,6 +1,6 @@
 //! Quotas and limits.
 
-use lock_model::*;
+use lock_model::{StoredCommand as Command, *};
 
 use crate::state::Wait;
 use crate::{Specification, ensure};

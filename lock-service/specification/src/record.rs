@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lock_model::{Command, Entry, EntryOutcome, Timestamp};
+use lock_model::{Entry, EntryOutcome, StoredCommand as Command, Timestamp};
 use serde::Deserialize;
 
 /// A command that a node applied, with its outcome.

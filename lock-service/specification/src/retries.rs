@@ -1,6 +1,6 @@
 //! Retries: a repeated request has no second effect.
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, *};
 
 use crate::ensure;
 use crate::numbers::{after, left_ms};

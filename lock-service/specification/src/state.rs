@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, *};
 
 use crate::Attempts;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lock_model::*;
+use lock_model::{StoredAcquire as Acquire, StoredCommand as Command, *};
 
 use crate::{Specification, Wait};
 
@@ -178,7 +178,7 @@ impl Specification {
 }
 
 /// The command that runs in the end.
-pub(crate) fn unwrapped(command: &Command) -> &Command {
+pub fn unwrapped(command: &Command) -> &Command {
     match command {
         Command::IfUnchanged { command, .. } | Command::IfRepeated { command } => {
             unwrapped(command)
@@ -195,7 +195,8 @@ fn has_moment(command: &Command) -> bool {
     }
 }
 
-pub(crate) fn acquire_of(command: &Command) -> Option<&Acquire> {
+/// The request, if the [`unwrapped`] command is an acquire.
+pub fn acquire_of(command: &Command) -> Option<&Acquire> {
     match command {
         Command::AcquireAt { acquire, .. } | Command::AcquireFor { acquire, .. } => Some(acquire),
         Command::Acquire(acquire) | Command::AcquireOneOf { acquire, .. } => Some(acquire),

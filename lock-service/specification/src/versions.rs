@@ -1,6 +1,6 @@
 //! Model versions: which version has which command.
 
-use lock_model::*;
+use lock_model::{StoredCommand as Command, *};
 
 use crate::{Answer, Specification, ensure};
 

@@ -14,7 +14,7 @@ use jepsen_checker::{
 };
 use lock_specification::{
     AppliedLog, Cancelled, Command, EntryOutcome, EventKind, LeaseId, LockName, RequestId,
-    Response, Specification, WaitEnd, difference,
+    Response, Specification, WaitEnd, acquire_of, difference, unwrapped,
 };
 
 use crate::history::{map, number};
@@ -181,7 +181,7 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
         let was_held = Some(held);
         operation.answer == LockAnswer::Ok { was_held }
     };
-    match (operation.function, command.inner(), &outcome.response) {
+    match (operation.function, unwrapped(command), &outcome.response) {
         // The request still waits. The node has only read its place in the queue.
         _ if operation.answer == LockAnswer::Waiting => true,
         (LockFunction::Acquire, ..) => {
@@ -192,7 +192,7 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
                 .collect();
             let mut granted = BTreeSet::new();
             let mut refused = false;
-            if let Some(acquire) = command.acquire()
+            if let Some(acquire) = acquire_of(unwrapped(command))
                 && is_lease(&acquire.lease)
                 && is_request(&acquire.request)
             {

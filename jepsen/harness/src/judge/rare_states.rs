@@ -7,7 +7,9 @@ use itertools::Itertools;
 use jepsen_checker::{
     EventIndex, History, Malformed, Operation, OperationOutcome, Position, Value,
 };
-use lock_specification::{AppliedLog, Cancelled, Command, EventKind, Response};
+use lock_specification::{
+    AppliedLog, Cancelled, Command, EventKind, Response, acquire_of, unwrapped,
+};
 use strum::{IntoStaticStr, VariantArray};
 
 use super::log::position_of_known_answer;
@@ -141,7 +143,7 @@ impl Log {
     }
 
     fn add_command(&mut self, command: &Command, response: &Response, at: Position) {
-        if let Some(acquire) = command.acquire() {
+        if let Some(acquire) = acquire_of(unwrapped(command)) {
             let request = (
                 acquire.lease.to_string(),
                 acquire.request.as_str().to_owned(),

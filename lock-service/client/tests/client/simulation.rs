@@ -10,8 +10,9 @@ use lock_client::{
     BootTime, Check, Clock, Endpoint, Exchange, NoReply, Timer, WireReply, WireRequest,
 };
 use lock_model::{
-    Acquire, BodyHash, ClusterId, Command, Entry, EntryOutcome, Grant, LockName, LockRequest,
-    LockTable, Mode, ModelVersion, Owner, Refusal, RequestId, Response, Settings, Timestamp, Token,
+    Acquire, AcquireKind, BodyHash, ClusterId, Entry, EntryOutcome, Grant, LockName, LockRequest,
+    LockTable, Mode, ModelVersion, Operation, Owner, Refusal, RequestId, Response, Settings,
+    Timestamp, Token,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -190,7 +191,7 @@ impl Server {
             index: 0,
             table: LockTable::new(),
         };
-        server.apply(&Command::Bootstrap {
+        server.apply(Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             token_floor: Token(0),
             settings: Settings::default(),
@@ -199,22 +200,22 @@ impl Server {
         server
     }
 
-    fn apply(&mut self, command: &Command) -> EntryOutcome {
+    fn apply(&mut self, operation: Operation) -> EntryOutcome {
         self.index += 1;
         let now = self.origin.elapsed().mul_f64(self.rate);
         let entry = Entry {
             index: self.index,
             now: Timestamp(u64::try_from(now.as_millis()).unwrap()),
         };
-        self.table.apply(entry, command)
+        self.table.apply(entry, &operation.into())
     }
 
     fn serve(&mut self, path: &str, body: &Value) -> (u16, Value) {
         let lease = body["lease"].as_str().unwrap();
         let lease_id = lease.parse::<LeaseSecret>().unwrap().id();
         let request = |body: &Value| RequestId::new(body["request_id"].as_str().unwrap()).unwrap();
-        let outcome = self.apply(&match path {
-            path::ACQUIRE => Command::Acquire(Acquire {
+        let outcome = self.apply(match path {
+            path::ACQUIRE => Operation::Acquire(Acquire {
                 lease: lease_id,
                 request: request(body),
                 body: BodyHash([0; 16]),
@@ -227,15 +228,17 @@ impl Server {
                 wait_ms: body["wait_ms"].as_u64().unwrap(),
                 value: None,
                 lock_delay_ms: 0,
+                minimum_hold_ms: 0,
+                kind: AcquireKind::All { node: None },
             }),
-            path::RENEW => Command::Renew {
+            path::RENEW => Operation::Renew {
                 leases: vec![lease_id],
             },
-            path::RELEASE => Command::Release {
+            path::RELEASE => Operation::Release {
                 lease: lease_id,
                 tokens: vec![Token(body["token"].as_u64().unwrap())],
             },
-            path::CANCEL => Command::Cancel {
+            path::CANCEL => Operation::Cancel {
                 lease: lease_id,
                 request: request(body),
             },

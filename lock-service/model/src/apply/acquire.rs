@@ -16,8 +16,8 @@ use crate::state::{
 };
 use crate::waiters::PoolId;
 use crate::{
-    Acquire, BodyHash, EventKind, Field, Grant, Granted, Job, LeaseEnd, LeaseId, Limit,
-    LockRequest, Mode, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
+    Acquire, BodyHash, EventKind, Field, Grant, Granted, LeaseEnd, LeaseId, Limit, LockRequest,
+    Mode, ONE_OF_MAX, Operation, Owner, Position, Queued, Refusal, Response, Timestamp,
 };
 
 /// How long a request stays in the queue if nobody repeats it or renews its lease. This applies only if an acquire
@@ -43,22 +43,34 @@ impl Transition<'_> {
     pub(super) fn acquire(
         &mut self,
         acquire: &Acquire,
-        needs: Needs,
-        minimum_hold_ms: u64,
-        job: Option<&Arc<Job>>,
         position: Position,
     ) -> Result<Response, Refusal> {
-        let lease = self.table.leases.get(&acquire.lease).map(Arc::as_ref);
-        if let Some(answer) = self.find_earlier_answer(acquire, lease)? {
-            if let Response::Queued(queued) = &answer {
-                self.extend_waiting_lease(acquire.lease, queued.deadline);
+        let response = match self.find_earlier_answer(acquire)? {
+            Some(answer) => {
+                if let Response::Queued(queued) = &answer {
+                    self.extend_waiting_lease(acquire.lease, queued.deadline);
+                }
+                self.begin_attempt(acquire, &answer, position);
+                answer
             }
-            self.begin_attempt(acquire, &answer, position);
-            return Ok(answer);
+            None => self.answer_new_request(acquire, position)?,
+        };
+        if let Some(node) = acquire.node() {
+            self.add_connection(&response, position, node);
         }
-        // The request is new. Decide what to do with it before anything is changed.
-        let locks = self.check_acquire(acquire, needs)?;
-        self.check_minimum_hold(&locks, minimum_hold_ms)?;
+        Ok(response)
+    }
+
+    fn answer_new_request(
+        &mut self,
+        acquire: &Acquire,
+        position: Position,
+    ) -> Result<Response, Refusal> {
+        // Decide what to do with the request before anything is changed.
+        let lease = self.table.leases.get(&acquire.lease).map(Arc::as_ref);
+        let job = acquire.job();
+        let locks = self.check_acquire(acquire)?;
+        self.check_minimum_hold(&locks, acquire.minimum_hold_ms)?;
         let ttl_ms = self.check_lease(acquire, lease)?;
         let is_new = lease.is_none();
         if let Some(job) = job
@@ -66,7 +78,7 @@ impl Transition<'_> {
         {
             return Err(self.refuse(acquire, refusal));
         }
-        let action = self.choose_action(acquire, &locks, needs, lease, position)?;
+        let action = self.choose_action(acquire, &locks, lease, position)?;
         let (must_wait, pool, locks) = match action {
             AcquireAction::Grant(granted) => (false, None, granted),
             AcquireAction::Queue(pool) => (true, pool, locks.as_ref()),
@@ -98,12 +110,12 @@ impl Transition<'_> {
             locks,
             value: &acquire.value,
             lock_delay_ms: acquire.lock_delay_ms,
-            minimum_hold_ms,
+            minimum_hold_ms: acquire.minimum_hold_ms,
             attempts: self.first_attempt(position),
             job,
         };
         if must_wait {
-            return Ok(self.queue(&request, needs, pool, wait_deadline, position));
+            return Ok(self.queue(&request, acquire.needs(), pool, wait_deadline, position));
         }
         let (grants, remaining_ms) = self.grant(&request, position);
         Ok(Response::Granted(Granted {
@@ -115,17 +127,12 @@ impl Transition<'_> {
         }))
     }
 
-    pub(super) fn is_repeated(&self, acquire: &Acquire) -> bool {
-        let lease = self.table.leases.get(&acquire.lease).map(Arc::as_ref);
-        !matches!(self.find_earlier_answer(acquire, lease), Ok(None))
+    pub(super) fn is_repeat(&self, operation: &Operation) -> bool {
+        matches!(operation, Operation::Acquire(acquire) if self.find_earlier_answer(acquire) != Ok(None))
     }
 
     /// Returns the response to a repeat, or refuses a request whose lease has ended. Returns `None` for a new request.
-    fn find_earlier_answer(
-        &self,
-        acquire: &Acquire,
-        lease: Option<&Lease>,
-    ) -> Result<Option<Response>, Refusal> {
+    fn find_earlier_answer(&self, acquire: &Acquire) -> Result<Option<Response>, Refusal> {
         if let Some(tombstone) = self.table.tombstones.get(&acquire.lease) {
             return Err(match tombstone.decided(&acquire.request) {
                 Some((body, refusal)) => refusal_for_repeat(acquire, body, refusal),
@@ -136,7 +143,7 @@ impl Transition<'_> {
         if let Some(decided) = self.table.decided(acquire.lease, acquire.request) {
             return Err(refusal_for_repeat(acquire, decided.body, decided.refusal()));
         }
-        let Some(lease) = lease else {
+        let Some(lease) = self.table.leases.get(&acquire.lease) else {
             return Ok(None);
         };
         if let Some(granted) = self.find_earlier_grant(acquire, lease)? {
@@ -237,14 +244,10 @@ impl Transition<'_> {
     }
 
     /// Checks the fields of the request. Returns its locks, sorted by name.
-    fn check_acquire<'r>(
-        &self,
-        acquire: &'r Acquire,
-        needs: Needs,
-    ) -> Result<Cow<'r, [LockRequest]>, Refusal> {
+    fn check_acquire<'r>(&self, acquire: &'r Acquire) -> Result<Cow<'r, [LockRequest]>, Refusal> {
         let settings = &self.table.settings;
         let given = acquire.locks.len() as u64;
-        let max = match needs {
+        let max = match acquire.needs() {
             Needs::All => settings.locks_per_lease_max,
             Needs::One => ONE_OF_MAX,
         };
@@ -328,10 +331,10 @@ impl Transition<'_> {
         &self,
         acquire: &'r Acquire,
         sorted: &'r [LockRequest],
-        needs: Needs,
         lease: Option<&Lease>,
         position: Position,
     ) -> Result<AcquireAction<'r>, Refusal> {
+        let needs = acquire.needs();
         let (mut obstacle, mut is_any_free) = (None, false);
         let (mut new_locks, mut longest_queue, mut most_own_waiters) = (0, 0, 0);
         for request in sorted {

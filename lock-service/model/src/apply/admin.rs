@@ -3,17 +3,17 @@
 use super::Transition;
 use crate::state::{Cluster, LockTable};
 use crate::{
-    ClusterId, Command, LeaseEnd, LeaseId, LockName, ModelVersion, Refusal, Response, Settings,
-    Token,
+    ClusterId, Command, LeaseEnd, LeaseId, LockName, ModelVersion, Operation, QuotaChange, Refusal,
+    Response, Settings, Token,
 };
 
 impl LockTable {
-    /// Carries out [`Command::RaiseTokens`]. This must happen before anything is granted to a waiting request.
+    /// Carries out [`Operation::RaiseTokens`]. This must happen before anything is granted to a waiting request.
     pub(super) fn raise_tokens(&mut self, command: &Command) {
-        if let Command::RaiseTokens { floor } = command
-            && self.model_version() >= Some(command.since())
+        if let Operation::RaiseTokens { floor } = command.operation
+            && self.has_version(command.version_of_operation())
         {
-            self.raise_tokens_to(*floor);
+            self.raise_tokens_to(floor);
         }
     }
 }
@@ -71,6 +71,16 @@ impl Transition<'_> {
         self.table.loosest_settings = self.table.loosest_settings.loosest(settings);
         self.table.settings = settings.clone();
         Ok(Response::SettingsChanged)
+    }
+
+    pub(super) fn change_quota(&mut self, change: QuotaChange) -> Response {
+        self.table.quota = change.over(self.table.quota);
+        Response::QuotaChanged
+    }
+
+    pub(super) fn set_token_lead(&mut self, lead: u64) -> Response {
+        self.table.restore_needs.token_lead = lead;
+        Response::TokenLeadSet
     }
 
     pub(super) fn raise_model_version(

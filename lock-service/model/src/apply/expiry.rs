@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use super::Transition;
 use crate::state::{Deadline, Due, Lock, LockTable, Wait};
 use crate::waiters::Waiters;
-use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, WaitEnd};
+use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, Operation, WaitEnd};
 
 /// The overdue items that a command uses.
 #[derive(Default)]
@@ -44,15 +44,15 @@ impl Transition<'_> {
         if !self.table.is_anything_overdue() {
             return;
         }
-        let is_bounded = match command {
-            Command::Renew { .. } => self.table.rules().continues_beside_overdue_items(),
-            _ => command.is_conditional(),
+        let is_bounded = match command.operation {
+            Operation::Renew { .. } => self.table.rules().continues_beside_overdue_items(),
+            _ => command.conditions.unchanged_since.is_some(),
         };
         let mut used = Overdue {
             room: self.room_in_entry().filter(|_| is_bounded),
             ..Overdue::default()
         };
-        self.collect_used(command, &mut used);
+        self.collect_used(&command.operation, &mut used);
         self.meets_overdue_items = used.is_too_much();
         if !self.meets_overdue_items {
             used.items.into_iter().for_each(|item| self.end(item));
@@ -75,22 +75,22 @@ impl Transition<'_> {
     }
 
     /// Whether the command must not run before later entries have ended the overdue items that it uses.
-    pub(super) fn must_wait_for_expiry(&self, command: &Command) -> bool {
+    pub(super) fn must_wait_for_expiry(&self, operation: &Operation) -> bool {
         let may_continue = self.table.rules().continues_beside_overdue_items();
-        self.meets_overdue_items && !(may_continue && self.only_continues(command))
+        self.meets_overdue_items && !(may_continue && self.only_continues(operation))
     }
 
     /// Whether the command only extends, ends or repeats what live leases have.
-    fn only_continues(&self, command: &Command) -> bool {
+    fn only_continues(&self, operation: &Operation) -> bool {
         let is_live = |id: LeaseId| self.table.live_lease(id).is_some();
-        match command.inner() {
-            Command::Finish { lease, .. } => is_live(*lease),
-            Command::CompareAndChange { locks, .. } => locks.iter().all(|compared| {
+        match operation {
+            Operation::Finish { lease, .. } => is_live(*lease),
+            Operation::CompareAndChange { locks, .. } => locks.iter().all(|compared| {
                 let lock = self.table.locks.get(&compared.lock);
                 let mut holders = lock.into_iter().flat_map(Lock::holders);
                 !matches!(compared.change, Some(LockChange::Grant { .. })) && holders.all(is_live)
             }),
-            other => other.acquire().is_some_and(|acquire| {
+            Operation::Acquire(acquire) => {
                 self.table.live_lease(acquire.lease).is_some_and(|lease| {
                     self.table
                         .live_waits(lease)
@@ -100,7 +100,8 @@ impl Transition<'_> {
                             .iter()
                             .any(|hold| hold.request == acquire.request)
                 })
-            }),
+            }
+            _ => false,
         }
     }
 
@@ -150,49 +151,42 @@ impl Transition<'_> {
         (is_first && table.rules().limits_work_of_entries()).then(|| table.work_of_wait(head))
     }
 
-    fn collect_used(&self, command: &Command, overdue: &mut Overdue) {
-        match command {
-            Command::IfUnchanged { command, .. } | Command::IfRepeated { command } => {
-                self.collect_used(command, overdue);
-            }
-            Command::Bootstrap { .. }
-            | Command::Tick
-            | Command::ChangeSettings { .. }
-            | Command::ChangeQuota { .. }
-            | Command::ChangeCompleteQuota { .. }
-            | Command::RaiseModelVersion { .. }
-            | Command::Restore { .. }
-            | Command::ChangeTokens(_)
-            | Command::ChangeTokensWithTerms { .. }
-            | Command::SetTokenLead { .. }
-            | Command::RaiseTokens { .. }
-            | Command::SetDate { .. }
-            | Command::Note { .. }
-            | Command::Retire { .. }
-            | Command::EndRestoreHold => {}
-            Command::OpenLease { lease, .. }
-            | Command::OpenLeaseFor { lease, .. }
-            | Command::Release { lease, .. }
-            | Command::Cancel { lease, .. }
-            | Command::CancelFor { lease, .. }
-            | Command::Revoke { lease }
-            | Command::Update { lease, .. }
-            | Command::RevokeById { lease, .. } => self.collect_lease(*lease, overdue),
-            Command::ForceRelease { lock, lease, .. } | Command::Finish { lock, lease, .. } => {
+    fn collect_used(&self, operation: &Operation, overdue: &mut Overdue) {
+        match operation {
+            Operation::Bootstrap { .. }
+            | Operation::Tick
+            | Operation::ChangeSettings { .. }
+            | Operation::ChangeQuota(_)
+            | Operation::RaiseModelVersion { .. }
+            | Operation::Restore { .. }
+            | Operation::ChangeTokens { .. }
+            | Operation::SetTokenLead { .. }
+            | Operation::RaiseTokens { .. }
+            | Operation::SetDate { .. }
+            | Operation::Note { .. }
+            | Operation::Retire { .. }
+            | Operation::EndRestoreHold => {}
+            Operation::OpenLease { lease, .. }
+            | Operation::Release { lease, .. }
+            | Operation::Cancel { lease, .. }
+            | Operation::Revoke { lease }
+            | Operation::Update { lease, .. }
+            | Operation::RevokeById { lease, .. } => self.collect_lease(*lease, overdue),
+            Operation::ForceRelease { lock, lease, .. } | Operation::Finish { lock, lease, .. } => {
                 self.collect_lease(*lease, overdue);
                 self.collect_locks([lock], overdue);
             }
-            Command::Renew { leases } => leases
+            Operation::Renew { leases } => leases
                 .iter()
                 .for_each(|lease| self.collect_lease(*lease, overdue)),
-            Command::ReportAttempts { attempts, .. } => attempts
+            Operation::ReportAttempts { attempts, .. } => attempts
                 .iter()
                 .for_each(|attempt| self.collect_lease(attempt.lease, overdue)),
-            Command::EndDelay { lock } | Command::Forget { lock, .. } => {
+            Operation::EndDelay { lock } | Operation::Forget { lock, .. } => {
                 self.collect_locks([lock], overdue)
             }
-            Command::ForgetAll { locks } => self.collect_locks(locks, overdue),
-            Command::CompareAndChange { locks, .. } => {
+            Operation::ForgetAll { locks } => self.collect_locks(locks, overdue),
+            Operation::CompareAndChange { locks, .. } => {
                 self.collect_locks(locks.iter().map(|it| &it.lock), overdue);
                 for compared in locks {
                     if let Some(LockChange::Grant { lease, .. }) = &compared.change {
@@ -200,12 +194,7 @@ impl Transition<'_> {
                     }
                 }
             }
-            Command::Acquire(acquire)
-            | Command::AcquireFor { acquire, .. }
-            | Command::AcquireAt { acquire, .. }
-            | Command::AcquireOneOf { acquire, .. }
-            | Command::Start { acquire, .. }
-            | Command::StartScheduled { acquire, .. } => {
+            Operation::Acquire(acquire) => {
                 self.collect_lease(acquire.lease, overdue);
                 self.collect_locks(acquire.locks.iter().map(|it| &it.lock), overdue);
             }

@@ -11,21 +11,23 @@ use crate::history::{HOLDS_MAX, History, RUNS_MAX, RecordedHold, RunAttempt};
 use crate::recent_changes::Subject;
 use crate::state::LockTable;
 use crate::{
-    Acquire, Command, Dated, DueDate, HoldEnd, Job, JobResult, LeaseId, Limit, LockName,
-    LockRequest, Mode, Owner, Position, Principal, Refusal, ReleasedBy, Report, Response,
-    ResultMessage, RunName, RunOver, Token, WaitEnd,
+    Acquire, AcquireKind, Command, Dated, DueDate, HoldEnd, Job, JobResult, LeaseId, Limit,
+    LockName, LockRequest, Mode, Operation, Owner, Position, Principal, Refusal, ReleasedBy,
+    Report, Response, ResultMessage, RunName, RunOver, Token, WaitEnd,
 };
 
 impl LockTable {
     /// Takes the date from a command. This comes before the first step, so that an expiry gets this date too.
     pub(super) fn set_date(&mut self, command: &Command) {
-        if let Command::Start { unix_ms, .. }
-        | Command::StartScheduled { unix_ms, .. }
-        | Command::Finish { unix_ms, .. }
-        | Command::SetDate { unix_ms } = command.inner()
-            && self.model_version() >= Some(command.inner().since())
+        if let Operation::Acquire(Acquire {
+            kind: AcquireKind::Job { unix_ms, .. },
+            ..
+        })
+        | Operation::Finish { unix_ms, .. }
+        | Operation::SetDate { unix_ms } = command.operation
+            && self.has_version(command.version_of_operation())
         {
-            let (clock, unix_ms) = (self.clock, *unix_ms);
+            let clock = self.clock;
             self.date = Dated { clock, unix_ms };
         }
     }

@@ -22,15 +22,15 @@ use std::collections::BTreeSet;
 use crate::decided_requests::{Decided, Verdict};
 use crate::recent_changes::Subject;
 use crate::state::{
-    Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Needs, Origin, Tombstone, Wait,
+    Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Origin, Tombstone, Wait,
 };
 use crate::waiters::PoolId;
 use crate::{
-    Command, Entry, EntryOutcome, Event, EventKind, HoldEnd, LeaseEnd, LeaseId, LockName, Position,
-    Principal, Quota, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
+    Command, Entry, EntryOutcome, Event, EventKind, HoldEnd, LeaseEnd, LeaseId, LockName,
+    Operation, Position, Principal, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
 };
 
-/// An entry is full at this many times `expiry_cap` positions. So its expiries leave room for their grants.
+/// An entry may have `expiry_cap` expiries, and as many grants.
 const POSITIONS_PER_EXPIRY_CAP: u64 = 2;
 
 impl LockTable {
@@ -60,17 +60,18 @@ impl LockTable {
         self.set_date(command);
         self.recent_changes.forget_old(self.clock);
         let continues_entry = at.index == last.index;
-        let mut transition = Transition::new(self, at.index);
+        let mut transition = Transition::new(self, at.index, command.principal.clone());
         transition.end_overdue(command, !continues_entry);
         transition.grant_waiters();
         let position = transition.next_position();
         let response = transition
-            .run(command, position)
-            .inspect(|response| transition.record_changes(command.inner(), response))
+            .check(command)
+            .and_then(|()| transition.run(&command.operation, position))
+            .inspect(|response| transition.record_changes(&command.operation, response))
             .unwrap_or_else(Response::Refused);
         transition.grant_waiters();
         let outcome = transition.finish(position, response);
-        self.correct_version_1(command, &outcome.response);
+        self.correct_version_1(&command.operation, &outcome.response);
         outcome
     }
 }
@@ -93,7 +94,7 @@ struct Transition<'a> {
 }
 
 impl<'a> Transition<'a> {
-    fn new(table: &'a mut LockTable, index: u64) -> Self {
+    fn new(table: &'a mut LockTable, index: u64, principal: Option<Principal>) -> Self {
         let last = table.last_position;
         let ordinal = if last.index == index {
             last.ordinal.saturating_add(1)
@@ -106,7 +107,7 @@ impl<'a> Transition<'a> {
             next_position: first,
             last_position: first,
             events: Vec::new(),
-            principal: None,
+            principal,
             changed_queues: Vec::new(),
             changed_pools: BTreeSet::new(),
             meets_overdue_items: false,
@@ -160,162 +161,92 @@ impl<'a> Transition<'a> {
         }
     }
 
-    fn run(&mut self, command: &Command, position: Position) -> Result<Response, Refusal> {
-        if let Command::Bootstrap {
-            cluster_id,
-            token_floor,
-            settings,
-            model_version,
-        } = command
-        {
-            return self.bootstrap(*cluster_id, *token_floor, settings, *model_version);
+    /// Refuses a command that the cluster does not have yet, or whose conditions are not met.
+    fn check(&self, command: &Command) -> Result<(), Refusal> {
+        let (conditions, operation) = (command.conditions, &command.operation);
+        if matches!(operation, Operation::Bootstrap { .. }) {
+            return Ok(());
         }
-        let Some(cluster) = self.table.cluster else {
-            return Err(Refusal::NotBootstrapped);
-        };
-        if command.since() > cluster.model_version {
-            let needed = command.since().into();
-            return Err(Refusal::NeedsModelVersion { needed });
+        self.table.check_version(conditions.needed_version())?;
+        if conditions.must_be_repeat && !self.is_repeat(operation) {
+            return Err(Refusal::NotRepeated);
         }
-        self.principal = command.principal().cloned();
-        match command {
-            Command::Bootstrap { .. } | Command::Tick => Ok(Response::Ticked),
-            Command::OpenLease {
+        if let Some(since) = conditions.unchanged_since {
+            self.check_not_outdated(operation, since)?;
+        }
+        self.table.check_version(command.version_of_operation())
+    }
+
+    fn run(&mut self, operation: &Operation, position: Position) -> Result<Response, Refusal> {
+        use Operation::*;
+
+        match operation {
+            OpenLease {
                 lease,
                 ttl_ms,
                 owner,
                 metadata,
-            }
-            | Command::OpenLeaseFor {
-                lease,
-                ttl_ms,
-                owner,
-                metadata,
-                ..
             } => self.open_lease(*lease, *ttl_ms, owner, metadata),
-            Command::Acquire(acquire) => self.acquire(acquire, Needs::All, 0, None, position),
-            Command::AcquireFor {
-                acquire,
-                minimum_hold_ms,
-                ..
-            } => self.acquire(acquire, Needs::All, *minimum_hold_ms, None, position),
-            Command::AcquireAt {
-                node,
-                acquire,
-                minimum_hold_ms,
-                ..
-            }
-            | Command::AcquireOneOf {
-                node,
-                acquire,
-                minimum_hold_ms,
-                ..
-            }
-            | Command::Start {
-                node,
-                acquire,
-                minimum_hold_ms,
-                ..
-            }
-            | Command::StartScheduled {
-                node,
-                acquire,
-                minimum_hold_ms,
-                ..
-            } => {
-                let (needs, job) = match command {
-                    Command::AcquireOneOf { .. } => (Needs::One, None),
-                    Command::Start { job, .. } | Command::StartScheduled { job, .. } => {
-                        (Needs::All, Some(job))
-                    }
-                    _ => (Needs::All, None),
-                };
-                let response = self.acquire(acquire, needs, *minimum_hold_ms, job, position)?;
-                self.add_connection(&response, position, *node);
-                Ok(response)
-            }
-            Command::Renew { leases } => Ok(self.renew(leases, position)),
-            Command::Release { lease, tokens } => self.release(*lease, tokens),
-            Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
-                self.cancel(*lease, request)
-            }
-            Command::Revoke { lease } => self.revoke(*lease),
-            Command::Update {
+            Renew { leases } => Ok(self.renew(leases, position)),
+            Revoke { lease } => self.revoke(*lease),
+            Acquire(acquire) => self.acquire(acquire, position),
+            Release { lease, tokens } => self.release(*lease, tokens),
+            Cancel { lease, request } => self.cancel(*lease, request),
+            Update {
                 lease,
                 token,
                 value,
             } => self.update(*lease, *token, value),
-            Command::ForceRelease {
-                lock,
-                token,
-                lease,
-                now,
-            } => self.force_release(lock, *token, *lease, *now),
-            Command::RevokeById { lease, now } => self.revoke_by_id(*lease, *now),
-            Command::EndDelay { lock } => self.end_delay(lock),
-            Command::ChangeSettings { settings } => self.change_settings(settings),
-            Command::ChangeQuota { quota } => {
-                let locks_max = self.table.quota.locks_max;
-                self.table.quota = Quota {
-                    locks_max,
-                    ..*quota
-                };
-                Ok(Response::QuotaChanged)
-            }
-            Command::ChangeCompleteQuota { quota } => {
-                self.table.quota = *quota;
-                Ok(Response::QuotaChanged)
-            }
-            Command::RaiseModelVersion { model_version } => {
-                self.raise_model_version(*model_version)
-            }
-            Command::CompareAndChange { owner, locks, .. } => {
-                self.compare_and_change(owner, locks, position)
-            }
-            Command::Restore {
-                cluster_id,
-                token_floor,
-                hold_ms,
-            } => self.restore(*cluster_id, *token_floor, *hold_ms),
-            Command::ChangeTokens(change) => self.change_tokens(change, None),
-            Command::ChangeTokensWithTerms { change, terms } => {
-                self.change_tokens(change, Some(terms))
-            }
-            Command::EndRestoreHold => Ok(self.end_restore_hold()),
-            Command::ReportAttempts { attempts, state } => {
-                Ok(self.report_attempts(attempts, *state))
-            }
-            Command::SetTokenLead { lead } => {
-                self.table.restore_needs.token_lead = *lead;
-                Ok(Response::TokenLeadSet)
-            }
-            // These two have had their effects before the first step.
-            Command::RaiseTokens { .. } => Ok(Response::TokensRaised),
-            Command::SetDate { .. } => Ok(Response::DateSet),
-            Command::Finish {
+            ReportAttempts { attempts, state } => Ok(self.report_attempts(attempts, *state)),
+            CompareAndChange { owner, locks } => self.compare_and_change(owner, locks, position),
+
+            Finish {
                 lock,
                 lease,
                 token,
                 report,
                 ..
             } => self.finish_job(lock, *lease, *token, report),
-            Command::Forget { lock, run } => self.forget(lock, run.as_ref()),
-            Command::ForgetAll { locks } => Ok(self.forget_all(locks)),
-            Command::Note {
+            Note {
                 lock,
                 lease,
                 token,
                 note,
             } => self.set_note(lock, *lease, *token, note),
-            Command::Retire { lock } => Ok(self.retire(lock)),
-            Command::IfRepeated { command } => match command.acquire() {
-                Some(acquire) if self.is_repeated(acquire) => self.run(command, position),
-                _ => Err(Refusal::NotRepeated),
-            },
-            Command::IfUnchanged { since, command } => {
-                self.check_not_outdated(command, *since)?;
-                self.run(command, position)
-            }
+            Retire { lock } => Ok(self.retire(lock)),
+            Forget { lock, run } => self.forget(lock, run.as_ref()),
+            ForgetAll { locks } => Ok(self.forget_all(locks)),
+
+            ForceRelease {
+                lock,
+                token,
+                lease,
+                now,
+            } => self.force_release(lock, *token, *lease, *now),
+            RevokeById { lease, now } => self.revoke_by_id(*lease, *now),
+            EndDelay { lock } => self.end_delay(lock),
+            EndRestoreHold => Ok(self.end_restore_hold()),
+            ChangeSettings { settings } => self.change_settings(settings),
+            ChangeQuota(change) => Ok(self.change_quota(*change)),
+            ChangeTokens { change, terms } => self.change_tokens(change, terms.as_deref()),
+            RaiseModelVersion { model_version } => self.raise_model_version(*model_version),
+
+            Bootstrap {
+                cluster_id,
+                token_floor,
+                settings,
+                model_version,
+            } => self.bootstrap(*cluster_id, *token_floor, settings, *model_version),
+            Restore {
+                cluster_id,
+                token_floor,
+                hold_ms,
+            } => self.restore(*cluster_id, *token_floor, *hold_ms),
+            SetTokenLead { lead } => Ok(self.set_token_lead(*lead)),
+            // These three have had their effects before the first step.
+            Tick => Ok(Response::Ticked),
+            SetDate { .. } => Ok(Response::DateSet),
+            RaiseTokens { .. } => Ok(Response::TokensRaised),
         }
     }
 

@@ -1,14 +1,14 @@
-//! Step 3 of an entry, for `IfUnchanged`: refuses a command that is too old, or that a later change has outdated.
+//! Step 3 of an entry, for the condition `unchanged_since`: refuses a command that is too old, or that a later change has outdated.
 
 use super::Transition;
 use crate::recent_changes::Subject;
 use crate::state::{Hold, LockTable};
 use crate::{
-    Command, ComparedLock, LeaseId, LockChange, Mode, Moment, Refusal, Response, Rules, Token,
+    ComparedLock, LeaseId, LockChange, Mode, Moment, Operation, Refusal, Response, Rules, Token,
 };
 
 impl LockTable {
-    /// The moment of this state, for [`Command::IfUnchanged`]. `None` if the model version does not have that command.
+    /// The moment of this state, for the condition `unchanged_since`. `None` if the model version does not have it.
     pub fn moment(&self) -> Option<Moment> {
         let (position, clock) = (self.last_position, self.clock);
         let moment = Moment { position, clock };
@@ -39,22 +39,24 @@ fn grant_of_free_key(compared: &ComparedLock, rules: Rules) -> Option<Subject> {
 }
 
 /// What a command would replace.
-fn subjects(command: &Command, rules: Rules) -> Vec<Subject> {
-    match command {
-        Command::CompareAndChange { locks, .. } => {
+fn subjects(operation: &Operation, rules: Rules) -> Vec<Subject> {
+    match operation {
+        Operation::CompareAndChange { locks, .. } => {
             let subject =
                 |it| grant_of_free_key(it, rules).unwrap_or_else(|| Subject::Key(it.lock.clone()));
             locks.iter().map(subject).collect()
         }
-        Command::Update { lease, token, .. } => vec![Subject::Value(*lease, *token)],
-        Command::EndDelay { lock } => vec![Subject::Delay(lock.clone())],
-        Command::Forget { lock, .. } | Command::Note { lock, .. } | Command::Retire { lock } => {
+        Operation::Update { lease, token, .. } => vec![Subject::Value(*lease, *token)],
+        Operation::EndDelay { lock } => vec![Subject::Delay(lock.clone())],
+        Operation::Forget { lock, .. }
+        | Operation::Note { lock, .. }
+        | Operation::Retire { lock } => {
             vec![Subject::History(lock.clone())]
         }
-        Command::ForgetAll { locks } => locks.iter().cloned().map(Subject::History).collect(),
-        Command::ChangeSettings { .. } => vec![Subject::Settings],
-        Command::ChangeQuota { .. } | Command::ChangeCompleteQuota { .. } => vec![Subject::Quota],
-        Command::ChangeTokens(change) | Command::ChangeTokensWithTerms { change, .. } => {
+        Operation::ForgetAll { locks } => locks.iter().cloned().map(Subject::History).collect(),
+        Operation::ChangeSettings { .. } => vec![Subject::Settings],
+        Operation::ChangeQuota(_) => vec![Subject::Quota],
+        Operation::ChangeTokens { change, .. } => {
             vec![Subject::AccessToken(change.name().clone())]
         }
         _ => Vec::new(),
@@ -64,7 +66,7 @@ fn subjects(command: &Command, rules: Rules) -> Vec<Subject> {
 impl Transition<'_> {
     pub(super) fn check_not_outdated(
         &self,
-        command: &Command,
+        operation: &Operation,
         since: Moment,
     ) -> Result<(), Refusal> {
         let table = &*self.table;
@@ -72,18 +74,17 @@ impl Transition<'_> {
             let mut holds = table.holds_with(*lease, tokens);
             holds.any(|hold| hold.mode == Mode::Shared && hold.queued_position > since.position)
         };
-        let names_later_hold = match command {
-            Command::Release { lease, tokens } => is_joined_again(lease, tokens),
-            Command::Update { lease, token, .. } | Command::ForceRelease { lease, token, .. } => {
-                is_joined_again(lease, &[*token])
-            }
+        let names_later_hold = match operation {
+            Operation::Release { lease, tokens } => is_joined_again(lease, tokens),
+            Operation::Update { lease, token, .. }
+            | Operation::ForceRelease { lease, token, .. } => is_joined_again(lease, &[*token]),
             _ => false,
         };
         let has_changed = |subject: &Subject| table.recent_changes.has_changed(subject, since);
         if since.is_too_old(table.clock)
-            || self.must_wait_for_expiry(command)
+            || self.must_wait_for_expiry(operation)
             || names_later_hold
-            || subjects(command, table.rules()).iter().any(has_changed)
+            || subjects(operation, table.rules()).iter().any(has_changed)
         {
             return Err(Refusal::Outdated);
         }
@@ -91,10 +92,10 @@ impl Transition<'_> {
     }
 
     /// Records what a command has changed. A write that changes nothing still counts as the latest write.
-    pub(super) fn record_changes(&mut self, command: &Command, response: &Response) {
+    pub(super) fn record_changes(&mut self, operation: &Operation, response: &Response) {
         let rules = self.table.rules();
-        match (command, response) {
-            (Command::CompareAndChange { locks, .. }, _) => {
+        match (operation, response) {
+            (Operation::CompareAndChange { locks, .. }, _) => {
                 for changed in locks.iter().filter(|it| it.change.is_some()) {
                     self.record_change(Subject::Key(changed.lock.clone()));
                     if let Some(grant) = grant_of_free_key(changed, rules) {
@@ -106,7 +107,7 @@ impl Transition<'_> {
             (_, Response::Updated { lock }) => self.record_change(Subject::Key(lock.clone())),
             _ => {}
         }
-        for subject in subjects(command, rules) {
+        for subject in subjects(operation, rules) {
             self.record_change(subject);
         }
     }

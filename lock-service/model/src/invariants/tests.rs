@@ -38,7 +38,7 @@ fn busy_table() -> LockTable {
     for line in BUSY.trim().lines() {
         let command = command(&mut Words::of(line)).unwrap();
         let (index, now) = (table.last_position.index + 1, Timestamp(1_000));
-        let response = table.apply(Entry { index, now }, &command).response;
+        let response = table.apply(Entry { index, now }, &command.into()).response;
         assert!(!matches!(response, Response::Refused(_)), "{response:?}");
     }
     table

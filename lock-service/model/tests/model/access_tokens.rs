@@ -14,9 +14,10 @@ fn hash(number: u32) -> TokenHash {
 #[test]
 fn change_tokens_enforces_its_limits() {
     let mut table = LockTable::new();
-    let mut apply = |command: &Command| table.apply(next_entry(&table, 0), command).response;
-    apply(&command(&mut Words::of("bootstrap")).unwrap());
-    let mut change = |change| apply(&Command::ChangeTokens(change));
+    let mut apply =
+        |command: StoredCommand| table.apply(next_entry(&table, 0), &command.into()).response;
+    apply(command(&mut Words::of("bootstrap")).unwrap());
+    let mut change = |change| apply(StoredCommand::ChangeTokens(change));
     let changed = Response::TokensChanged { repeated: false };
     let refused = |refusal| Response::Refused(Refusal::Tokens(refusal));
     let name = |number: u32| Principal::new(number.to_string()).unwrap();

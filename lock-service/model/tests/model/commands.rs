@@ -137,10 +137,10 @@ fn lock_request(word: &str) -> LockRequest {
     LockRequest { lock, mode }
 }
 
-fn acquire(words: &mut Words<'_>) -> Command {
-    let (principal, minimum_hold_ms) = (words.principal(), words.number("hold"));
+fn acquire(words: &mut Words<'_>) -> StoredCommand {
+    let (principal, minimum_hold_ms) = (words.principal(), words.number("hold").unwrap_or(0));
     let request = words.pairs.remove("as").expect("acquire needs as=REQUEST");
-    let acquire = Acquire {
+    let acquire = StoredAcquire {
         lease: lease(words.plain[1]),
         request: RequestId::new(request).unwrap(),
         body: BodyHash([words.number("body").unwrap_or(0) as u8; 16]),
@@ -166,13 +166,12 @@ fn acquire(words: &mut Words<'_>) -> Command {
             }),
         });
         let node = NodeNumber(words.number("at").unwrap_or(0));
-        let minimum_hold_ms = minimum_hold_ms.unwrap_or(0);
         let (job, unix_ms) = (
             Job { once, schedule }.into(),
             words.number("date").unwrap_or(0),
         );
         return match schedule {
-            Some(_) => Command::StartScheduled {
+            Some(_) => StoredCommand::StartScheduled {
                 node,
                 acquire,
                 principal,
@@ -180,7 +179,7 @@ fn acquire(words: &mut Words<'_>) -> Command {
                 job,
                 unix_ms,
             },
-            None => Command::Start {
+            None => StoredCommand::Start {
                 node,
                 acquire,
                 principal,
@@ -191,28 +190,28 @@ fn acquire(words: &mut Words<'_>) -> Command {
         };
     }
     if words.pairs.remove("needs") == Some("one") {
-        return Command::AcquireOneOf {
+        return StoredCommand::AcquireOneOf {
             node: NodeNumber(words.number("at").unwrap_or(0)),
             acquire,
             principal,
-            minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
+            minimum_hold_ms,
         };
     }
     if let Some(node) = words.number("at") {
-        return Command::AcquireAt {
+        return StoredCommand::AcquireAt {
             node: NodeNumber(node),
             acquire,
             principal,
-            minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
+            minimum_hold_ms,
         };
     }
-    if principal.is_none() && minimum_hold_ms.is_none() {
-        return Command::Acquire(acquire);
+    if principal.is_none() && minimum_hold_ms == 0 {
+        return StoredCommand::Acquire(acquire);
     }
-    Command::AcquireFor {
+    StoredCommand::AcquireFor {
         acquire,
         principal,
-        minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
+        minimum_hold_ms,
     }
 }
 
@@ -249,22 +248,22 @@ fn compared(words: &[&str]) -> ComparedLock {
 }
 
 /// Parses the command of a line; `None` if the line is not a command.
-pub fn command(words: &mut Words<'_>) -> Option<Command> {
+pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
     if words.pairs.remove("repeated").is_some() {
         let command = command(words)?.into();
-        return Some(Command::IfRepeated { command });
+        return Some(StoredCommand::IfRepeated { command });
     }
     if let Some(since) = words.pairs.remove("since") {
         let (position, clock) = since.split_once('@').expect("since=POSITION@CLOCK");
         let (position, clock) = (position.parse().unwrap(), Timestamp(number(clock)));
-        return Some(Command::IfUnchanged {
+        return Some(StoredCommand::IfUnchanged {
             since: Moment { position, clock },
             command: command(words)?.into(),
         });
     }
     let plain = words.plain.clone();
     Some(match plain[..] {
-        ["bootstrap"] => Command::Bootstrap {
+        ["bootstrap"] => StoredCommand::Bootstrap {
             cluster_id: words.cluster_id(1),
             token_floor: Token(words.number("floor").unwrap_or(0)),
             model_version: words
@@ -272,7 +271,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
                 .map_or(ModelVersion::LATEST, model_version),
             settings: words.settings(),
         },
-        ["tick"] => Command::Tick,
+        ["tick"] => StoredCommand::Tick,
         ["open", id, ref metadata @ ..] => {
             let entries = metadata
                 .iter()
@@ -282,13 +281,13 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             let ttl_ms = words.number("ttl").expect("open needs ttl=MS");
             let (lease, owner) = (lease(id), words.owner());
             match words.principal() {
-                None => Command::OpenLease {
+                None => StoredCommand::OpenLease {
                     lease,
                     ttl_ms,
                     owner,
                     metadata,
                 },
-                Some(principal) => Command::OpenLeaseFor {
+                Some(principal) => StoredCommand::OpenLeaseFor {
                     principal,
                     lease,
                     ttl_ms,
@@ -298,7 +297,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             }
         }
         ["acquire" | "start", ..] => acquire(words),
-        ["finish", id, name, token, result, ref message @ ..] => Command::Finish {
+        ["finish", id, name, token, result, ref message @ ..] => StoredCommand::Finish {
             lock: lock(name),
             lease: lease(id),
             token: Token(number(token)),
@@ -308,59 +307,59 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             },
             unix_ms: words.number("date").unwrap_or(0),
         },
-        ["forget", name, ref run @ ..] => Command::Forget {
+        ["forget", name, ref run @ ..] => StoredCommand::Forget {
             lock: lock(name),
             run: run.first().map(|run| RunName::new(run).unwrap()),
         },
-        ["forget-all", ref names @ ..] => Command::ForgetAll {
+        ["forget-all", ref names @ ..] => StoredCommand::ForgetAll {
             locks: names.iter().map(|name| lock(name)).collect(),
         },
-        ["note", id, name, token, note] => Command::Note {
+        ["note", id, name, token, note] => StoredCommand::Note {
             lock: lock(name),
             lease: lease(id),
             token: Token(number(token)),
             note: ResultMessage::shortened(note),
         },
-        ["retire", name] => Command::Retire { lock: lock(name) },
-        ["date", unix_ms] => Command::SetDate {
+        ["retire", name] => StoredCommand::Retire { lock: lock(name) },
+        ["date", unix_ms] => StoredCommand::SetDate {
             unix_ms: number(unix_ms),
         },
-        ["renew", ref leases @ ..] => Command::Renew {
+        ["renew", ref leases @ ..] => StoredCommand::Renew {
             leases: leases.iter().map(|name| lease(name)).collect(),
         },
-        ["release", id, ref tokens @ ..] => Command::Release {
+        ["release", id, ref tokens @ ..] => StoredCommand::Release {
             lease: lease(id),
             tokens: tokens.iter().map(|token| Token(number(token))).collect(),
         },
         ["cancel", id, request] => {
             let (lease, request) = (lease(id), RequestId::new(request).unwrap());
             match words.principal() {
-                None => Command::Cancel { lease, request },
-                Some(principal) => Command::CancelFor {
+                None => StoredCommand::Cancel { lease, request },
+                Some(principal) => StoredCommand::CancelFor {
                     principal,
                     lease,
                     request,
                 },
             }
         }
-        ["revoke", id] => Command::Revoke { lease: lease(id) },
-        ["update", id, token] => Command::Update {
+        ["revoke", id] => StoredCommand::Revoke { lease: lease(id) },
+        ["update", id, token] => StoredCommand::Update {
             lease: lease(id),
             token: Token(number(token)),
             value: words.value(),
         },
-        ["force-release", name, token, id, ref now @ ..] => Command::ForceRelease {
+        ["force-release", name, token, id, ref now @ ..] => StoredCommand::ForceRelease {
             lock: lock(name),
             token: Token(number(token)),
             lease: lease(id),
             now: now == ["now"],
         },
-        ["revoke-by-id", id, ref now @ ..] => Command::RevokeById {
+        ["revoke-by-id", id, ref now @ ..] => StoredCommand::RevokeById {
             lease: lease(id),
             now: now == ["now"],
         },
-        ["end-delay", name] => Command::EndDelay { lock: lock(name) },
-        ["change", ref locks @ ..] => Command::CompareAndChange {
+        ["end-delay", name] => StoredCommand::EndDelay { lock: lock(name) },
+        ["change", ref locks @ ..] => StoredCommand::CompareAndChange {
             principal: words.principal(),
             owner: words.owner(),
             locks: {
@@ -375,29 +374,29 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             let fields = words.replace_in(json!(Quota::default()));
             let quota = serde_json::from_value(fields).unwrap();
             match words.number("locks_max") {
-                None => Command::ChangeQuota { quota },
-                Some(locks_max) => Command::ChangeCompleteQuota {
+                None => StoredCommand::ChangeQuota { quota },
+                Some(locks_max) => StoredCommand::ChangeCompleteQuota {
                     quota: Quota { locks_max, ..quota },
                 },
             }
         }
-        ["settings"] => Command::ChangeSettings {
+        ["settings"] => StoredCommand::ChangeSettings {
             settings: words.settings(),
         },
-        ["model-version", version] => Command::RaiseModelVersion {
+        ["model-version", version] => StoredCommand::RaiseModelVersion {
             model_version: model_version(number(version)),
         },
-        ["restore-cluster"] => Command::Restore {
+        ["restore-cluster"] => StoredCommand::Restore {
             cluster_id: words.cluster_id(2),
             token_floor: Token(words.number("floor").unwrap_or(0)),
             hold_ms: words.number("hold").unwrap_or(0),
         },
-        ["token-lead", lead] => Command::SetTokenLead { lead: number(lead) },
-        ["raise-tokens", floor] => Command::RaiseTokens {
+        ["token-lead", lead] => StoredCommand::SetTokenLead { lead: number(lead) },
+        ["raise-tokens", floor] => StoredCommand::RaiseTokens {
             floor: Token(number(floor)),
         },
-        ["end-restore-hold"] => Command::EndRestoreHold,
-        ["attempts", state, ref attempts @ ..] => Command::ReportAttempts {
+        ["end-restore-hold"] => StoredCommand::EndRestoreHold,
+        ["attempts", state, ref attempts @ ..] => StoredCommand::ReportAttempts {
             attempts: {
                 attempts
                     .split(|word| *word == "+")
@@ -433,7 +432,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             };
             with_terms(words, change)
         }
-        ["token-remove", name] => Command::ChangeTokens(TokenChange::Remove {
+        ["token-remove", name] => StoredCommand::ChangeTokens(TokenChange::Remove {
             name: principal(name),
         }),
         _ => return None,
@@ -441,7 +440,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
 }
 
 /// Adds `expires=UNIX_MS`, or `subject=TEXT` and `keys=TEXT`.
-fn with_terms(words: &mut Words, change: TokenChange) -> Command {
+fn with_terms(words: &mut Words, change: TokenChange) -> StoredCommand {
     let terms = match (words.number("expires"), words.pairs.remove("subject")) {
         (Some(unix_ms), _) => TokenTerms::Expires {
             unix_ms,
@@ -455,8 +454,8 @@ fn with_terms(words: &mut Words, change: TokenChange) -> Command {
             },
             keys: words.pairs.remove("keys").map(str::to_owned),
         },
-        (None, None) => return Command::ChangeTokens(change),
+        (None, None) => return StoredCommand::ChangeTokens(change),
     };
     let terms = Box::new(terms);
-    Command::ChangeTokensWithTerms { change, terms }
+    StoredCommand::ChangeTokensWithTerms { change, terms }
 }

@@ -2,7 +2,7 @@
 //! here never change. For a new format, add new bytes and keep the old bytes.
 
 use data_encoding::HEXLOWER;
-use lock_model::{Command, ModelVersion};
+use lock_model::{Command, ModelVersion, StoredCommand};
 
 use crate::commands::{Words, command};
 use crate::judged::encode;
@@ -86,11 +86,16 @@ fn encoding_of_commands_does_not_change() {
         let command = command(&mut Words::of(line)).unwrap();
         let bytes = postcard::to_stdvec(&command).unwrap();
         assert_eq!(HEXLOWER.encode(&bytes), written(expected), "{line}");
-        assert_eq!(postcard::from_bytes::<Command>(&bytes).unwrap(), command);
+        assert_eq!(
+            postcard::from_bytes::<StoredCommand>(&bytes).unwrap(),
+            command
+        );
+        let working: Command = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(postcard::to_stdvec(&working).unwrap(), bytes, "{line}");
         variants = variants.max(bytes[0] + 1);
     }
     // Decoding the next variant number must fail as "unknown variant". Missing bytes would be a different error.
-    let next = postcard::from_bytes::<Command>(&[variants]);
+    let next = postcard::from_bytes::<StoredCommand>(&[variants]);
     let unknown = Err(postcard::Error::SerdeDeCustom);
     assert_eq!(next, unknown, "a command has no line in COMMANDS");
 }

@@ -1,6 +1,6 @@
 //! Applies each command to a lock table and to the specification, and compares the outcomes.
 
-use lock_model::{Command, Entry, EntryOutcome, LockTable, Timestamp};
+use lock_model::{Command, Entry, EntryOutcome, LockTable, StoredCommand, Timestamp};
 use lock_specification::{Specification, difference};
 
 /// A lock table and a specification that have applied the same commands.
@@ -11,9 +11,12 @@ pub struct Judged {
 }
 
 impl Judged {
-    /// Applies a command. The outcome must be as specified, and the table must keep its invariants.
-    pub fn apply(&mut self, entry: Entry, command: &Command) -> EntryOutcome {
-        let outcome = self.table.apply(entry, command);
+    /// Applies a command. The outcome must be as specified, and the table must keep its invariants. A node must store
+    /// the command in the same form.
+    pub fn apply(&mut self, entry: Entry, command: &StoredCommand) -> EntryOutcome {
+        let working = Command::from(command.clone());
+        let outcome = self.table.apply(entry, &working);
+        assert_eq!(StoredCommand::from(working), *command);
         let expected = self.specification.apply(entry, command);
         let difference = difference(&outcome, &expected);
         let wrong = difference.or_else(|| self.table.check().err().map(|found| found.to_string()));

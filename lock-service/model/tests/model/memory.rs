@@ -2,14 +2,14 @@
 //! That the estimate follows every change is an invariant, which all other tests check.
 
 use allocation_counter::measure;
-use lock_model::{Command, Entry, LeaseId, LockChange, LockTable, Response, Timestamp};
+use lock_model::{Command, Entry, LeaseId, LockChange, LockTable, Operation, Response, Timestamp};
 
 use crate::commands::{Words, command};
 
 const ITEMS: u32 = 1_000;
 
 fn parse(line: &str) -> Command {
-    command(&mut Words::of(line)).unwrap()
+    command(&mut Words::of(line)).unwrap().into()
 }
 
 fn apply(table: &mut LockTable, command: &Command) -> Response {
@@ -28,21 +28,16 @@ fn table_after(lines: &[&str]) -> LockTable {
 /// Parses a line, with `number` in place of `#`. Each number has a lease `N` of its own.
 fn numbered(line: &str, number: u32) -> Command {
     let mut command = parse(&line.replace('#', &number.to_string()));
-    let lease = match &mut command {
-        Command::Acquire(acquire)
-        | Command::AcquireFor { acquire, .. }
-        | Command::AcquireAt { acquire, .. }
-        | Command::AcquireOneOf { acquire, .. }
-        | Command::Start { acquire, .. }
-        | Command::StartScheduled { acquire, .. } => &mut acquire.lease,
-        Command::OpenLease { lease, .. }
-        | Command::Cancel { lease, .. }
-        | Command::Update { lease, .. }
-        | Command::Release { lease, .. }
-        | Command::Note { lease, .. }
-        | Command::Finish { lease, .. }
-        | Command::Revoke { lease } => lease,
-        Command::CompareAndChange { locks, .. } => match &mut locks[0].change {
+    let lease = match &mut command.operation {
+        Operation::Acquire(acquire) => &mut acquire.lease,
+        Operation::OpenLease { lease, .. }
+        | Operation::Cancel { lease, .. }
+        | Operation::Update { lease, .. }
+        | Operation::Release { lease, .. }
+        | Operation::Note { lease, .. }
+        | Operation::Finish { lease, .. }
+        | Operation::Revoke { lease } => lease,
+        Operation::CompareAndChange { locks, .. } => match &mut locks[0].change {
             Some(LockChange::Grant { lease, .. }) => lease,
             other => panic!("{other:?} has no lease"),
         },
@@ -175,7 +170,7 @@ fn memory_is_free_again_when_all_has_ended() {
     assert_eq!(table.largest_memory_user().unwrap().0.as_str(), "ci");
     while let Some(now) = table.next_deadline() {
         let index = table.last_position().index + 1;
-        table.apply(Entry { index, now }, &Command::Tick);
+        table.apply(Entry { index, now }, &Operation::Tick.into());
     }
     assert_eq!(table.memory_bytes(), 0);
     assert_eq!(table.largest_memory_user(), None);

@@ -3,18 +3,18 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use lock_model::{Acquire, Command, EventKind, LeaseId, Limit, LockTable, Refusal, Response};
+use lock_model::{
+    Acquire, Command, EventKind, LeaseId, Limit, LockTable, Operation, Refusal, Response,
+};
 
 use crate::commands::{Words, command, lock};
 use crate::judged::next_entry;
 
 static ACQUIRE: LazyLock<Acquire> =
-    LazyLock::new(
-        || match command(&mut Words::of("acquire A job as=r wait=60000")) {
-            Some(Command::Acquire(acquire)) => acquire,
-            other => panic!("{other:?}"),
-        },
-    );
+    LazyLock::new(|| match run("acquire A job as=r wait=60000").operation {
+        Operation::Acquire(acquire) => acquire,
+        other => panic!("{other:?}"),
+    });
 
 /// Applies a command without the specification, which would be slow with so many waiters.
 fn apply(table: &mut LockTable, command: &Command) -> Response {
@@ -26,7 +26,7 @@ fn acquire(table: &mut LockTable, lease: u64) {
         lease: LeaseId(u128::from(lease).to_be_bytes()),
         ..ACQUIRE.clone()
     };
-    match apply(table, &Command::Acquire(acquire)) {
+    match apply(table, &Operation::Acquire(acquire).into()) {
         Response::Granted(_) => assert_eq!(lease, 0),
         Response::Queued(queued) => assert_eq!(queued.ahead, lease - 1),
         other => panic!("{other:?}"),
@@ -35,7 +35,7 @@ fn acquire(table: &mut LockTable, lease: u64) {
 
 fn with_waiters(waiters: u64) -> LockTable {
     let mut table = LockTable::new();
-    apply(&mut table, &command(&mut Words::of("bootstrap")).unwrap());
+    apply(&mut table, &run("bootstrap"));
     // Lease 0 gets the lock, and the other leases wait.
     (0..=waiters).for_each(|lease| acquire(&mut table, lease));
     table
@@ -71,7 +71,7 @@ fn lock_shows_the_first_waiters_and_their_number() {
 }
 
 fn run(line: &str) -> Command {
-    command(&mut Words::of(line)).unwrap()
+    command(&mut Words::of(line)).unwrap().into()
 }
 
 /// Leases A and B hold half of 1,024 locks each. Returns the state and the names.
@@ -94,7 +94,7 @@ fn wait_for_one_of(table: &mut LockTable, names: &[String], most: u64) -> (u64, 
     ));
     let before = table.counts().waits;
     for number in 0..most {
-        if let Command::AcquireOneOf { acquire, .. } = &mut one_of {
+        if let Operation::Acquire(acquire) = &mut one_of.operation {
             acquire.lease = LeaseId(u128::from(before + number).to_be_bytes());
         }
         match apply(table, &one_of) {
@@ -158,7 +158,7 @@ fn full_pool_refuses_and_soon_ends_when_it_is_overdue() {
     assert_eq!(waiting, (1_953, short_queue(1_953)));
     let mut entries = 0;
     while table.counts().waits > 0 {
-        table.apply(next_entry(&table, 60_000), &Command::Tick);
+        table.apply(next_entry(&table, 60_000), &Operation::Tick.into());
         entries += 1;
     }
     assert!((30..40).contains(&entries), "{entries}");

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_model::{Command, Entry, EntryOutcome, Event, EventKind, LockTable, Principal, Timestamp};
+use lock_model::{
+    Entry, EntryOutcome, Event, EventKind, LockTable, Principal, StoredCommand, Timestamp,
+};
 use test_support::properties::{cases, seed};
 
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
@@ -70,10 +72,10 @@ const REFUSALS: &str = "
 fn run(
     mut workload: Workload,
     steps: u64,
-    mut see: impl FnMut(&Judged, Entry, &Command, &EntryOutcome),
+    mut see: impl FnMut(&Judged, Entry, &StoredCommand, &EntryOutcome),
 ) {
     let mut judged = Judged::default();
-    let mut apply = |judged: &mut Judged, entry: Entry, command: &Command| {
+    let mut apply = |judged: &mut Judged, entry: Entry, command: &StoredCommand| {
         let outcome = judged.apply(entry, command);
         see(judged, entry, command, &outcome);
     };
@@ -86,8 +88,11 @@ fn run(
         let table = &judged.table;
         let endless = table.leases(None).next().map(|lease| lease.lease);
         let (now, command) = match (table.next_deadline(), endless) {
-            (Some(now), _) => (now.max(table.clock()), Command::Tick),
-            (None, Some(lease)) => (table.clock(), Command::RevokeById { lease, now: false }),
+            (Some(now), _) => (now.max(table.clock()), StoredCommand::Tick),
+            (None, Some(lease)) => (
+                table.clock(),
+                StoredCommand::RevokeById { lease, now: false },
+            ),
             (None, None) => break,
         };
         let entry = next_entry(table, now.0);
@@ -145,7 +150,7 @@ fn apply_answers_random_logs_as_specified() {
                 if is_restored {
                     restored = through_a_snapshot(&restored);
                 }
-                let again = restored.apply(entry, command);
+                let again = restored.apply(entry, &command.clone().into());
                 assert_eq!(again, *outcome, "a restored state answers differently");
                 if is_restored {
                     assert_eq!(encode(&restored), encode(&judged.table));
@@ -190,7 +195,7 @@ fn read_accepts_only_valid_states() {
         let mut table = LockTable::new();
         for _ in 0..60 {
             let (entry, command) = workload.next(&table);
-            table.apply(entry, &command);
+            table.apply(entry, &command.into());
         }
         let bytes = encode(&table);
         let cut = workload.below(bytes.len());
@@ -205,7 +210,7 @@ fn read_accepts_only_valid_states() {
             table.check().unwrap();
             let index = table.last_position().index.saturating_add(1);
             let now = Timestamp(u64::MAX);
-            table.apply(Entry { index, now }, &Command::Tick);
+            table.apply(Entry { index, now }, &StoredCommand::Tick.into());
         }
     }
 }

@@ -41,13 +41,13 @@ impl Runner {
         lines
     }
 
-    fn apply(&mut self, index: Option<u64>, command: &Command) -> Vec<String> {
+    fn apply(&mut self, index: Option<u64>, command: &StoredCommand) -> Vec<String> {
         let table = &mut self.judged.table;
         let mut entry = next_entry(table, self.now);
         entry.index = index.unwrap_or(entry.index);
         let outcome = if entry.index < table.last_position().index {
             let before = encode(table);
-            let refused = table.apply(entry, command);
+            let refused = table.apply(entry, &command.clone().into());
             assert_eq!(encode(table), before);
             refused
         } else {

@@ -17,7 +17,7 @@ fn any_snapshot() -> impl Strategy<Value = Vec<u8>> {
         let (mut workload, mut table) = (Workload::new(seed), LockTable::new());
         for _ in 0..entries {
             let (entry, command) = workload.next(&table);
-            table.apply(entry, &command);
+            table.apply(entry, &command.into());
         }
         encode(&table)
     })

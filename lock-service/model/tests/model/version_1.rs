@@ -1,7 +1,7 @@
 //! Replays `version_1.txt`, which the build 846ffa0 wrote. The file has the commands of a log, one `index time command`
 //! on each line. Its last line is the snapshot of the state after these commands.
 
-use lock_model::{Command, Entry, LockTable, ModelVersion, Timestamp};
+use lock_model::{Entry, LockTable, ModelVersion, StoredCommand, Timestamp};
 
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 
@@ -20,7 +20,7 @@ fn log_of_version_1_gives_the_state_of_its_own_build() {
             unreachable!("three fields");
         };
         let (index, now) = (index.parse().unwrap(), Timestamp(now.parse().unwrap()));
-        let command: Command = postcard::from_bytes(&bytes(command)).unwrap();
+        let command: StoredCommand = postcard::from_bytes(&bytes(command)).unwrap();
         judged.apply(Entry { index, now }, &command);
     }
     let snapshot = LockTable::read(&mut bytes(snapshot).as_slice()).unwrap();
@@ -30,9 +30,12 @@ fn log_of_version_1_gives_the_state_of_its_own_build() {
 
     // A cluster leaves version 1 with the first command that version 1 did not have.
     let now = judged.table.clock().0;
-    judged.apply(next_entry(&judged.table, now), &Command::Tick);
+    judged.apply(next_entry(&judged.table, now), &StoredCommand::Tick);
     assert_eq!(judged.table.model_version(), Some(ModelVersion::V1));
     let lock = "free".parse().unwrap();
-    judged.apply(next_entry(&judged.table, now), &Command::EndDelay { lock });
+    judged.apply(
+        next_entry(&judged.table, now),
+        &StoredCommand::EndDelay { lock },
+    );
     assert_eq!(judged.table.model_version(), Some(ModelVersion::V3));
 }

@@ -2,7 +2,9 @@
 //! leases that exist and fencing tokens that are held, and some repeat requests. So all rules are tested together. The
 //! same seed gives the same commands.
 
-use lock_model::{Command, Entry, LeaseId, LockName, LockTable, ModelVersion, Timestamp, Token};
+use lock_model::{
+    Entry, LeaseId, LockName, LockTable, ModelVersion, StoredCommand, Timestamp, Token,
+};
 
 use crate::commands::{Words, command};
 
@@ -173,7 +175,7 @@ impl Workload {
     }
 
     /// Returns the next entry and its command. The command is chosen to fit the state of `table`.
-    pub fn next(&mut self, table: &LockTable) -> (Entry, Command) {
+    pub fn next(&mut self, table: &LockTable) -> (Entry, StoredCommand) {
         // The first command is a random one, so that the log also tests the refusal `NotBootstrapped`.
         let is_first = self.entry.index == 0;
         // The commands of one entry share its index and its time.

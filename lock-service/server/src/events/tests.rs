@@ -1,6 +1,6 @@
 use lock_model::{
-    Acquire, BodyHash, ClusterId, Command, Entry, LeaseId, LockRequest, Mode, ModelVersion, Owner,
-    RequestId, Settings, Timestamp, Token,
+    Acquire, AcquireKind, BodyHash, ClusterId, Entry, LeaseId, LockRequest, Mode, ModelVersion,
+    Operation, Owner, RequestId, Settings, Timestamp, Token,
 };
 
 use super::*;
@@ -23,7 +23,7 @@ impl Node {
             events_max,
             ..Settings::default()
         };
-        node.apply(&Command::Bootstrap {
+        node.apply(Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             token_floor: Token(0),
             settings,
@@ -32,15 +32,15 @@ impl Node {
         node
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply(&mut self, operation: Operation) {
         let mut table = self.table.lock();
         let (index, now) = (table.last_position().index + 1, Timestamp(1));
-        table.apply(Entry { index, now }, command);
+        table.apply(Entry { index, now }, &operation.into());
     }
 
     fn grant(&mut self, lock: &str) {
         let lease = u128::from(self.table.lock().last_position().index).to_be_bytes();
-        self.apply(&Command::Acquire(Acquire {
+        self.apply(Operation::Acquire(Acquire {
             lease: LeaseId(lease),
             request: RequestId::new("r").unwrap(),
             body: BodyHash([0; 16]),
@@ -53,6 +53,8 @@ impl Node {
             wait_ms: 0,
             value: None,
             lock_delay_ms: 0,
+            minimum_hold_ms: 0,
+            kind: AcquireKind::All { node: None },
         }));
     }
 

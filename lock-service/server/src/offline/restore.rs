@@ -1,6 +1,6 @@
 //! `palisaded restore`: creates the data directory of a new cluster's first node from a backup.
 //!
-//! The command works offline. It applies `Command::Restore` to the state in the backup: every lease ends, fencing
+//! The command works offline. It applies `Operation::Restore` to the state in the backup: every lease ends, fencing
 //! tokens are raised, and no lock is granted for a while. Access tokens end too, unless --keep-tokens names them,
 //! because the backup may contain access tokens that were removed later.
 
@@ -11,7 +11,7 @@ use anyhow::bail;
 use clap::Args;
 use humantime::format_rfc3339_millis;
 use lock_api::END_EARLIER;
-use lock_model::{ClusterId, Command, LockTable, NEVER_MS, Response, Token};
+use lock_model::{ClusterId, LockTable, NEVER_MS, Operation, Response, Token};
 use raft_core::{BackupInfo, EntryContext, StartError, StateMachine};
 
 use crate::cluster_clock::{token_floor, token_floor_at, unix_ms};
@@ -103,12 +103,12 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         let lead = token_lead(&state.table, backup).max(floor.0 - lowest.0);
         has_new_lead = lead > state.table.token_lead();
         // End all leases, and grant no locks for a while, because their old holders may still work.
-        let command = Command::Restore {
+        let operation = Operation::Restore {
             cluster_id: ClusterId(cluster.0.to_be_bytes()),
             token_floor: Token(lowest.0.saturating_add(lead)),
             hold_ms: args.hold_ms.unwrap_or(needed_hold_ms),
         };
-        match state.apply(entry, command)?.response {
+        match state.apply(entry, operation.into())?.response {
             Response::Refused(refusal) => {
                 bail!("the backup cannot be restored: {refusal}");
             }
@@ -120,14 +120,17 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         // Replace the access tokens, because the backup may contain some that were removed later.
         tokens = RestoredTokens::choose(&state.table, &args.keep_tokens)?;
         let can_store_lead = state.table.rules().remembers_for_restore();
-        let commands = tokens
+        let operations = tokens
             .iter()
             .flat_map(|tokens| tokens.changes())
-            .map(Command::ChangeTokens)
-            .chain(can_store_lead.then_some(Command::SetTokenLead { lead }));
-        for (ordinal, command) in (1..).zip(commands) {
+            .map(|change| Operation::ChangeTokens {
+                change,
+                terms: None,
+            })
+            .chain(can_store_lead.then_some(Operation::SetTokenLead { lead }));
+        for (ordinal, operation) in (1..).zip(operations) {
             let entry = EntryContext { ordinal, ..entry };
-            if let Response::Refused(why) = state.apply(entry, command)?.response {
+            if let Response::Refused(why) = state.apply(entry, operation.into())?.response {
                 bail!("the access tokens cannot be changed: {why}");
             }
         }
@@ -244,9 +247,9 @@ mod tests {
             ttl_max_ms: 20_000,
             ..Settings::default()
         };
-        let shorter = Command::ChangeSettings { settings };
+        let shorter = Operation::ChangeSettings { settings };
         let deadline = Instant::now() + PATIENCE;
-        service.propose(&shorter, deadline).await.unwrap();
+        service.propose(shorter, deadline).await.unwrap();
         for (ahead_ms, is_accepted) in [(0, true), (3_600_000, false)] {
             let args = RestoreArgs {
                 backup: folder.path().join("backup"),

@@ -2,7 +2,7 @@
 //! replicated locks through this port. A command passes through these steps:
 //!
 //! ```text
-//! protocol -> session -> operation -> commands, script -> Service::change_locks -> Command::CompareAndChange
+//! protocol -> session -> operation -> commands, script -> Service::change_locks -> Operation::CompareAndChange
 //! ```
 //!
 //! A Redis client has no lease secret. It proves that it holds a lock by knowing the key's value. So a command or

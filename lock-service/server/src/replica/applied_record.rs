@@ -60,7 +60,7 @@ impl AppliedRecord {
 
 #[cfg(test)]
 mod tests {
-    use lock_model::{Entry, LockTable, Timestamp};
+    use lock_model::{Entry, LockTable, Operation, Timestamp};
 
     use super::*;
 
@@ -77,8 +77,9 @@ mod tests {
             stamp: 5,
         };
         let (index, now) = (2, Timestamp(5));
-        let outcome = LockTable::new().apply(Entry { index, now }, &Command::Tick);
-        record.add(&entry, &Command::Tick, &outcome).unwrap();
+        let tick = Operation::Tick.into();
+        let outcome = LockTable::new().apply(Entry { index, now }, &tick);
+        record.add(&entry, &tick, &outcome).unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
         let last: serde_json::Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
         assert_eq!(text.lines().count(), 3);

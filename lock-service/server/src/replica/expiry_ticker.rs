@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_model::{ClusterId, Command, ModelVersion, Settings, Timestamp};
+use lock_model::{ClusterId, Command, ModelVersion, Operation, Settings, Timestamp};
 use metrics::counter;
 use raft_core::{Node, StateMachine};
 
 use crate::auth::Auth;
 use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor, unix_ms, whole_ms};
-use crate::replica::machine::{LockMachine, proposal};
+use crate::replica::machine::LockMachine;
 use crate::replica::node_context::DeadlineTimer;
 use crate::telemetry::metrics::TICKS;
 
@@ -34,8 +34,14 @@ pub struct Ticker {
 }
 
 enum Action {
-    Propose(Arc<Command>),
+    Propose(Box<Command>),
     Wait(Duration),
+}
+
+impl Action {
+    fn propose(command: impl Into<Command>) -> Self {
+        Self::Propose(Box::new(command.into()))
+    }
 }
 
 impl Ticker {
@@ -63,12 +69,12 @@ impl Ticker {
                 .read(|machine| machine.table.must_learn_of_late_clock(token_floor()));
             let raise = must_raise.then(|| self.node.read(LockMachine::after_election));
             let action = match raise.flatten() {
-                Some(command) => Action::Propose(Arc::new(command)),
+                Some(command) => Action::propose(command),
                 None => self.next_action(),
             };
             let command = match action {
-                _ if more_due => Command::Tick,
-                Action::Propose(command) => Arc::unwrap_or_clone(command),
+                _ if more_due => Operation::Tick.into(),
+                Action::Propose(command) => *command,
                 Action::Wait(pause) => {
                     // After the pause, or when an earlier deadline appears, decide again.
                     let _ = tokio::time::timeout(pause, self.deadline_timer.fired()).await;
@@ -84,8 +90,10 @@ impl Ticker {
                 tokio::time::sleep(began.elapsed().min(MAX_BACKLOG_PAUSE)).await;
             }
             match proposed {
-                Ok(_) if command == Command::Tick => counter!(TICKS).increment(1),
-                Ok(_) if matches!(command, Command::RaiseTokens { .. }) => *must_raise = false,
+                Ok(_) if command.operation == Operation::Tick => counter!(TICKS).increment(1),
+                Ok(_) if matches!(command.operation, Operation::RaiseTokens { .. }) => {
+                    *must_raise = false
+                }
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "cannot advance cluster time");
@@ -117,23 +125,27 @@ impl Ticker {
             )
         });
         if version.is_none() {
-            return Action::Propose(Arc::new(Command::Bootstrap {
+            return Action::propose(Operation::Bootstrap {
                 cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
                 token_floor: token_floor(),
                 settings: Settings::default(),
                 model_version: ModelVersion::LATEST,
-            }));
+            });
         }
         if rules.has_access_tokens()
             && let Some(change) = self.auth.initial_admin_change()
         {
-            return Action::Propose(proposal(moment, Command::ChangeTokens(change).into()));
+            let command = Command::from(Operation::ChangeTokens {
+                change,
+                terms: None,
+            });
+            return Action::propose(command.if_unchanged_since(moment));
         }
         let Some(next_deadline) = next_deadline else {
             return Action::Wait(IDLE_INTERVAL);
         };
         if self.is_date_wrong() {
-            return Action::Propose(Arc::new(Command::SetDate { unix_ms: unix_ms() }));
+            return Action::propose(Operation::SetDate { unix_ms: unix_ms() });
         }
         let due_in = Duration::from_millis(self.clock.estimate().ms_until(next_deadline));
         let silent = self.clock.last_applied_at().elapsed();
@@ -141,7 +153,7 @@ impl Ticker {
             .max(QUIET_INTERVAL.saturating_sub(silent))
             .min(COMMIT_INTERVAL.saturating_sub(silent));
         if pause.is_zero() {
-            return Action::Propose(Arc::new(Command::Tick));
+            return Action::propose(Operation::Tick);
         }
         self.deadline_timer.set(next_deadline);
         Action::Wait(pause)

@@ -2,12 +2,11 @@
 //! notifies the tasks and requests that wait on this node.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_model::{
-    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Moment, Refusal, Response,
-    Timestamp,
+    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Operation, Refusal,
+    Response, Timestamp,
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
@@ -18,14 +17,6 @@ use crate::telemetry::metrics::EventCounters;
 
 /// An ordinary command takes a few microseconds to apply.
 const SLOW_COMMAND: Duration = Duration::from_micros(100);
-
-/// What a node proposes for a command that it has made from the state at `since`.
-pub fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
-    match since {
-        Some(since) => Arc::new(Command::IfUnchanged { since, command }),
-        None => command,
-    }
-}
 
 /// The lock table as the state machine of the Raft group.
 #[derive(Debug)]
@@ -55,7 +46,7 @@ impl LockMachine {
     /// Each node counts the commands of all nodes, so the throttles limit the whole cluster.
     fn throttle_after(&self, command: &Command, took: Duration) {
         if took >= SLOW_COMMAND {
-            self.context.throttles.of(command).add_work(took);
+            self.context.throttles.of(&command.operation).add_work(took);
         }
     }
 }
@@ -106,9 +97,11 @@ impl StateMachine for LockMachine {
             // A watch may have begun on the old table after `restore`.
             self.context.watched_locks.notify_state_replaced();
         }
-        self.context.watched_locks.notify(command.inner(), &outcome);
+        self.context
+            .watched_locks
+            .notify(&command.operation, &outcome);
         self.context.waiters.notify(&outcome.events);
-        if let Command::ReportAttempts { attempts, .. } = &command {
+        if let Operation::ReportAttempts { attempts, .. } = &command.operation {
             // If the lock table believes that a client is away while it still waits on this node, propose its request
             // again. The client may have an earlier attempt here, or this node was wrongly reported as lost.
             for attempt in attempts {
@@ -132,23 +125,22 @@ impl StateMachine for LockMachine {
     }
 
     fn priority(command: &Command) -> Priority {
-        match command.inner() {
+        match &command.operation {
             // Even under overload, leases must be renewed and time must pass.
-            Command::Bootstrap { .. }
-            | Command::Restore { .. }
-            | Command::Tick
-            | Command::SetDate { .. }
-            | Command::Renew { .. } => Priority::Critical,
-            Command::Release { .. }
-            | Command::Finish { .. }
-            | Command::Note { .. }
-            | Command::Forget { .. }
-            | Command::ForgetAll { .. }
-            | Command::Cancel { .. }
-            | Command::CancelFor { .. }
-            | Command::ReportAttempts { .. }
-            | Command::Revoke { .. } => Priority::High,
-            Command::CompareAndChange { locks, .. } => {
+            Operation::Bootstrap { .. }
+            | Operation::Restore { .. }
+            | Operation::Tick
+            | Operation::SetDate { .. }
+            | Operation::Renew { .. } => Priority::Critical,
+            Operation::Release { .. }
+            | Operation::Finish { .. }
+            | Operation::Note { .. }
+            | Operation::Forget { .. }
+            | Operation::ForgetAll { .. }
+            | Operation::Cancel { .. }
+            | Operation::ReportAttempts { .. }
+            | Operation::Revoke { .. } => Priority::High,
+            Operation::CompareAndChange { locks, .. } => {
                 let grants =
                     |lock: &ComparedLock| matches!(lock.change, Some(LockChange::Grant { .. }));
                 if locks.iter().any(grants) {
@@ -163,16 +155,17 @@ impl StateMachine for LockMachine {
 
     /// Advances cluster time before a handover. Otherwise, leases would be extended by more than the handover takes.
     fn before_handover(&self) -> Option<Command> {
-        self.table.next_deadline().map(|_| Command::Tick)
+        self.table.next_deadline().map(|_| Operation::Tick.into())
     }
 
     /// If disks were rolled back, the lock table lacks grants that clients have got. The clock keeps the next fencing
     /// tokens above theirs.
     fn after_election(&self) -> Option<Command> {
-        let command = Command::RaiseTokens {
-            floor: token_floor(),
-        };
-        (self.table.model_version() >= Some(command.since())).then_some(command)
+        let floor = token_floor();
+        let command = Command::from(Operation::RaiseTokens { floor });
+        self.table
+            .has_version(command.needed_version())
+            .then_some(command)
     }
 
     /// Before model version 8, members may run builds that cannot compare.
@@ -228,7 +221,7 @@ mod tests {
             term: 1,
             stamp: 0,
         };
-        restored.apply(entry, Command::Tick).unwrap();
+        restored.apply(entry, Operation::Tick.into()).unwrap();
         assert!(!context.waiters.contains(lease, request));
     }
 }

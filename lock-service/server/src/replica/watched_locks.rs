@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lock_model::{Command, EntryOutcome, EventKind, LockName, Response};
+use lock_model::{EntryOutcome, EventKind, LockName, Operation, Response};
 use parking_lot::Mutex;
 
 #[derive(Clone, Debug, Default)]
@@ -36,14 +36,14 @@ impl WatchedLocks {
     }
 
     /// Counts the changes that an applied command has made.
-    pub fn notify(&self, command: &Command, outcome: &EntryOutcome) {
+    pub fn notify(&self, operation: &Operation, outcome: &EntryOutcome) {
         let mut locks = self.0.lock();
         if locks.is_empty() {
             return;
         }
         // A new TTL has no event.
-        let compared = match (command, &outcome.response) {
-            (Command::CompareAndChange { locks, .. }, Response::LocksChanged) => locks.as_slice(),
+        let compared = match (operation, &outcome.response) {
+            (Operation::CompareAndChange { locks, .. }, Response::LocksChanged) => locks.as_slice(),
             _ => &[],
         };
         let changed = compared

@@ -7,7 +7,7 @@ use lock_api::{
     GrantedResponse, LockName, MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse,
     ReleasedToken, UpdateRequest, UpdateResponse,
 };
-use lock_model::{Cancelled, Command, Job, ModelVersion, Response};
+use lock_model::{Cancelled, Job, ModelVersion, Operation, Response};
 use tracing::Span;
 
 use super::Reply;
@@ -16,7 +16,7 @@ use super::locks::obstacle_to;
 use crate::auth::{Caller, Role};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, blocked, invalid_field};
-use crate::service::{Asker, Denial, Service, cancel_command, unexpected};
+use crate::service::{Asker, Denial, Service, unexpected};
 
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     let granted = acquire_for(call, None).await?;
@@ -146,12 +146,12 @@ pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
             format!("send either `token`, or `tokens` with 1 to {MAX_BATCH} fencing tokens");
         invalid_field("token", expected)
     })?;
-    let command = Command::Release {
+    let operation = Operation::Release {
         lease: call.request.lease.id(),
         tokens: tokens.to_vec(),
     };
-    let (Response::Released(released), position) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
+    let (Response::Released(released), position) = call.propose(&operation).await? else {
+        return Err(unexpected(&operation));
     };
     let tokens: Vec<_> = released
         .into_iter()
@@ -170,13 +170,13 @@ pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
 
 pub async fn update(call: Call<UpdateRequest>) -> Reply<UpdateResponse> {
     call.caller.check_somewhere(Role::Lock)?;
-    let command = Command::Update {
+    let operation = Operation::Update {
         lease: call.request.lease.id(),
         token: call.request.token,
         value: call.request.value.clone(),
     };
-    let (Response::Updated { lock }, position) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
+    let (Response::Updated { lock }, position) = call.propose(&operation).await? else {
+        return Err(unexpected(&operation));
     };
     Ok(Json::at(position, &UpdateResponse { lock, position }))
 }
@@ -184,9 +184,9 @@ pub async fn update(call: Call<UpdateRequest>) -> Reply<UpdateResponse> {
 pub async fn cancel(call: Call<CancelRequest>) -> Reply<CancelResponse> {
     call.caller.check_somewhere(Role::Lock)?;
     let (lease, request) = (call.request.lease.id(), call.request.request_id);
-    let command = cancel_command(call.caller.principal(), lease, request);
-    let (Response::Cancelled(cancelled), position) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
+    let operation = Operation::Cancel { lease, request };
+    let (Response::Cancelled(cancelled), position) = call.propose(&operation).await? else {
+        return Err(unexpected(&operation));
     };
     let result = match cancelled {
         Cancelled::Waiting => CancelResult::Cancelled,

@@ -14,7 +14,7 @@ use lock_api::{
     HistoryQuery, InvalidRequest, JSON_CONTENT_TYPE, LeaseQuery, LeasesQuery, LocksQuery,
     MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody, TIMEOUT_HEADER, path,
 };
-use lock_model::{Command, LockTable, ModelVersion, Position, Response};
+use lock_model::{Command, LockTable, ModelVersion, Operation, Position, Response};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
@@ -59,23 +59,19 @@ impl<T> Call<T> {
         }
     }
 
-    /// Proposes a command, and waits until it is applied. Fails if the lock table refuses the command.
-    pub async fn propose(&self, command: &Command) -> Result<(Response, Position), Failure> {
-        self.propose_from(|_| Ok(command.clone())).await
+    /// Proposes an operation for the caller, and waits until it is applied. Fails if the lock table refuses it.
+    pub async fn propose(&self, operation: &Operation) -> Result<(Response, Position), Failure> {
+        self.propose_from(|_| Ok(operation.clone())).await
     }
 
-    /// Like [`Self::propose`], for a command that depends on the lock table. `make` can be called more than once.
+    /// Like [`Self::propose`], for an operation that depends on the lock table. `make` can be called more than once.
     pub async fn propose_from(
         &self,
-        mut make: impl FnMut(&LockTable) -> Result<Command, Failure>,
+        mut make: impl FnMut(&LockTable) -> Result<Operation, Failure>,
     ) -> Result<(Response, Position), Failure> {
         let (service, deadline) = (self.service()?, self.options.deadline());
-        let principal = self.caller.principal();
-        let outcome = service
-            .propose_for(&self.client, principal.as_ref(), deadline, |table| {
-                make(table).map(Arc::new)
-            })
-            .await?;
+        let make = |table: &_| Ok(Command::new(self.caller.principal(), make(table)?));
+        let outcome = service.propose_for(&self.client, deadline, make).await?;
         Ok((outcome.response, outcome.position))
     }
 

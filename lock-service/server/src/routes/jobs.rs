@@ -11,7 +11,7 @@ use lock_api::{
     StartedResponse,
 };
 use lock_model::{
-    Command, Dated, History, Job, LockTable, ModelVersion, Refusal, Report, Response, Schedule,
+    Dated, History, Job, LockTable, ModelVersion, Operation, Refusal, Report, Response, Schedule,
     ScheduledStarts,
 };
 
@@ -103,7 +103,7 @@ pub async fn finish(call: Call<FinishRequest>) -> Reply<FinishResponse> {
     call.caller.check(Role::Lock, request.lock.as_str())?;
     call.require_version(ModelVersion::V9).await?;
     let (token, result) = (request.token, request.result);
-    let command = Command::Finish {
+    let operation = Operation::Finish {
         lock: request.lock.clone(),
         lease: request.lease.id(),
         token,
@@ -113,8 +113,8 @@ pub async fn finish(call: Call<FinishRequest>) -> Reply<FinishResponse> {
         },
         unix_ms: unix_ms(),
     };
-    let (Response::Finished, position) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
+    let (Response::Finished, position) = call.propose(&operation).await? else {
+        return Err(unexpected(&operation));
     };
     let body = FinishResponse {
         token,
@@ -128,14 +128,14 @@ pub async fn note(call: Call<NoteRequest>) -> Reply<NoteResponse> {
     let request = &call.request;
     call.caller.check(Role::Lock, request.lock.as_str())?;
     call.require_version(ModelVersion::V10).await?;
-    let command = Command::Note {
+    let operation = Operation::Note {
         lock: request.lock.clone(),
         lease: request.lease.id(),
         token: request.token,
         note: request.note.clone(),
     };
-    let (Response::Noted, position) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
+    let (Response::Noted, position) = call.propose(&operation).await? else {
+        return Err(unexpected(&operation));
     };
     Ok(Json::at(position, &NoteResponse { position }))
 }
@@ -214,10 +214,10 @@ pub async fn forget(call: Call<ForgetRequest>) -> Reply<ForgetResponse> {
         Some(run) => format!("forget the run {run} of {lock}"),
         None => format!("delete the history of {lock}"),
     };
-    let command = Command::Forget { lock, run };
-    let forgotten = log_outcome(call.caller.name(), &what, call.propose(&command)).await?;
+    let operation = Operation::Forget { lock, run };
+    let forgotten = log_outcome(call.caller.name(), &what, call.propose(&operation)).await?;
     let (Response::Forgotten { existed }, position) = forgotten else {
-        return Err(unexpected(&command));
+        return Err(unexpected(&operation));
     };
     Ok(Json::at(position, &ForgetResponse { existed, position }))
 }
@@ -226,10 +226,10 @@ pub async fn retire(call: Call<RetireRequest>) -> Reply<RetireResponse> {
     let lock = call.request.lock.clone();
     call.caller.check(Role::Admin, lock.as_str())?;
     call.require_version(ModelVersion::V10).await?;
-    let (what, command) = (format!("retire the job {lock}"), Command::Retire { lock });
-    let retired = log_outcome(call.caller.name(), &what, call.propose(&command)).await?;
+    let (what, operation) = (format!("retire the job {lock}"), Operation::Retire { lock });
+    let retired = log_outcome(call.caller.name(), &what, call.propose(&operation)).await?;
     let (Response::Retired { existed }, position) = retired else {
-        return Err(unexpected(&command));
+        return Err(unexpected(&operation));
     };
     Ok(Json::at(position, &RetireResponse { existed, position }))
 }
@@ -251,7 +251,7 @@ pub async fn forget_old(call: Call<ForgetOldRequest>) -> Reply<ForgetOldResponse
     let proposed = call.propose_from(|table| {
         let mut locks = find_old(table, request).forgotten;
         locks.retain(|lock| body.forgotten.binary_search(lock).is_ok());
-        Ok(Command::ForgetAll { locks })
+        Ok(Operation::ForgetAll { locks })
     });
     let what = format!("delete old histories with the prefix {:?}", request.prefix);
     let (Response::ForgottenAll { locks }, position) = log_unless_done(by, &what, proposed).await?

@@ -8,7 +8,7 @@ use lock_api::{
     Outcome, Position, Problem, RenewAnswer, RenewManyResponse, RenewRequest, RenewResponse,
     Renewal, RevokeLeaseRequest, RevokeLeaseResponse,
 };
-use lock_model::{Command, Grant, LockTable, Origin, Response, Timestamp};
+use lock_model::{Grant, LockTable, Operation, Origin, Response, Timestamp};
 use raft_core::simulated_host::spawn_blocking;
 
 use super::audit::log_if_abandoned;
@@ -136,22 +136,13 @@ pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedRespons
     };
     let owner = request.owner.clone().unwrap_or_default();
     let metadata = request.metadata.clone();
-    let command = match call.caller.principal() {
-        None => Command::OpenLease {
-            lease,
-            ttl_ms,
-            owner,
-            metadata,
-        },
-        Some(principal) => Command::OpenLeaseFor {
-            principal,
-            lease,
-            ttl_ms,
-            owner,
-            metadata,
-        },
+    let operation = Operation::OpenLease {
+        lease,
+        ttl_ms,
+        owner,
+        metadata,
     };
-    let (opened, position) = call.propose(&command).await.map_err(|mut failure| {
+    let (opened, position) = call.propose(&operation).await.map_err(|mut failure| {
         if failure.0.outcome == Outcome::Unknown {
             failure.0.lease = Some(secret.clone());
         }
@@ -163,7 +154,7 @@ pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedRespons
         ..
     } = opened
     else {
-        return Err(unexpected(&command));
+        return Err(unexpected(&operation));
     };
     let body = LeaseCreatedResponse {
         lease: secret,
@@ -187,18 +178,18 @@ pub async fn revoke(call: Call<RevokeLeaseRequest>) -> Reply<RevokeLeaseResponse
                 return Err(invalid_field("now", why));
             }
             let lease = secret.id();
-            let command = Command::Revoke { lease };
-            let (revoked, position) = call.propose(&command).await?;
+            let operation = Operation::Revoke { lease };
+            let (revoked, position) = call.propose(&operation).await?;
             let Response::Revoked { was_live, released } = revoked else {
-                return Err(unexpected(&command));
+                return Err(unexpected(&operation));
             };
             Ok(ended_response(lease, was_live, &released, 0, position))
         }
         (None, Some(lease)) => {
             call.caller.check_somewhere(Role::Admin)?;
             let now = request.now.unwrap_or(false);
-            let command = Command::RevokeById { lease, now };
-            end_by_id(&call, &command, "revoke by id", lease, now).await
+            let operation = Operation::RevokeById { lease, now };
+            end_by_id(&call, &operation, "revoke by id", lease, now).await
         }
         (None, None) | (Some(_), Some(_)) => {
             let expected = "send either `lease` or, as an administrator, `lease_id`";
@@ -224,11 +215,11 @@ fn ended_response(
     Json::at(position, &body)
 }
 
-/// Checks that the caller may end the lease of another client, proposes `command`, and writes `what` to the audit log.
+/// Checks that the caller may end the lease of another client, proposes `operation`, and writes `what` to the audit log.
 /// The check does not cover locks that the lease acquires between the check and the command.
 pub(super) async fn end_by_id<T>(
     call: &Call<T>,
-    command: &Command,
+    operation: &Operation,
     what: &str,
     lease: LeaseId,
     now: bool,
@@ -240,7 +231,7 @@ pub(super) async fn end_by_id<T>(
         check_lease(caller, Role::Admin, &lease)?;
     }
     let with_lease = format!("{what}, lease {lease}");
-    match log_if_abandoned(by, &with_lease, call.propose(command)).await {
+    match log_if_abandoned(by, &with_lease, call.propose(operation)).await {
         Ok((
             Response::Ended {
                 was_live,

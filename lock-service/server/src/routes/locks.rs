@@ -6,7 +6,7 @@ use lock_api::{
     RevokeLeaseResponse, WaiterView,
 };
 use lock_model::{
-    Command, DelayReason, LockHeldReason, LockTable, ObstacleView, Refusal, Response,
+    DelayReason, LockHeldReason, LockTable, ObstacleView, Operation, Refusal, Response,
 };
 
 use super::audit::log_unless_done;
@@ -99,7 +99,7 @@ pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLease
     let request = &call.request;
     call.caller.check(Role::Admin, request.lock.as_str())?;
     let (lease, now) = (request.lease_id, request.now.unwrap_or(false));
-    let command = Command::ForceRelease {
+    let operation = Operation::ForceRelease {
         lock: request.lock.clone(),
         token: request.token,
         lease,
@@ -109,17 +109,17 @@ pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLease
         "force release of {}, fencing token {}",
         request.lock, request.token
     );
-    end_by_id(&call, &command, &what, lease, now).await
+    end_by_id(&call, &operation, &what, lease, now).await
 }
 
 pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
     let (by, lock) = (call.caller.name(), &call.request.lock);
     call.caller.check(Role::Admin, lock.as_str())?;
-    let command = Command::EndDelay { lock: lock.clone() };
+    let operation = Operation::EndDelay { lock: lock.clone() };
     let what = format!("end of the delay of {lock}");
-    let ended = log_unless_done(by, &what, call.propose(&command)).await?;
+    let ended = log_unless_done(by, &what, call.propose(&operation)).await?;
     let (Response::DelayEnded { remaining_ms }, position) = ended else {
-        return Err(unexpected(&command));
+        return Err(unexpected(&operation));
     };
     tracing::warn!(target: "audit", by, %lock, remaining_ms, "ended a delay");
     let body = EndDelayResponse {

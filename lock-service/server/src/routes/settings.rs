@@ -5,7 +5,7 @@ use lock_api::{
     ChangeQuotaRequest, ChangeSettingsRequest, EndDelayResponse, EndRestoreHoldRequest,
     ModelVersionRequest, ModelVersionResponse, Quota, QuotaResponse, QuotaUsage, SettingsResponse,
 };
-use lock_model::{Command, LockTable, ModelVersion, Response};
+use lock_model::{LockTable, ModelVersion, Operation, QuotaChange, Response};
 
 use super::audit::log_unless_done;
 use super::extract::{Call, RequestOptions};
@@ -31,7 +31,7 @@ pub async fn change_settings(call: Call<ChangeSettingsRequest>) -> Reply<Setting
         let settings = bodies::model_settings(&body.settings);
         let checked = settings.validate();
         checked.map_err(|error| invalid_field(&error.setting, &error))?;
-        Ok(Command::ChangeSettings { settings })
+        Ok(Operation::ChangeSettings { settings })
     };
     let (by, what) = (call.caller.name(), format!("{:?}", call.request));
     let (response, position) = log_unless_done(by, &what, call.propose_from(merge)).await?;
@@ -76,16 +76,12 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
     service.node().read_barrier(call.options.deadline()).await?;
     let merge = |table: &LockTable| {
         let before = table.quota();
-        let quota = lock_model::Quota {
+        Ok(Operation::ChangeQuota(QuotaChange {
             leases_max: change.leases_max.unwrap_or(before.leases_max),
             tombstones_max: change.tombstones_max.unwrap_or(before.tombstones_max),
             queue_places_max: change.queue_places_max.unwrap_or(before.queue_places_max),
-            locks_max: change.locks_max.unwrap_or(before.locks_max),
-        };
-        Ok(match change.locks_max {
-            None => Command::ChangeQuota { quota },
-            Some(_) => Command::ChangeCompleteQuota { quota },
-        })
+            locks_max: change.locks_max,
+        }))
     };
     let (by, what) = (call.caller.name(), format!("{change:?}"));
     let (response, _) = log_unless_done(by, &what, call.propose_from(merge)).await?;
@@ -123,9 +119,9 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
     let model_version = ModelVersion::try_from(call.request.model_version).map_err(|error| {
         invalid_field("model_version", format_args!("{error}, on every member"))
     })?;
-    let command = Command::RaiseModelVersion { model_version };
+    let operation = Operation::RaiseModelVersion { model_version };
     let (by, what) = (call.caller.name(), format!("{:?}", call.request));
-    let (response, position) = log_unless_done(by, &what, call.propose(&command)).await?;
+    let (response, position) = log_unless_done(by, &what, call.propose(&operation)).await?;
     let Response::ModelVersionRaised {
         model_version,
         repeated,
@@ -146,14 +142,14 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
 
 pub async fn end_restore_hold(call: Call<EndRestoreHoldRequest>) -> Reply<EndDelayResponse> {
     call.require_version(ModelVersion::V6).await?;
-    let command = Command::EndRestoreHold;
+    let operation = Operation::EndRestoreHold;
     let (by, what) = (
         call.caller.name(),
         "end of the time without grants after a restore",
     );
-    let ended = log_unless_done(by, what, call.propose(&command)).await?;
+    let ended = log_unless_done(by, what, call.propose(&operation)).await?;
     let (Response::RestoreHoldEnded { remaining_ms }, position) = ended else {
-        return Err(unexpected(&command));
+        return Err(unexpected(&operation));
     };
     tracing::warn!(target: "audit", by, remaining_ms, "ended the time without grants after a restore");
     let body = EndDelayResponse {

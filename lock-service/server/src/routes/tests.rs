@@ -10,7 +10,7 @@ use lock_api::{
     AcquireRequest, GrantedResponse, JSON_CONTENT_TYPE, LockName, LockValue, TIMEOUT_HEADER,
     TokenHash,
 };
-use lock_model::{ClusterId, Command, ModelVersion, Token};
+use lock_model::{ClusterId, ModelVersion, Operation, Token};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
@@ -69,7 +69,7 @@ impl Served {
         let clock = async {
             loop {
                 let deadline = Instant::now() + PATIENCE;
-                let ticked = self.service.node().propose(&Command::Tick, deadline);
+                let ticked = self.service.propose(Operation::Tick, deadline);
                 ticked.await.unwrap();
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -81,14 +81,13 @@ impl Served {
     }
 
     async fn restore(&self) {
-        let restore = Command::Restore {
+        let restore = Operation::Restore {
             cluster_id: ClusterId([2; 16]),
             token_floor: Token(0),
             hold_ms: 60_000,
         };
         let deadline = Instant::now() + PATIENCE;
-        let node = self.service.node();
-        node.propose(&restore, deadline).await.unwrap();
+        self.service.propose(restore, deadline).await.unwrap();
     }
 
     async fn exchange(&self, mut request: Request) -> (u16, Value) {

@@ -8,7 +8,7 @@ use lock_api::{
     NewTokenRequest, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokensChangedResponse,
     TokensResponse, Workload,
 };
-use lock_model::{AccessToken, Command, Response, Role, TokenChange, TokenTerms};
+use lock_model::{AccessToken, Operation, Response, Role, TokenChange, TokenTerms};
 use raft_core::Node;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -236,12 +236,13 @@ async fn change_and_confirm<T>(
     change: &TokenChange,
     terms: Option<TokenTerms>,
 ) -> Result<TokensChangedResponse, Failure> {
-    let command = match (change.clone(), terms.map(Box::new)) {
-        (change, Some(terms)) => Command::ChangeTokensWithTerms { change, terms },
-        (change, None) => Command::ChangeTokens(change),
+    let operation = Operation::ChangeTokens {
+        change: change.clone(),
+        terms: terms.map(Box::new),
     };
-    call.require_version(command.since()).await?;
-    let (response, position) = call.propose(&command).await?;
+    call.require_version(lock_model::Command::from(operation.clone()).needed_version())
+        .await?;
+    let (response, position) = call.propose(&operation).await?;
     let Response::TokensChanged { repeated } = response else {
         return Err(unexpected(&response));
     };

@@ -9,8 +9,8 @@ use lock_api::{
     Outcome, Position, Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
-    Acquire, BodyHash, Command, Granted, Job, LockRequest, LockTable, NodeNumber, Refusal,
-    Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
+    Acquire, AcquireKind, BodyHash, Command, Granted, Job, LockRequest, LockTable, NodeNumber,
+    Operation, Refusal, Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
 };
 use sha2::{Digest, Sha256};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
@@ -109,7 +109,11 @@ impl Service {
         let ending = if request.lease.is_some() {
             Ending::AwaitRepeat
         } else {
-            let cancel = cancel_command(asker.principal.clone(), ids.lease_id, ids.request_id);
+            let (lease, request) = (ids.lease_id, ids.request_id);
+            let cancel = Command::new(
+                asker.principal.clone(),
+                Operation::Cancel { lease, request },
+            );
             Ending::Cancel(Box::new(cancel))
         };
         Plan {
@@ -132,10 +136,7 @@ impl Service {
         let can_wait = request.wait_ms > 0;
         let has_own_ids = request.lease.is_some() && request.request_id.is_some();
         let plan = self.plan(&asker, &request, job.is_some(), &ids);
-        let principal = asker.principal.clone();
-        let command = Arc::new(acquire_command(
-            principal, plan.node, request, locks, job, &ids,
-        )?);
+        let acquire = to_acquire(plan.node, request, locks, job, &ids)?;
         let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
         let can_move = can_wait && has_own_ids;
         let mut leader_losses = self.node.watch_leader_losses();
@@ -150,7 +151,7 @@ impl Service {
                 }
                 return Err(denial.failure);
             }
-            answer = self.propose_and_wait(&mut attempt, &command, &ids, &asker) => answer,
+            answer = self.propose_and_wait(&mut attempt, &acquire, &asker) => answer,
             // The proposal has no outcome yet. The leader may have granted it, and then the lock would lie idle until
             // `propose_timeout`. The attempt ends as if its client had disconnected.
             _ = leader_losses.changed(), if can_move => Err(must_wait_elsewhere()),
@@ -171,7 +172,7 @@ impl Service {
             }
             Ok(Answer::StillWaiting(queued_position)) => {
                 attempt.expect_return();
-                self.still_waiting(&command, queued_position)
+                self.still_waiting(&acquire, queued_position)
             }
             Ok(Answer::NoLeader) => {
                 attempt.expect_return();
@@ -191,25 +192,24 @@ impl Service {
     async fn propose_and_wait(
         &self,
         attempt: &mut OpenAttempt,
-        command: &Arc<Command>,
-        ids: &Ids,
+        acquire: &Acquire,
         asker: &Asker<'_>,
     ) -> Result<Answer, Failure> {
-        let can_wait = command.acquire().is_some_and(|acquire| acquire.wait_ms > 0);
+        let can_wait = acquire.wait_ms > 0;
         let mut was_queued = false;
         loop {
             let deadline = Instant::now() + asker.propose_timeout;
-            let turn = self.wait_to_propose(command, asker.principal.as_ref(), deadline);
+            let operation = Operation::Acquire(acquire.clone());
+            let mut command = Command::new(asker.principal.clone(), operation);
+            command.conditions.must_be_repeat = asker.may_only_repeat;
+            let turn = self.wait_to_propose(&command, deadline);
             let turn = turn
                 .await
                 .map_err(|failure| unless_queued(failure, was_queued))?;
             // Register before the proposal, so that no grant is missed.
-            let waiter = can_wait.then(|| self.waiters.register(ids.lease_id, ids.request_id));
-            let mut proposal = self.prepare(asker.client, |_| Ok(with_current_date(command)))?;
-            if asker.may_only_repeat {
-                proposal = Arc::new(Command::IfRepeated { command: proposal });
-            }
-            let proposed = attempt.propose(proposal, deadline, turn).await;
+            let waiter = can_wait.then(|| self.waiters.register(acquire.lease, acquire.request));
+            let command = self.prepare(asker.client, |_| Ok(with_current_date(command)))?;
+            let proposed = attempt.propose(command, deadline, turn).await;
             if proposed.as_ref().is_ok_and(is_outdated) && Instant::now() < asker.wait_until {
                 continue;
             }
@@ -272,17 +272,16 @@ impl Service {
             let service = &self;
             let renew = |leases| async move {
                 // If this fails or times out, the next round is still in time to renew these leases.
-                let _ = service.propose(&Command::Renew { leases }, deadline).await;
+                let _ = service.propose(Operation::Renew { leases }, deadline).await;
             };
             let batches = Vec::from_iter(leases.chunks(MAX_BATCH).map(Vec::from));
             join_all(batches.into_iter().map(renew)).await;
         }
     }
 
-    fn still_waiting(&self, command: &Command, queued_position: Position) -> Failure {
-        let locks = command.acquire().map_or(&[][..], |acquire| &acquire.locks);
+    fn still_waiting(&self, acquire: &Acquire, queued_position: Position) -> Failure {
         let (queue, position) = self.read(|table| {
-            let places = locks.iter().map(|request| {
+            let places = acquire.locks.iter().map(|request| {
                 let place = table.place_in_queue(&request.lock, queued_position);
                 QueuePlace {
                     lock: request.lock.clone(),
@@ -291,8 +290,8 @@ impl Service {
                     queued_position,
                 }
             });
-            let places = match command {
-                Command::AcquireOneOf { .. } => Vec::from_iter(places.min_by_key(|it| it.place)),
+            let places = match acquire.kind {
+                AcquireKind::OneOf { .. } => Vec::from_iter(places.min_by_key(|it| it.place)),
                 _ => places.collect(),
             };
             (places, table.last_position())
@@ -329,31 +328,28 @@ async fn withdraw_at_stop(attempt: OpenAttempt, ids: &Ids) -> Failure {
     }
 }
 
-/// Returns the command that cancels an acquire. `principal` is `None` if the model version has no quotas yet.
-pub fn cancel_command(principal: Option<Principal>, lease: LeaseId, request: RequestId) -> Command {
-    match principal {
-        None => Command::Cancel { lease, request },
-        Some(principal) => Command::CancelFor {
-            principal,
-            lease,
-            request,
-        },
-    }
-}
-
-fn acquire_command(
-    principal: Option<Principal>,
+fn to_acquire(
     node: Option<NodeNumber>,
     request: AcquireRequest,
     locks: Vec<(LockName, Mode)>,
     job: Option<Job>,
     ids: &Ids,
-) -> Result<Command, Failure> {
-    let minimum_hold_ms = request.minimum_hold_ms.unwrap_or(0);
-    let acquire = Acquire {
+) -> Result<Acquire, Failure> {
+    let body = body_hash(&request, &locks, job.as_ref())?;
+    let kind = match (node, job.map(Arc::new)) {
+        (Some(node), Some(job)) => AcquireKind::Job {
+            node,
+            job,
+            unix_ms: unix_ms(),
+        },
+        (None, Some(job)) => return Err(unexpected(&job)),
+        (Some(node), None) if request.one_of.is_some() => AcquireKind::OneOf { node },
+        (node, None) => AcquireKind::All { node },
+    };
+    Ok(Acquire {
         lease: ids.lease_id,
         request: ids.request_id,
-        body: body_hash(&request, &locks, job.as_ref())?,
+        body,
         locks: locks
             .into_iter()
             .map(|(lock, mode)| LockRequest { lock, mode })
@@ -363,54 +359,15 @@ fn acquire_command(
         wait_ms: request.wait_ms,
         value: request.value,
         lock_delay_ms: request.lock_delay_ms.unwrap_or(0),
-    };
-    Ok(match (node, job, &principal, minimum_hold_ms) {
-        (Some(node), Some(job), ..) if job.schedule.is_some() => Command::StartScheduled {
-            node,
-            acquire,
-            principal,
-            minimum_hold_ms,
-            job: Arc::new(job),
-            unix_ms: unix_ms(),
-        },
-        (Some(node), Some(job), ..) => Command::Start {
-            node,
-            acquire,
-            principal,
-            minimum_hold_ms,
-            job: Arc::new(job),
-            unix_ms: unix_ms(),
-        },
-        (None, Some(job), ..) => return Err(unexpected(&job)),
-        (Some(node), ..) if request.one_of.is_some() => Command::AcquireOneOf {
-            node,
-            acquire,
-            principal,
-            minimum_hold_ms,
-        },
-        (Some(node), ..) => Command::AcquireAt {
-            node,
-            acquire,
-            principal,
-            minimum_hold_ms,
-        },
-        (None, None, None, 0) => Command::Acquire(acquire),
-        _ => Command::AcquireFor {
-            acquire,
-            principal,
-            minimum_hold_ms,
-        },
+        minimum_hold_ms: request.minimum_hold_ms.unwrap_or(0),
+        kind,
     })
 }
 
 /// A request that waits can be proposed again hours later.
-fn with_current_date(command: &Arc<Command>) -> Arc<Command> {
-    let mut command = command.clone();
-    if matches!(
-        *command,
-        Command::Start { .. } | Command::StartScheduled { .. }
-    ) && let Command::Start { unix_ms: date, .. } | Command::StartScheduled { unix_ms: date, .. } =
-        Arc::make_mut(&mut command)
+fn with_current_date(mut command: Command) -> Command {
+    if let Operation::Acquire(acquire) = &mut command.operation
+        && let AcquireKind::Job { unix_ms: date, .. } = &mut acquire.kind
     {
         *date = unix_ms();
     }

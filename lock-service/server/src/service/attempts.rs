@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use lock_model::{Attempt, AttemptState, Command, LeaseId, LockTable};
+use lock_model::{Attempt, AttemptState, Command, LeaseId, LockTable, Operation};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -128,7 +128,7 @@ impl Service {
     }
 
     async fn propose_report(&self, attempts: Vec<Attempt>, state: AttemptState) {
-        let command = Command::ReportAttempts { attempts, state };
+        let command = Command::from(Operation::ReportAttempts { attempts, state });
         let deadline = Instant::now() + REPORT_TIMEOUT;
         // A retry is safe: applying this command twice has the same effect as applying it once.
         while let Err(error) = self.node.propose(&command, deadline).await {

@@ -5,15 +5,14 @@ use std::time::Instant;
 
 use lock_api::{Consistency, LockValue};
 use lock_model::{
-    Command, ComparedLock, LeaseId, LockChange, LockName, LockTable, Mode, Origin, Owner,
-    Principal, Refusal, Response, SeenHolder,
+    Command, ComparedLock, LeaseId, LockChange, LockName, LockTable, Mode, Operation, Origin,
+    Owner, Principal, Refusal, Response, SeenHolder,
 };
 use raft_core::ReadError;
 use tokio::time::timeout_at;
 
 use super::{Service, unexpected};
 use crate::http::problem::{Failure, refused};
-use crate::replica::machine::proposal;
 
 /// A lock as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +96,7 @@ impl Service {
         let mut ticked_at = locked.map_err(|_| ReadError::NoLeader)?;
         if *ticked_at <= Some(called_at) {
             let began = Instant::now();
-            let ticked = self.node.propose(&Command::Tick, deadline).await;
+            let ticked = self.node.propose(&Operation::Tick.into(), deadline).await;
             ticked.map_err(|_| ReadError::NoLeader)?;
             *ticked_at = Some(began);
         }
@@ -150,14 +149,13 @@ impl Service {
                     holder: seen.holder.as_ref().map(|holder| holder.seen),
                     change,
                 });
-            let command = Command::CompareAndChange {
-                principal: taker.principal.clone(),
+            let operation = Operation::CompareAndChange {
                 owner: taker.owner.clone(),
                 locks: compared.collect(),
             };
-            let command = proposal(since, command.into());
-            let principal = taker.principal.as_ref();
-            let _turn = self.wait_to_propose(&command, principal, deadline).await?;
+            let command =
+                Command::new(taker.principal.clone(), operation).if_unchanged_since(since);
+            let _turn = self.wait_to_propose(&command, deadline).await?;
             let _reserved = self.reserve_memory(&command, deadline).await?;
             let outcome = self.node.propose(&command, deadline).await?.response;
             match outcome.response {

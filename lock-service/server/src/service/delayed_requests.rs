@@ -4,16 +4,14 @@
 //! read. So all that the client does after it has given up comes after this moment, and the lock table can refuse the
 //! command, however late it arrives. After such a refusal, the node begins again.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use lock_api::ErrorCode;
-use lock_model::{Command, EntryOutcome, LockTable, Principal, Refusal, Response};
+use lock_model::{Command, EntryOutcome, LockTable, Operation, Refusal, Response};
 
 use super::{Service, fail_if_refused};
 use crate::connections::presence::Presence;
 use crate::http::problem::Failure;
-use crate::replica::machine::proposal;
 
 pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
     matches!(outcome.response, Response::Refused(Refusal::Outdated))
@@ -21,9 +19,9 @@ pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
 
 /// Whether the command can end only its own request or hold, however late it arrives. Its client may then be gone.
 fn is_safe_to_replay(command: &Command, table: &LockTable) -> bool {
-    match command {
-        Command::Cancel { .. } | Command::CancelFor { .. } | Command::Finish { .. } => true,
-        Command::Release { lease, tokens } => table.is_release_safe_to_replay(*lease, tokens),
+    match &command.operation {
+        Operation::Cancel { .. } | Operation::Finish { .. } => true,
+        Operation::Release { lease, tokens } => table.is_release_safe_to_replay(*lease, tokens),
         _ => false,
     }
 }
@@ -33,8 +31,8 @@ impl Service {
     pub(super) fn prepare(
         &self,
         client: &Presence,
-        make: impl FnOnce(&LockTable) -> Result<Arc<Command>, Failure>,
-    ) -> Result<Arc<Command>, Failure> {
+        make: impl FnOnce(&LockTable) -> Result<Command, Failure>,
+    ) -> Result<Command, Failure> {
         let (command, since, is_safe) = self.read(|table| {
             let command = make(table)?;
             let is_safe = is_safe_to_replay(&command, table);
@@ -44,7 +42,7 @@ impl Service {
             let why = "the connection was closed before the request was done. Keep it open until the response arrives";
             return Err(Failure::new(ErrorCode::DeadlineExceeded, why));
         }
-        Ok(proposal(since, command))
+        Ok(command.if_unchanged_since(since))
     }
 
     /// Proposes the command that `make` makes from this node's state, and waits until it is applied. If the command is
@@ -52,14 +50,13 @@ impl Service {
     pub async fn propose_for(
         &self,
         client: &Presence,
-        principal: Option<&Principal>,
         deadline: Instant,
-        mut make: impl FnMut(&LockTable) -> Result<Arc<Command>, Failure>,
+        mut make: impl FnMut(&LockTable) -> Result<Command, Failure>,
     ) -> Result<EntryOutcome, Failure> {
         loop {
-            let proposal = self.prepare(client, &mut make)?;
-            let _turn = self.wait_to_propose(&proposal, principal, deadline).await?;
-            let outcome = self.commit(&proposal, deadline).await?;
+            let command = self.prepare(client, &mut make)?;
+            let _turn = self.wait_to_propose(&command, deadline).await?;
+            let outcome = self.commit(&command, deadline).await?;
             // This node has applied a refusal, so it has the state that caused it.
             if !is_outdated(&outcome) || Instant::now() >= deadline {
                 return fail_if_refused(outcome);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use lock_model::{Command, LeaseId, LockTable, Principal};
+use lock_model::{Command, LeaseId, LockTable, Operation, Principal};
 use raft_core::simulated_host::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -45,19 +45,19 @@ impl Service {
     pub(super) async fn wait_to_propose(
         &self,
         command: &Command,
-        principal: Option<&Principal>,
         deadline: Instant,
     ) -> Result<Option<CommandTurn>, Failure> {
-        let work = self.read(|table| table.work_of(command));
+        let work = self.read(|table| table.work_of(&command.operation));
         if !is_heavy(work) {
             return Ok(None);
         }
-        let throttle = match command.acquire() {
-            Some(acquire) if self.read(|table| table.is_in_queue(acquire)) => {
+        let throttle = match &command.operation {
+            Operation::Acquire(acquire) if self.read(|table| table.is_in_queue(acquire)) => {
                 &self.throttles.repeats
             }
-            _ => self.throttles.of(command),
+            other => self.throttles.of(other),
         };
+        let principal = command.principal.as_ref();
         // The box keeps the futures of light requests small.
         let turn = Box::pin(throttle.wait_for_turn(principal, work, deadline)).await?;
         Ok(Some(CommandTurn::new(turn, work)))

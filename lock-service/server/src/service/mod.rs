@@ -1,6 +1,6 @@
 //! Turns requests into commands and outcomes into responses.
 //!
-//! Each change takes the same three steps. Its route makes a [`Command`]. [`Service::propose_for`] waits until the
+//! Each change takes the same three steps. Its route makes an [`Operation`]. [`Service::propose_for`] waits until the
 //! command is replicated and applied. Then the route makes the response body from the [`EntryOutcome`]. `raft-core`
 //! retries a proposal internally and never applies a command twice. Some requests do more, and have modules here. For
 //! example, an acquire can wait in a queue.
@@ -20,14 +20,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lock_api::{Consistency, Position};
-use lock_model::{Command, EntryOutcome, LockTable, ModelVersion, Refusal, Response};
+use lock_model::{Command, EntryOutcome, LockTable, ModelVersion, Operation, Response};
 use parking_lot::Mutex;
 use raft_core::Node;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
-pub use self::acquire::{Asker, Denial, cancel_command};
+pub use self::acquire::{Asker, Denial};
 use self::attempts::EndedAttempts;
 pub use self::authenticate::invalid_token;
 #[cfg(test)]
@@ -145,13 +145,13 @@ impl Service {
         self.read(|table| Some(table.clock().ms_until(table.restore_hold_until()?)))
     }
 
-    /// Proposes a command of this node, and waits until it is applied. Returns an error if the lock table refuses it.
+    /// Proposes an operation of this node, and waits until it is applied. Returns an error if the lock table refuses it.
     pub async fn propose(
         &self,
-        command: &Command,
+        operation: Operation,
         deadline: Instant,
     ) -> Result<EntryOutcome, Failure> {
-        fail_if_refused(self.commit(command, deadline).await?)
+        fail_if_refused(self.commit(&operation.into(), deadline).await?)
     }
 
     /// Like [`Self::propose`], but a refusal is an outcome like any other.
@@ -170,20 +170,14 @@ impl Service {
         needed: ModelVersion,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        if self.read(LockTable::model_version) >= Some(needed) {
+        if self.read(|table| table.has_version(needed)) {
             return Ok(());
         }
         // This node may not have applied the newest model version yet.
         self.node.read_barrier(deadline).await?;
-        let (version, position) = self.read(|table| (table.model_version(), table.last_position()));
-        let needed: Refusal = match version {
-            Some(version) if version >= needed => return Ok(()),
-            Some(_) => Refusal::NeedsModelVersion {
-                needed: needed.into(),
-            },
-            None => Refusal::NotBootstrapped,
-        };
-        Err(refused(&needed, position))
+        let (checked, position) =
+            self.read(|table| (table.check_version(needed), table.last_position()));
+        checked.map_err(|refusal| refused(&refusal, position))
     }
 
     /// Waits until this node's state is as fresh as requested.
@@ -251,13 +245,13 @@ pub mod tests {
         let clock = ClusterClock::new(context.clock.clone());
         let config = Config::new(folder, member, Start::Existing);
         let node = Node::start(config, listener, machine, clock).await.unwrap();
-        let bootstrap = Command::Bootstrap {
+        let bootstrap = Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             token_floor: Token(0),
             settings: Settings::default(),
             model_version,
         };
-        node.propose(&bootstrap, Instant::now() + PATIENCE)
+        node.propose(&bootstrap.into(), Instant::now() + PATIENCE)
             .await
             .unwrap();
         let events = EventBroadcaster::new(context.new_events, context.event_dates, "");
@@ -276,14 +270,14 @@ pub mod tests {
     /// Creates a lease that can exist without locks.
     pub async fn open_lease(service: &Service, ttl_ms: u64) -> LeaseSecret {
         let secret = LeaseSecret::from_bytes(rand::random());
-        let open = Command::OpenLease {
+        let open = Operation::OpenLease {
             lease: secret.id(),
             ttl_ms,
             owner: Owner::default(),
             metadata: Metadata::default(),
         };
         let deadline = Instant::now() + PATIENCE;
-        service.propose(&open, deadline).await.unwrap();
+        service.propose(open, deadline).await.unwrap();
         secret
     }
 }

@@ -9,7 +9,8 @@ use std::time::Instant;
 
 use futures::future::BoxFuture;
 use lock_model::{
-    Attempt, AttemptState, Command, EntryOutcome, EventKind, LeaseId, Position, RequestId, Response,
+    Attempt, AttemptState, Command, EntryOutcome, EventKind, LeaseId, Operation, Position,
+    RequestId, Response,
 };
 use tokio::time::sleep;
 
@@ -58,7 +59,7 @@ impl OpenAttempt {
     /// Proposes the acquire. If this future is dropped, the proposal continues when the attempt is dropped, too.
     pub async fn propose(
         &mut self,
-        command: Arc<Command>,
+        command: Command,
         deadline: Instant,
         turn: Option<CommandTurn>,
     ) -> Result<EntryOutcome, Failure> {
@@ -99,7 +100,7 @@ impl OpenAttempt {
             return self.service.node.propose(cancel, deadline).await.is_ok();
         }
         let state = AttemptState::Withdrawn;
-        let command = Command::ReportAttempts { attempts, state };
+        let command = Command::from(Operation::ReportAttempts { attempts, state });
         let Ok(applied) = self.service.node.propose(&command, deadline).await else {
             return false;
         };

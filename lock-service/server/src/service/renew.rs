@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_model::{Command, EntryOutcome, LeaseId, Principal, Renewal, Response};
+use lock_model::{Command, EntryOutcome, LeaseId, Operation, Principal, Renewal, Response};
 use raft_core::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,8 +37,8 @@ impl Service {
         deadline: StdInstant,
     ) -> Result<(Vec<Renewal>, Option<Arc<Turn>>), Failure> {
         let leases = leases.to_vec();
-        let command = Command::Renew { leases };
-        let turn = self.wait_to_propose(&command, principal, deadline).await?;
+        let command = Command::new(principal.cloned(), Operation::Renew { leases });
+        let turn = self.wait_to_propose(&command, deadline).await?;
         let trace = current_context();
         let propose = async || {
             let proposed = self.node.propose_traced(&command, deadline, trace);

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use lock_model::Command;
+use lock_model::Operation;
 use raft_core::{ClusterView, NodeId, Sickness};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, sleep_until, timeout_at};
@@ -72,7 +72,7 @@ impl CommitCheck {
             None => {}
         }
         let (_, index) = last_tick.insert((Instant::now(), None));
-        let ticked = service.propose(&Command::Tick, deadline).await;
+        let ticked = service.propose(Operation::Tick, deadline).await;
         *index = ticked.ok().map(|outcome| outcome.position.index);
         *index
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lock_api::{LeaseId, LockName, LockValue, Mode, NodeFacts, NodeId, Owner, RequestId};
 use lock_model::{
-    Acquire, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion, Refusal, Response,
-    Settings,
+    Acquire, AcquireKind, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion,
+    Operation, Refusal, Response, Settings,
 };
 use raft_core::{ClusterView, Delay, RaftNode};
 
@@ -96,7 +96,7 @@ fn try_acquire(table: &LockTable, memory_limit: &MemoryLimit) -> Option<String> 
     name.truncate(table.settings().name_max_bytes as usize);
     let (lock, mode) = (LockName::new(name).ok()?, Mode::Exclusive);
     let value_bytes = TRIAL_VALUE_BYTES.min(table.settings().value_max_bytes);
-    let trial = Command::Acquire(Acquire {
+    let trial = Command::from(Operation::Acquire(Acquire {
         lease: LeaseId(rand::random()),
         request: RequestId::new("trial").ok()?,
         body: BodyHash([0; 16]),
@@ -106,7 +106,9 @@ fn try_acquire(table: &LockTable, memory_limit: &MemoryLimit) -> Option<String> 
         wait_ms: 0,
         value: LockValue::new("v".repeat(value_bytes as usize)).ok(),
         lock_delay_ms: 0,
-    });
+        minimum_hold_ms: 0,
+        kind: AcquireKind::All { node: None },
+    }));
     if let Err(failure) = memory_limit.check(table, &trial) {
         return Some(format!("a trial has failed, because {}", failure.0.detail));
     }

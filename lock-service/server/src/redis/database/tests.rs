@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use lock_model::{Command, LockChange, Value};
+use lock_model::{LockChange, Operation, Value};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -35,15 +35,15 @@ impl Upgrading {
         }
     }
 
-    async fn propose(&self, command: Command) {
+    async fn propose(&self, operation: Operation) {
         self.service
-            .propose(&command, Instant::now() + PATIENCE)
+            .propose(operation, Instant::now() + PATIENCE)
             .await
             .unwrap();
     }
 
     async fn finish_upgrade(&self) {
-        self.propose(Command::RaiseModelVersion {
+        self.propose(Operation::RaiseModelVersion {
             model_version: ModelVersion::V8,
         })
         .await;
@@ -57,7 +57,7 @@ impl Upgrading {
             .holder
             .unwrap();
         let (token, lease) = (holder.seen.token, holder.lease);
-        self.propose(Command::ForceRelease {
+        self.propose(Operation::ForceRelease {
             lock,
             token,
             lease,

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use crate::state::{LockTable, change_lock};
 use crate::{
-    Command, Entry, EntryOutcome, Frozen, JobResult, LeaseId, LockName, Position, Released,
-    RequestId, Response, Timestamp, Token,
+    Command, Entry, EntryOutcome, Frozen, JobResult, LeaseId, LockName, Operation, Position,
+    Released, RequestId, Response, Timestamp, Token,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub enum ModelBug {
 impl ModelBug {
     /// Does what [`LockTable::apply`] does, with this bug.
     pub fn apply(self, table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcome {
-        match (self, command.inner()) {
-            (Self::ExpiryIgnoresRenewal, Command::Renew { leases }) => {
+        match (self, &command.operation) {
+            (Self::ExpiryIgnoresRenewal, Operation::Renew { leases }) => {
                 let before = deadlines(table, leases);
                 let outcome = table.apply(at, command);
                 for (id, deadline) in before {
@@ -40,7 +40,7 @@ impl ModelBug {
                 }
                 outcome
             }
-            (Self::ReleaseWithoutTokenCheck, Command::Release { lease, tokens }) => {
+            (Self::ReleaseWithoutTokenCheck, Operation::Release { lease, tokens }) => {
                 release_everything(table, at, *lease, tokens)
             }
             (Self::GrantToADeadLease, _) => {
@@ -115,11 +115,11 @@ fn release_everything(
     } else {
         held.clone()
     };
-    let release = Command::Release {
+    let release = Operation::Release {
         lease,
         tokens: given,
     };
-    let mut outcome = table.apply(at, &release);
+    let mut outcome = table.apply(at, &release.into());
     if let Response::Released(released) = &mut outcome.response {
         let answer = |token: &Token| Released {
             token: *token,

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use lock_model::planted_bugs::ModelBug::{self, *};
-use lock_model::{Command, Entry, EntryOutcome, Frozen, LockChange, LockTable, Timestamp};
+use lock_model::{Command, Entry, EntryOutcome, Frozen, LockChange, LockTable, Operation, Timestamp};
 use raft_core::planted_bugs::{VARIABLE, is_planted, planted};
 
 use crate::cluster_clock::unix_ms;
@@ -66,15 +66,16 @@ pub fn apply(table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcom
     if is_planted("busy-lease-forgets") {
         lock_model::planted_bugs::forget_older_answers(table);
     }
-    let is_unchecked = match command.inner() {
-        Command::CompareAndChange { locks, .. } => {
+    let is_unchecked = match &command.operation {
+        Operation::CompareAndChange { locks, .. } => {
             let releases = locks.iter().any(|it| it.change == Some(LockChange::Release));
             releases && is_planted("hold-known-by-deadline")
         }
-        Command::ChangeSettings { .. } => is_planted("settings-not-compared"),
+        Operation::ChangeSettings { .. } => is_planted("settings-not-compared"),
         _ => false,
     };
-    let command = if is_unchecked { command.inner() } else { command };
+    let unchecked = is_unchecked.then(|| command.clone().if_unchanged_since(None));
+    let command = unchecked.as_ref().unwrap_or(command);
     match *HARNESS_BUG {
         Some((_, Some(bug))) => bug.apply(table, at, command),
         Some(("wall-clock-in-apply", _)) => {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lock_model::{
-    Attempt, AttemptState, Command, EntryOutcome, LeaseId, LockTable, NodeNumber, Renewal, Renewed,
-    Response,
+    Attempt, AttemptState, Command, EntryOutcome, LeaseId, LockTable, NodeNumber, Operation,
+    Renewal, Renewed, Response,
 };
 use raft_core::planted_bugs::is_planted;
 use raft_core::{Applied, Node, ProposeError, ReadError, TraceContext};
@@ -53,8 +53,8 @@ impl FaultyNode {
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> Proposed {
-        match command {
-            Command::Renew { leases } if is_planted("renewal-before-commit") => {
+        match &command.operation {
+            Operation::Renew { leases } if is_planted("renewal-before-commit") => {
                 if let Some(predicted) = self
                     .node
                     .read(|machine| predict_renewals(&machine.table, leases))
@@ -64,22 +64,22 @@ impl FaultyNode {
                     return Ok(predicted);
                 }
             }
-            Command::ReportAttempts {
+            Operation::ReportAttempts {
                 attempts,
                 state: AttemptState::Withdrawn,
             } if self.cancels_withdrawn_requests() => {
                 for &Attempt { lease, request, .. } in attempts {
                     self.node
-                        .propose(&Command::Cancel { lease, request }, deadline)
+                        .propose(&Operation::Cancel { lease, request }.into(), deadline)
                         .await?;
                 }
             }
-            Command::ReportAttempts {
+            Operation::ReportAttempts {
                 state: AttemptState::Lost,
                 ..
             } if is_planted("broken-queue") && self.node.is_leader() => {
                 self.node
-                    .propose(&self.report_of_all_other_nodes(), deadline)
+                    .propose(&self.report_of_all_other_nodes().into(), deadline)
                     .await?;
             }
             _ => {}
@@ -96,7 +96,7 @@ impl FaultyNode {
     }
 
     /// Returns a command that reports every attempt at another node as lost.
-    fn report_of_all_other_nodes(&self) -> Command {
+    fn report_of_all_other_nodes(&self) -> Operation {
         let this_node = Some(NodeNumber(self.node.id().0));
         let attempts = self.node.read(|machine| {
             machine
@@ -106,7 +106,7 @@ impl FaultyNode {
                 .map(|(attempt, _)| attempt)
                 .collect()
         });
-        Command::ReportAttempts {
+        Operation::ReportAttempts {
             attempts,
             state: AttemptState::Lost,
         }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::{Command, LockTable, ModelVersion, Response};
+use crate::{Command, LockTable, ModelVersion, Operation, Response};
 
 /// The snapshot format of version 1. It ends after the events.
 pub(crate) const SNAPSHOT_FORMAT: u32 = 1;
@@ -15,31 +15,21 @@ impl LockTable {
     /// Moves from model version 1 to 3 if version 1 did not have this command. From then on, a node with the build
     /// 846ffa0 cannot apply the log.
     pub(crate) fn leave_version_1(&mut self, command: &Command) {
-        let is_newer = matches!(
-            command,
-            Command::AcquireFor { .. }
-                | Command::OpenLeaseFor { .. }
-                | Command::CancelFor { .. }
-                | Command::EndDelay { .. }
-                | Command::ChangeQuota { .. }
-                | Command::CompareAndChange { .. }
-                | Command::Restore { .. }
-        );
         if let Some(cluster) = &mut self.cluster
             && cluster.model_version == ModelVersion::V1
-            && is_newer
+            && command.needed_version() == ModelVersion::V3
         {
             cluster.model_version = ModelVersion::V3;
         }
     }
 
     /// While the model version is 1, undoes those effects of the command just applied that version 1 did not have.
-    pub(crate) fn correct_version_1(&mut self, command: &Command, response: &Response) {
+    pub(crate) fn correct_version_1(&mut self, operation: &Operation, response: &Response) {
         if self.model_version() != Some(ModelVersion::V1) {
             return;
         }
-        match (command, response) {
-            (Command::Acquire(_), Response::Queued(_)) => {
+        match (operation, response) {
+            (Operation::Acquire(_), Response::Queued(_)) => {
                 if let Some((place, _)) = self.waits.get_max().cloned()
                     && let Some(wait) = self.waits.get_mut(&place)
                 {
@@ -47,7 +37,7 @@ impl LockTable {
                 }
             }
             (
-                Command::ForceRelease { lease, .. } | Command::RevokeById { lease, .. },
+                Operation::ForceRelease { lease, .. } | Operation::RevokeById { lease, .. },
                 Response::Ended { was_live: true, .. },
             ) => {
                 if let Some(tombstone) = self.tombstones.get(lease).cloned() {

@@ -37,11 +37,12 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::version_1;
 use crate::attempts::Attempts;
 use crate::state::{Cluster, Lease, Lock, LockTable, Needs, Tombstone, Wait, WaitAdditions};
 use crate::{
     AccessToken, ClusterId, Event, EventKind, LeaseId, LockName, ModelVersion, Position, Principal,
-    Quota, Settings, Timestamp, Token, UnknownModelVersion, version_1,
+    Quota, Settings, Timestamp, Token, UnknownModelVersion,
 };
 
 const MAGIC: [u8; 8] = *b"PALISADE";

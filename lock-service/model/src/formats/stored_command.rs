@@ -1,0 +1,223 @@
+//! Commands as logs and messages between peers have them. [`Operation`](crate::Operation) says what the fields mean.
+//!
+//! This is a disk format: variants are **append-only**. Never remove or move a variant, and never add a field to it, or
+//! to a type in it. For a new field, add a variant.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::{
+    Attempt, AttemptState, BodyHash, ClusterId, ComparedLock, Job, LeaseId, LockName, LockRequest,
+    Metadata, ModelVersion, Moment, NodeNumber, Owner, Principal, Quota, Report, RequestId,
+    ResultMessage, RunName, Settings, Token, TokenChange, TokenTerms, Value,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StoredCommand {
+    Bootstrap {
+        cluster_id: ClusterId,
+        token_floor: Token,
+        settings: Settings,
+        model_version: ModelVersion,
+    },
+    Tick,
+    OpenLease {
+        lease: LeaseId,
+        ttl_ms: u64,
+        owner: Owner,
+        metadata: Metadata,
+    },
+    Acquire(StoredAcquire),
+    Renew {
+        leases: Vec<LeaseId>,
+    },
+    Release {
+        lease: LeaseId,
+        tokens: Vec<Token>,
+    },
+    Cancel {
+        lease: LeaseId,
+        request: RequestId,
+    },
+    Revoke {
+        lease: LeaseId,
+    },
+    Update {
+        lease: LeaseId,
+        token: Token,
+        value: Option<Value>,
+    },
+    ForceRelease {
+        lock: LockName,
+        token: Token,
+        lease: LeaseId,
+        now: bool,
+    },
+    RevokeById {
+        lease: LeaseId,
+        now: bool,
+    },
+    ChangeSettings {
+        settings: Settings,
+    },
+    RaiseModelVersion {
+        model_version: ModelVersion,
+    },
+    Restore {
+        cluster_id: ClusterId,
+        token_floor: Token,
+        hold_ms: u64,
+    },
+    AcquireFor {
+        acquire: StoredAcquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+    },
+    OpenLeaseFor {
+        principal: Principal,
+        lease: LeaseId,
+        ttl_ms: u64,
+        owner: Owner,
+        metadata: Metadata,
+    },
+    CancelFor {
+        principal: Principal,
+        lease: LeaseId,
+        request: RequestId,
+    },
+    EndDelay {
+        lock: LockName,
+    },
+    ChangeQuota {
+        quota: Quota,
+    },
+    CompareAndChange {
+        principal: Option<Principal>,
+        owner: Owner,
+        locks: Vec<ComparedLock>,
+    },
+    ChangeCompleteQuota {
+        #[serde(with = "complete_quota")]
+        quota: Quota,
+    },
+    ChangeTokens(TokenChange),
+    EndRestoreHold,
+    ReportAttempts {
+        attempts: Vec<Attempt>,
+        state: AttemptState,
+    },
+    AcquireAt {
+        node: NodeNumber,
+        acquire: StoredAcquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+    },
+    SetTokenLead {
+        lead: u64,
+    },
+    RaiseTokens {
+        floor: Token,
+    },
+    AcquireOneOf {
+        node: NodeNumber,
+        acquire: StoredAcquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+    },
+    IfUnchanged {
+        since: Moment,
+        command: Box<Self>,
+    },
+    Start {
+        node: NodeNumber,
+        acquire: StoredAcquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+        job: Arc<Job>,
+        unix_ms: u64,
+    },
+    Finish {
+        lock: LockName,
+        lease: LeaseId,
+        token: Token,
+        report: Report,
+        unix_ms: u64,
+    },
+    Forget {
+        lock: LockName,
+        run: Option<RunName>,
+    },
+    SetDate {
+        unix_ms: u64,
+    },
+    StartScheduled {
+        node: NodeNumber,
+        acquire: StoredAcquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+        #[serde(with = "complete_job")]
+        job: Arc<Job>,
+        unix_ms: u64,
+    },
+    Note {
+        lock: LockName,
+        lease: LeaseId,
+        token: Token,
+        note: ResultMessage,
+    },
+    Retire {
+        lock: LockName,
+    },
+    ForgetAll {
+        locks: Vec<LockName>,
+    },
+    ChangeTokensWithTerms {
+        change: TokenChange,
+        terms: Box<TokenTerms>,
+    },
+    IfRepeated {
+        command: Box<Self>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredAcquire {
+    pub lease: LeaseId,
+    pub request: RequestId,
+    pub body: BodyHash,
+    pub locks: Vec<LockRequest>,
+    pub ttl_ms: Option<u64>,
+    pub owner: Owner,
+    pub wait_ms: u64,
+    pub value: Option<Value>,
+    pub lock_delay_ms: u64,
+}
+
+/// The encoding of [`Quota`] with all fields.
+mod complete_quota {
+    use super::*;
+
+    pub(super) fn serialize<S: Serializer>(quota: &Quota, to: S) -> Result<S::Ok, S::Error> {
+        (quota, quota.locks_max).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Quota, D::Error> {
+        let (quota, locks_max) = Deserialize::deserialize(from)?;
+        Ok(Quota { locks_max, ..quota })
+    }
+}
+
+/// The encoding of [`Job`] with all fields.
+mod complete_job {
+    use super::*;
+
+    pub(super) fn serialize<S: Serializer>(job: &Arc<Job>, to: S) -> Result<S::Ok, S::Error> {
+        (&job.once, job.schedule).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Job>, D::Error> {
+        let (once, schedule) = Deserialize::deserialize(from)?;
+        Ok(Arc::new(Job { once, schedule }))
+    }
+}
