@@ -15,13 +15,13 @@ pub(crate) struct Decided {
     pub(crate) request: RequestId,
     /// `None` if the request was cancelled before it arrived.
     pub(crate) body: Option<BodyHash>,
-    pub(crate) verdict: Verdict,
+    pub(crate) end: RequestEnd,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Verdict {
+pub(crate) enum RequestEnd {
     /// The request was granted, and has since released or lost locks.
-    Ended {
+    GrantEnded {
         /// The fencing token of the lock that was released first. The response to a repeat names this fencing token.
         first: Token,
         /// The fencing tokens of the locks that were released later, if the request was for several locks.
@@ -34,24 +34,24 @@ pub(crate) enum Verdict {
 impl Decided {
     /// The response to a repeat.
     pub(crate) fn refusal(&self) -> Refusal {
-        match &self.verdict {
-            Verdict::Ended { first, .. } => Refusal::GrantEnded { token: *first },
-            Verdict::Refused(refusal) => Refusal::clone(refusal),
+        match &self.end {
+            RequestEnd::GrantEnded { first, .. } => Refusal::GrantEnded { token: *first },
+            RequestEnd::Refused(refusal) => Refusal::clone(refusal),
         }
     }
 
     /// Records that a granted request has released one more lock.
     pub(crate) fn add_token(&mut self, token: Token) {
-        if let Verdict::Ended { more, .. } = &mut self.verdict {
+        if let RequestEnd::GrantEnded { more, .. } = &mut self.end {
             more.push(token);
         }
     }
 
     /// The fencing tokens of the locks that the request no longer holds.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
-        let (first, more) = match &self.verdict {
-            Verdict::Ended { first, more } => (Some(*first), more.as_slice()),
-            Verdict::Refused(_) => (None, &[][..]),
+        let (first, more) = match &self.end {
+            RequestEnd::GrantEnded { first, more } => (Some(*first), more.as_slice()),
+            RequestEnd::Refused(_) => (None, &[][..]),
         };
         first.into_iter().chain(more.iter().copied())
     }
@@ -123,22 +123,17 @@ impl RecentAnswers {
         let known = self
             .find_index(&request)
             .and_then(|at| self.all.get_mut(at));
-        if let Some(known) = known.filter(|known| matches!(known.verdict, Verdict::Ended { .. })) {
+        if let Some(known) =
+            known.filter(|known| matches!(known.end, RequestEnd::GrantEnded { .. }))
+        {
             self.bytes -= known.bytes();
             known.add_token(token);
             self.bytes += known.bytes();
             return Vec::new();
         }
         let (first, more) = (token, Vec::new());
-        let (body, verdict) = (Some(body), Verdict::Ended { first, more });
-        self.push(
-            Decided {
-                request,
-                body,
-                verdict,
-            },
-            max,
-        )
+        let (body, end) = (Some(body), RequestEnd::GrantEnded { first, more });
+        self.push(Decided { request, body, end }, max)
     }
 }
 

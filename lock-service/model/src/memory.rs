@@ -5,7 +5,7 @@
 //! text counts each time that it is used, because a state that was read from a snapshot shares few texts. Events and
 //! access tokens do not count: clients cannot make them grow.
 
-use crate::decided_requests::{Decided, OlderAnswer, Verdict};
+use crate::decided_requests::{Decided, OlderAnswer, RequestEnd};
 use crate::recent_changes::Subject;
 use crate::state::{LastGrant, Lease, LockTable, Needs, Tombstone, Wait};
 use crate::{
@@ -203,7 +203,7 @@ impl Lease {
 impl Decided {
     /// While it is in its lease.
     pub(crate) fn bytes(&self) -> u64 {
-        RECENT_ANSWER + verdict_bytes(self)
+        RECENT_ANSWER + request_end_bytes(self)
     }
 }
 
@@ -247,14 +247,14 @@ impl Tombstone {
     pub(crate) fn bytes(&self) -> u64 {
         TOMBSTONE
             + last_grant_bytes(self.last_grant.as_ref())
-            + self.last_refused.as_ref().map_or(0, verdict_bytes)
+            + self.last_refused.as_ref().map_or(0, request_end_bytes)
     }
 }
 
 impl OlderAnswer {
     pub(crate) fn bytes(&self) -> u64 {
         let tokens = self.decided.tokens().count() as u64;
-        OLDER_ANSWER + verdict_bytes(&self.decided) + INDEXED_TOKEN * tokens
+        OLDER_ANSWER + request_end_bytes(&self.decided) + INDEXED_TOKEN * tokens
     }
 }
 
@@ -306,10 +306,10 @@ fn last_grant_bytes(grant: Option<&LastGrant>) -> u64 {
     grant.map_or(0, |grant| TOKEN * grant.more.len() as u64)
 }
 
-fn verdict_bytes(decided: &Decided) -> u64 {
-    let refusal = match &decided.verdict {
-        Verdict::Ended { more, .. } => return TOKEN * more.len() as u64,
-        Verdict::Refused(refusal) => refusal.as_ref(),
+fn request_end_bytes(decided: &Decided) -> u64 {
+    let refusal = match &decided.end {
+        RequestEnd::GrantEnded { more, .. } => return TOKEN * more.len() as u64,
+        RequestEnd::Refused(refusal) => refusal.as_ref(),
     };
     let texts = match refusal {
         Refusal::LockHeld {

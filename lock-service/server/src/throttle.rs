@@ -74,8 +74,8 @@ type Class = (Option<Principal>, u32);
 
 #[derive(Debug)]
 pub struct Throttle {
-    /// The work gets one of so many parts of the time.
-    parts: u32,
+    /// Heavy work may use 1/N of the time.
+    time_divisor: u32,
     busy_until: Mutex<Option<Instant>>,
     /// Only the first request of each class waits for `permits`. So the classes alternate, however long their queues are.
     classes: Mutex<BTreeMap<Class, Weak<Queue<()>>>>,
@@ -90,9 +90,9 @@ pub type Turn = OwnedSemaphorePermit;
 pub struct NoTurn;
 
 impl Throttle {
-    fn new(parts: u32) -> Self {
+    fn new(time_divisor: u32) -> Self {
         Self {
-            parts,
+            time_divisor,
             busy_until: Mutex::default(),
             classes: Mutex::default(),
             permits: Arc::new(Semaphore::new(MAX_WORK_AT_ONCE as usize)),
@@ -145,7 +145,7 @@ impl Throttle {
         let now = Instant::now();
         let mut busy_until = self.busy_until.lock();
         let from = busy_until.map_or(now, |until| until.max(now));
-        *busy_until = Some((from + took * (self.parts - 1)).min(now + MAX_PAUSE));
+        *busy_until = Some((from + took * (self.time_divisor - 1)).min(now + MAX_PAUSE));
     }
 
     /// Calls `work`, and records how long it takes.

@@ -10,7 +10,7 @@ use super::Transition;
 use super::grant::Request;
 use super::lease::{check_limit, check_size};
 use crate::attempts::Connections;
-use crate::decided_requests::{Decided, Verdict};
+use crate::decided_requests::{Decided, RequestEnd};
 use crate::state::{
     Delay, DelayReason, Lease, Lock, Needs, Origin, Wait, WaitAdditions, WaitingRequest,
 };
@@ -516,7 +516,7 @@ impl Transition<'_> {
         let decided = Decided {
             request: acquire.request,
             body: Some(acquire.body),
-            verdict: Verdict::Refused(Box::new(refusal.clone())),
+            end: RequestEnd::Refused(Box::new(refusal.clone())),
         };
         if self.table.leases.contains_key(&acquire.lease) {
             self.remember_request(acquire.lease, decided);

@@ -19,7 +19,7 @@ pub use self::acquire::WAIT_WITHOUT_CLIENT_MS;
 
 use std::collections::BTreeSet;
 
-use crate::decided_requests::{Decided, Verdict};
+use crate::decided_requests::{Decided, RequestEnd};
 use crate::recent_changes::Subject;
 use crate::state::{
     Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Origin, Tombstone, Wait,
@@ -291,7 +291,7 @@ impl<'a> Transition<'a> {
             let decided = Decided {
                 request,
                 body: Some(wait.body),
-                verdict: Verdict::Refused(Box::new(refusal)),
+                end: RequestEnd::Refused(Box::new(refusal)),
             };
             self.remember_request(lease, decided);
             self.end_lease_if_unused(lease);
@@ -327,7 +327,7 @@ impl<'a> Transition<'a> {
         for waiting in &lease.waits {
             self.end_wait(waiting.queued_position, WaitEnd::LeaseEnded { how });
         }
-        let is_refused = |decided: &&Decided| matches!(decided.verdict, Verdict::Refused(_));
+        let is_refused = |decided: &&Decided| matches!(decided.end, RequestEnd::Refused(_));
         let last_refused = lease.decided.iter().rev().find(is_refused).cloned();
         // The tombstone must last until the holder's next renewal, which tells the holder who ended its lease.
         let min_ttl_ms = match how {

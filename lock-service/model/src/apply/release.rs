@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::Transition;
 use super::lease::check_size;
-use crate::decided_requests::{Decided, Verdict};
+use crate::decided_requests::{Decided, RequestEnd};
 use crate::memory_use::trim;
 use crate::state::{Hold, LastGrant};
 use crate::{
@@ -199,6 +199,6 @@ fn cancelled_before(request: &RequestId) -> Decided {
     Decided {
         request: *request,
         body: None,
-        verdict: Verdict::Refused(Box::new(Refusal::Cancelled)),
+        end: RequestEnd::Refused(Box::new(Refusal::Cancelled)),
     }
 }
