@@ -91,6 +91,7 @@ impl Command {
             .max(self.conditions.needed_version())
     }
 
+    /// A row must never change, so none names `LATEST`.
     pub(crate) fn version_of_operation(&self) -> ModelVersion {
         use ModelVersion::*;
         use Operation::*;
@@ -127,6 +128,13 @@ impl LockTable {
     /// Whether the cluster has this model version or a later one.
     pub fn has_version(&self, version: ModelVersion) -> bool {
         self.model_version() >= Some(version)
+    }
+
+    /// The model version that an operator must set before a node may propose the command, if there is one. Version 3
+    /// needs no operator: it begins with its first command.
+    pub fn missing_version(&self, command: &Command) -> Option<ModelVersion> {
+        let needed = command.needed_version();
+        (needed > ModelVersion::V3 && !self.has_version(needed)).then_some(needed)
     }
 
     pub fn check_version(&self, needed: ModelVersion) -> Result<(), Refusal> {

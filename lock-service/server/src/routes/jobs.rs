@@ -101,7 +101,6 @@ fn add_last_attempt(Failure(mut problem): Failure, table: &LockTable, lock: &Loc
 pub async fn finish(call: Call<FinishRequest>) -> Reply<FinishResponse> {
     let request = &call.request;
     call.caller.check(Role::Lock, request.lock.as_str())?;
-    call.require_version(ModelVersion::V9).await?;
     let (token, result) = (request.token, request.result);
     let operation = Operation::Finish {
         lock: request.lock.clone(),
@@ -127,7 +126,6 @@ pub async fn finish(call: Call<FinishRequest>) -> Reply<FinishResponse> {
 pub async fn note(call: Call<NoteRequest>) -> Reply<NoteResponse> {
     let request = &call.request;
     call.caller.check(Role::Lock, request.lock.as_str())?;
-    call.require_version(ModelVersion::V10).await?;
     let operation = Operation::Note {
         lock: request.lock.clone(),
         lease: request.lease.id(),
@@ -209,7 +207,6 @@ pub async fn histories(call: Call<HistoriesQuery>) -> Reply<HistoryPage> {
 pub async fn forget(call: Call<ForgetRequest>) -> Reply<ForgetResponse> {
     let ForgetRequest { lock, run } = call.request.clone();
     call.caller.check(Role::Admin, lock.as_str())?;
-    call.require_version(ModelVersion::V9).await?;
     let what = match &run {
         Some(run) => format!("forget the run {run} of {lock}"),
         None => format!("delete the history of {lock}"),
@@ -225,7 +222,6 @@ pub async fn forget(call: Call<ForgetRequest>) -> Reply<ForgetResponse> {
 pub async fn retire(call: Call<RetireRequest>) -> Reply<RetireResponse> {
     let lock = call.request.lock.clone();
     call.caller.check(Role::Admin, lock.as_str())?;
-    call.require_version(ModelVersion::V10).await?;
     let (what, operation) = (format!("retire the job {lock}"), Operation::Retire { lock });
     let retired = log_outcome(call.caller.name(), &what, call.propose(&operation)).await?;
     let (Response::Retired { existed }, position) = retired else {

@@ -69,9 +69,6 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
         let why = "0 would lock every client out; a large number lifts the limit";
         return Err(invalid_field(field, why));
     }
-    if change.locks_max.is_some() {
-        call.require_version(ModelVersion::V4).await?;
-    }
     let service = call.service()?;
     service.node().read_barrier(call.options.deadline()).await?;
     let merge = |table: &LockTable| {
@@ -141,7 +138,6 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
 }
 
 pub async fn end_restore_hold(call: Call<EndRestoreHoldRequest>) -> Reply<EndDelayResponse> {
-    call.require_version(ModelVersion::V6).await?;
     let operation = Operation::EndRestoreHold;
     let (by, what) = (
         call.caller.name(),

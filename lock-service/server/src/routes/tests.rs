@@ -339,7 +339,10 @@ async fn require_refuses_new_commands_under_an_old_model() {
     let served = serve_with(folder.path(), ModelVersion::V3).await;
     let quota = json!({"locks_max": 7});
     let token = json!({"name": "ops", "sha256": "0".repeat(64), "role": "admin"});
+    let last_position = || served.service.table().last_position();
+    let before = last_position();
     for (path, body) in [
+        (path::RETIRE, &json!({"lock": "a"})),
         ("/v1/cluster/quota", &quota),
         ("/v1/tokens", &token),
         ("/v1/acquire", &json!({"one_of": ["a", "b"]})),
@@ -349,6 +352,7 @@ async fn require_refuses_new_commands_under_an_old_model() {
         assert_eq!(problem["code"], "invalid_request", "{problem}");
         let detail = problem["detail"].to_string();
         assert!(detail.contains("finish-upgrade"), "{detail}");
+        assert_eq!(last_position(), before, "{path} would stop an older node");
     }
     let raise = json!({"model_version": 4});
     served.post("/v1/cluster/model-version", &raise).await;

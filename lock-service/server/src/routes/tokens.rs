@@ -240,8 +240,6 @@ async fn change_and_confirm<T>(
         change: change.clone(),
         terms: terms.map(Box::new),
     };
-    call.require_version(lock_model::Command::from(operation.clone()).needed_version())
-        .await?;
     let (response, position) = call.propose(&operation).await?;
     let Response::TokensChanged { repeated } = response else {
         return Err(unexpected(&response));

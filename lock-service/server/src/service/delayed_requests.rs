@@ -46,7 +46,8 @@ impl Service {
     }
 
     /// Proposes the command that `make` makes from this node's state, and waits until it is applied. If the command is
-    /// outdated by then, `make` is called again. Returns an error if the lock table refuses the command.
+    /// outdated by then, `make` is called again. Returns an error if the lock table refuses the command, or does
+    /// not have its model version.
     pub async fn propose_for(
         &self,
         client: &Presence,
@@ -55,6 +56,11 @@ impl Service {
     ) -> Result<EntryOutcome, Failure> {
         loop {
             let command = self.prepare(client, &mut make)?;
+            if let Some(version) = self.read(|table| table.missing_version(&command)) {
+                self.require_version(version, deadline).await?;
+                // This node was behind.
+                continue;
+            }
             let _turn = self.wait_to_propose(&command, deadline).await?;
             let outcome = self.commit(&command, deadline).await?;
             // This node has applied a refusal, so it has the state that caused it.
