@@ -37,7 +37,8 @@ pub struct Throttles {
     pub reads: Throttle,
     pub changes: Throttle,
     pub releases: Throttle,
-    /// Acquires that are in their queues already. A late repeat lets others overtake its waiter.
+    /// Acquires that are in their queues already. A late repeat lets others overtake its waiter. So these take turns
+    /// without a pause, and their time counts for `changes`.
     pub repeats: Throttle,
     /// A late renewal costs its holder the lock, so these pause the least.
     pub renewals: Throttle,

@@ -19,7 +19,7 @@ use crate::auth::{Caller, Role};
 use crate::http::bodies;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field, refused};
-use crate::service::{Service, ttl_warning, unexpected};
+use crate::service::{RenewalPace, ttl_warning, unexpected};
 use crate::throttle::is_heavy;
 
 /// The limit for the holders and waiters in a page of locks, and for the holds and waits in a page of leases. The first
@@ -73,13 +73,13 @@ fn answer_renewals(
     call: &Call<RenewRequest>,
     renewals: Vec<lock_model::Renewal>,
 ) -> Reply<Renewed> {
-    let service = call.service()?;
+    let pace = call.service()?.renewal_pace();
     let Some(position) = renewals.first().map(|renewal| renewal.position) else {
         return Err(Failure::internal(&"a renewal has no answer"));
     };
     let mut answers = renewals
         .into_iter()
-        .map(|renewal| (renewal.lease, renewal_result(service, renewal)));
+        .map(|renewal| (renewal.lease, renewal_result(pace, renewal)));
     if call.request.lease.is_some()
         && let Some((lease_id, renewal)) = answers.next()
     {
@@ -107,7 +107,7 @@ fn answer_renewals(
     Ok(Json::at(position, &response).into_one_of())
 }
 
-fn renewal_result(service: &Service, renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
+fn renewal_result(pace: RenewalPace, renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
     let renewed = renewal.result.map_err(|refusal| {
         let mut failure = refused(&refusal, renewal.position);
         failure.0.lease_id = Some(renewal.lease);
@@ -115,7 +115,7 @@ fn renewal_result(service: &Service, renewal: lock_model::Renewal) -> Result<Ren
     })?;
     Ok(Renewal {
         ttl_ms: renewed.ttl_ms,
-        renew_after_ms: service.renew_after_ms(renewed.ttl_ms),
+        renew_after_ms: pace.renew_after_ms(renewed.ttl_ms),
         remaining_ms: renewed.remaining_ms,
         holds: bodies::holds(&renewed.holds),
         waits: renewed.waits,
@@ -161,7 +161,7 @@ pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedRespons
         lease_id: lease,
         warning: ttl_warning(ttl_ms),
         ttl_ms,
-        renew_after_ms: call.service()?.renew_after_ms(ttl_ms),
+        renew_after_ms: call.service()?.renewal_pace().renew_after_ms(ttl_ms),
         remaining_ms,
         position,
     };

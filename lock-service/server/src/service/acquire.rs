@@ -466,7 +466,7 @@ impl Ids {
             lease_id: self.lease_id,
             request_id: self.request_id,
             ttl_ms: granted.ttl_ms,
-            renew_after_ms: service.renew_after_ms(granted.ttl_ms),
+            renew_after_ms: service.renewal_pace().renew_after_ms(granted.ttl_ms),
             remaining_ms: granted.remaining_ms,
             position,
             queued_position: granted.queued_position,

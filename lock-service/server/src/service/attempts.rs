@@ -112,7 +112,7 @@ impl Service {
         if !self.read(LockTable::rules).tracks_attempts() {
             return;
         }
-        let parts = self.read(|table| split_by_work(table, attempts));
+        let parts = split_by_work(&self.table(), attempts);
         let paced = stream::iter(parts)
             .enumerate()
             .then(|(number, part)| async move {

@@ -34,6 +34,7 @@ pub use self::authenticate::invalid_token;
 pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
 pub use self::memory_limit::MemoryLimit;
+pub use self::renew::RenewalPace;
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};

@@ -20,12 +20,25 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before renewals are proposed again after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
-impl Service {
+/// How soon clients should renew, at the cluster's current speed.
+#[derive(Clone, Copy)]
+pub struct RenewalPace {
+    slowness: Duration,
+}
+
+impl RenewalPace {
     /// When a client should renew a lease with this TTL. In a slow cluster, a renewal and a failover each take seconds. So
     /// the client begins earlier, and has time for a second attempt.
-    pub fn renew_after_ms(&self, ttl_ms: u64) -> u64 {
-        let is_slow = self.node.time_limit(Duration::ZERO) > Duration::from_millis(ttl_ms / 6);
+    pub fn renew_after_ms(self, ttl_ms: u64) -> u64 {
+        let is_slow = self.slowness > Duration::from_millis(ttl_ms / 6);
         ttl_ms / if is_slow { 6 } else { 3 }
+    }
+}
+
+impl Service {
+    pub fn renewal_pace(&self) -> RenewalPace {
+        let slowness = self.node.time_limit(Duration::ZERO);
+        RenewalPace { slowness }
     }
 
     /// Renews leases in one command. Returns one answer for each lease, in the order of `leases`. Keep the turn until
