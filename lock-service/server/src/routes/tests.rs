@@ -398,3 +398,35 @@ async fn first_administrator_is_told_to_retry_until_the_lock_table_exists() {
     assert_eq!(ask("other").await.1["code"], "unauthenticated");
     served.service.node().stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn each_secret_keeps_its_date_when_rotations_meet() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    for name in ["ops", "ci"] {
+        let token = json!({"name": name, "sha256": TokenHash::of(name), "role": "admin"});
+        served.post(path::TOKENS, &token).await;
+    }
+    let secrets = [("one", 4_000_000_000_000), ("other", 4_100_000_000_000_u64)];
+    let rotate = async |(secret, date)| {
+        let hash = TokenHash::of(secret);
+        let body =
+            json!({"name": "ci", "sha256": hash, "expires_unix_ms": date, "overlap_ms": 60_000});
+        let answer = served.post(path::ROTATE_TOKEN, &body).await;
+        assert!(answer["code"].is_null(), "{answer}");
+    };
+    futures::future::join_all(secrets.map(rotate)).await;
+    let table = served.service.table();
+    let token = table
+        .access_tokens()
+        .get(&lock_api::Principal::new("ci").unwrap())
+        .unwrap();
+    for (secret, date) in secrets {
+        assert_eq!(
+            token.expiry_of(TokenHash::of(secret)),
+            Some(date),
+            "{secret}"
+        );
+    }
+    served.service.node().stop().await.unwrap();
+}

@@ -8,7 +8,7 @@ use lock_api::{
     NewTokenRequest, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokensChangedResponse,
     TokensResponse, Workload,
 };
-use lock_model::{AccessToken, Operation, Response, Role, TokenChange, TokenTerms};
+use lock_model::{AccessToken, LockTable, Operation, Response, Role, TokenChange, TokenTerms};
 use raft_core::Node;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -89,7 +89,7 @@ pub async fn add(call: Call<NewTokenRequest>) -> Reply<TokensChangedResponse> {
         role,
         prefixes: request.prefixes.clone().unwrap_or_default(),
     };
-    change_tokens(&call, change, terms).await
+    change_tokens(&call, change, |_| Ok(terms.clone())).await
 }
 
 fn check_expiry(unix_ms: u64) -> Result<u64, Failure> {
@@ -147,11 +147,8 @@ pub async fn rotate(call: Call<ReplaceTokenRequest>) -> Reply<TokensChangedRespo
     let (service, _) = service_for_read(&call.app, &call.options, None).await?;
     let known = service.read(|table| table.access_tokens().get(&name).cloned());
     let known_terms = known.as_ref().and_then(|known| known.terms.as_ref());
-    let (hash, terms) = match (request.sha256, &request.keys, known_terms) {
-        (Some(hash), None, _) => (
-            hash,
-            expiry_terms(known.as_deref(), hash, request.expires_unix_ms)?,
-        ),
+    let (hash, of_workload) = match (request.sha256, &request.keys, known_terms) {
+        (Some(hash), None, _) => (hash, None),
         (None, Some(_), _) if request.expires_unix_ms.is_some() => {
             return Err(invalid_field(
                 "expires_unix_ms",
@@ -174,6 +171,14 @@ pub async fn rotate(call: Call<ReplaceTokenRequest>) -> Reply<TokensChangedRespo
         name,
         hash,
         overlap_ms,
+    };
+    // Another rotation can come first, and the secret that it brings must keep its date too.
+    let terms = |table: &LockTable| match &of_workload {
+        Some(terms) => Ok(Some(terms.clone())),
+        None => {
+            let known = table.access_tokens().get(&request.name);
+            expiry_terms(known.map(AsRef::as_ref), hash, request.expires_unix_ms)
+        }
     };
     change_tokens(&call, change, terms).await
 }
@@ -198,20 +203,20 @@ fn expiry_terms(
 
 pub async fn remove_token(call: Call<RemoveTokenRequest>) -> Reply<TokensChangedResponse> {
     let name = call.request.name.clone();
-    change_tokens(&call, TokenChange::Remove { name }, None).await
+    change_tokens(&call, TokenChange::Remove { name }, |_| Ok(None)).await
 }
 
 async fn change_tokens<T>(
     call: &Call<T>,
     change: TokenChange,
-    terms: Option<TokenTerms>,
+    terms: impl Fn(&LockTable) -> Result<Option<TokenTerms>, Failure>,
 ) -> Reply<TokensChangedResponse> {
+    let shown_terms = call.service()?.read(&terms)?.map(|it| format!("{it:?}"));
     if let Some(first) = call.app.auth.initial_admin_change() {
         // The leader has not added the initial administrator's access token yet, although it would soon do so. Add this
         // access token here, so that it comes before the requested change.
-        change_and_confirm(call, &first, None).await?;
+        change_and_confirm(call, &first, |_| Ok(None)).await?;
     }
-    let shown_terms = terms.as_ref().map(|terms| format!("{terms:?}"));
     let (by, what) = (call.caller.name(), format!("{change:?}"));
     let changed = log_if_abandoned(by, &what, change_and_confirm(call, &change, terms)).await;
     match &changed {
@@ -234,13 +239,13 @@ async fn change_tokens<T>(
 async fn change_and_confirm<T>(
     call: &Call<T>,
     change: &TokenChange,
-    terms: Option<TokenTerms>,
+    terms: impl Fn(&LockTable) -> Result<Option<TokenTerms>, Failure>,
 ) -> Result<TokensChangedResponse, Failure> {
-    let operation = Operation::ChangeTokens {
-        change: change.clone(),
-        terms: terms.map(Box::new),
-    };
-    let (response, position) = call.propose(&operation).await?;
+    let proposed = call.propose_from(|table| {
+        let (change, terms) = (change.clone(), terms(table)?.map(Box::new));
+        Ok(Operation::ChangeTokens { change, terms })
+    });
+    let (response, position) = proposed.await?;
     let Response::TokensChanged { repeated } = response else {
         return Err(unexpected(&response));
     };
