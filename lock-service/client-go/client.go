@@ -275,21 +275,26 @@ func (c *Client) view(ctx context.Context, name string) (*reply, error) {
 	return c.call(ctx, request{path: "/v1/locks?" + url.Values{"name": {name}}.Encode(), about: subject{lock: name}})
 }
 
-// Verdict is what the cluster knows about a fencing token.
-type Verdict string
+// FenceVerdict is what the cluster knows about a fencing token.
+type FenceVerdict string
+
+// Verdict is the earlier name of FenceVerdict.
+//
+// Deprecated: Use FenceVerdict.
+type Verdict = FenceVerdict
 
 // What Fence returns.
 const (
 	// Current means that the fencing token was the lock's newest a moment ago.
-	Current Verdict = "current"
+	Current FenceVerdict = "current"
 	// Superseded means that a later holder has a larger fencing token. This is final.
-	Superseded Verdict = "superseded"
+	Superseded FenceVerdict = "superseded"
 	// Unknown means that the fencing token was never issued for this lock.
-	Unknown Verdict = "unknown"
+	Unknown FenceVerdict = "unknown"
 )
 
 // Fence compares a fencing token with the newest fencing token of the lock.
-func (c *Client) Fence(ctx context.Context, name string, token int64) (Verdict, error) {
+func (c *Client) Fence(ctx context.Context, name string, token int64) (FenceVerdict, error) {
 	query := url.Values{"lock": {name}, "token": {strconv.FormatInt(token, 10)}}
 	answer, err := c.call(ctx, request{path: "/v1/fence?" + query.Encode(), about: subject{lock: name, token: token}})
 	if err != nil {
