@@ -62,6 +62,21 @@ const TOKEN_RETRY_TIME = 30_000;
 const PEER_PORT_HINT = "nodes use this port for each other; clients use another one, by default from 7101 on";
 /** Temporary rejections that apply to the whole cluster. */
 const REJECTION_CODES = ["quota_exceeded", "limit_reached", "disk_full"];
+/** These refusals come from the log, so they also tell the outcome of earlier attempts. `forbidden` does not. */
+const DECISION_CODES = [
+  "already_held",
+  "already_waiting",
+  "grant_ended",
+  "held_back",
+  "lease_ended",
+  "lease_not_found",
+  "lock_held",
+  "mode_mismatch",
+  "run_done",
+  "run_failed",
+  "token_stale",
+  "wait_timeout",
+];
 
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
@@ -151,7 +166,8 @@ export class Cluster {
         const { status, reply } = await node.request(request);
         if (isFinal(reply)) {
           this.recordSuccess(node);
-          if (isProblem(reply) && reply["granted"] !== false) throw new RefusedError(reply);
+          if (isProblem(reply) && reply["granted"] !== false)
+            throw new RefusedError(reply, maybeApplied && !DECISION_CODES.includes(reply.code));
           return reply;
         }
         if (reply["code"] === "deadline_exceeded" && limit >= ATTEMPT_TIMEOUT) {

@@ -17,13 +17,16 @@ export class PalisadeError extends Error {
   readonly maybeApplied: boolean = false;
 }
 
-/** The cluster rejected the request. The request had no effect. */
+/** The cluster rejected the request. The request had no effect, unless `maybeApplied` is set. */
 export class RefusedError extends PalisadeError {
   override name = "RefusedError";
   /** One of the codes in the HTTP API's reference. */
   readonly code: string;
 
-  constructor(readonly problem: Problem) {
+  constructor(
+    readonly problem: Problem,
+    override readonly maybeApplied = false,
+  ) {
     super(`${problem.detail ?? problem.title ?? "the request was refused"} (${problem.code})`);
     this.code = problem.code;
   }

@@ -880,8 +880,8 @@ def lasting_quota_is_reported_as_refused(user: User) -> None:
     eventually("a call is refused", lambda: (it := user.lock()).get("error") == "refused" and "quota" in it["message"])
 
 
-# Rust only cancels. Python and TypeScript leave such a grant until its TTL is over.
-@case(without="rust python python-sync typescript")
+# Rust only cancels.
+@case(without="rust")
 def refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
     user.open(at_first((ACQUIRE,), reply(DROP), reply(problem(403, "forbidden"))))
     assert "error" in user.lock()

@@ -35,6 +35,21 @@ SHORT_BACKOFF = 0.25
 PARALLEL_REQUESTS = 32
 # The temporary errors that are about the whole cluster, and not about one node.
 REJECTIONS = ("quota_exceeded", "limit_reached", "disk_full")
+# These refusals come from the log, so they also tell the outcome of earlier attempts. Others, like `forbidden`, do not.
+DECISIONS = (
+    "already_held",
+    "already_waiting",
+    "grant_ended",
+    "held_back",
+    "lease_ended",
+    "lease_not_found",
+    "lock_held",
+    "mode_mismatch",
+    "run_done",
+    "run_failed",
+    "token_stale",
+    "wait_timeout",
+)
 # The reason for HTTP status 421. The node has not executed the request.
 PEER_PORT = "nodes use this port for each other; clients use another one, by default from 7101 on"
 
@@ -101,13 +116,13 @@ class Call:
         elif _is_final(reply):
             self._nodes.record_success(attempt.node)
             if "code" in reply and reply.get("granted") is not False:
-                raise Refused(reply)
+                raise self._refused(reply)
             return reply
         elif reply.get("code") == "unauthenticated":
             self._rejected_tokens.add((attempt.node, self._token))
             self._asked = [node for node in self._nodes.all if self._has_rejected_all_tokens(node)]
             if all(node in self._asked or node in self._failures for node in self._nodes.all):
-                raise Refused(reply)
+                raise self._refused(reply)
         else:
             attempt.node.back_off(SHORT_BACKOFF)
             if reply.get("code") in REJECTIONS:
@@ -170,6 +185,11 @@ class Call:
 
     def _has_rejected_all_tokens(self, node: Node) -> bool:
         return (node, self._token_header(node)) in self._rejected_tokens
+
+    def _refused(self, problem: Json) -> Refused:
+        error = Refused(problem)
+        error.maybe_applied = self._maybe_applied and error.code not in DECISIONS
+        return error
 
     def _unavailable(self) -> Unavailable:
         if self._rejection is not None and not self._maybe_applied:
