@@ -22,6 +22,7 @@ mod children;
 mod clients;
 mod cluster;
 mod command;
+mod gap;
 mod history;
 mod judge;
 mod list;

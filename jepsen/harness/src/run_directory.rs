@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
 use strum::{Display, IntoStaticStr};
 
 use crate::command;
+use crate::gap::GapKind;
 
 pub(crate) const RUN: &str = "run.json";
 pub(crate) const RESULTS: &str = "results.json";
@@ -53,11 +54,10 @@ pub(crate) const CHECKED: &str = "checked.jsonl";
 pub(crate) const COMMANDS_LOG: &str = "commands.log";
 pub(crate) const NODES: &str = "nodes";
 
-// The reasons why a run did less than planned begin with these words.
-pub(crate) const INTERRUPTED: &str = "the run was interrupted";
-pub(crate) const OUT_OF_TIME: &str = "the run reached a time limit";
-/// Words of a finding that names two holders.
-pub(crate) const TWO_HOLDERS: &str = "held the lock";
+// The checks that judge the run itself, and not the answers.
+pub(crate) const ADAPTER_CHECK: &str = "adapter";
+pub(crate) const COVERAGE_CHECK: &str = "coverage";
+pub(crate) const NODES_CHECK: &str = "nodes";
 
 /// `run.json`: written at the start of a run, and again at its end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -213,6 +213,9 @@ pub(crate) struct CheckResult {
     pub(crate) explanation: String,
     /// The evidence. If there are many findings, only the first ones are kept.
     pub(crate) findings: Vec<FindingRecord>,
+    /// The first reason why the verdict is unknown, if it is of a known kind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gap: Option<GapKind>,
 }
 
 impl CheckResult {
@@ -222,8 +225,7 @@ impl CheckResult {
 
     /// Returns the clause that names two holders of a lock, if the first finding has it.
     pub(crate) fn describe_two_holders(&self) -> Option<&str> {
-        let (clause, _) = self.findings.first()?.words.split_once("; ")?;
-        clause.contains(TWO_HOLDERS).then_some(clause)
+        self.findings.first()?.two_holders.as_deref()
     }
 
     /// Returns the first line of the explanation, without the verdict at its start.
@@ -248,6 +250,9 @@ pub(crate) struct FindingRecord {
     pub(crate) words: String,
     /// The numbers of the lines in `history.jsonl` that show the finding.
     pub(crate) lines: Vec<u64>,
+    /// If a lock had two holders, the clause that names the lock and their clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) two_holders: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,5 +22,5 @@ pub(crate) mod tests;
 pub use fencing::{TokenScope, fencing};
 pub use grants::{Grant, GrantHistory};
 pub use guarded_resource::{guarded_resource, unguarded_resource};
-pub use overlap::{confirmed_overlap, early_expiry, holder_overlap};
+pub use overlap::{Overlaps, confirmed_overlap, early_expiry, holder_overlap};
 pub use recovery::{Recovery, recovery};

@@ -19,12 +19,7 @@ const MARGIN_NS: u64 = 250_000_000;
 /// The check is valid only if clock rates differ by 1% at most, and if the history has every operation that can end a
 /// hold. A release of unknown outcome counts as successful.
 pub fn early_expiry(record: &GrantHistory<'_>) -> CheckReport {
-    let promise = "no lock is granted to another before its holder's lease could have expired";
-    let report = CheckReport::new("early expiry", promise);
-    check_holds(report, record, |extensions, grant| {
-        let last_ns = extensions.iter().map(|extension| extension.sent_ns).max()?;
-        Some(last_ns.saturating_add(shortest_life_ns(grant.ttl_ms)))
-    })
+    Overlaps::of_leases(record).report
 }
 
 /// Checks that two holders that exclude each other never believe at the same time that they hold the lock. A holder
@@ -34,20 +29,7 @@ pub fn early_expiry(record: &GrantHistory<'_>) -> CheckReport {
 /// The check is valid only if clock rates differ by 1% at most and no client was paused. A paused client cannot notice
 /// its deadline. Fencing tokens protect a resource from such a client.
 pub fn holder_overlap(record: &GrantHistory<'_>) -> CheckReport {
-    let promise = "no two holders that exclude each other believe to hold a lock at the same time";
-    let report = CheckReport::new("holder overlap", promise);
-    check_holds(report, record, |extensions, grant| {
-        let believed_ns = shortest_life_ns(grant.ttl_ms).saturating_sub(MARGIN_NS);
-        let mut until_ns = None;
-        for extension in extensions {
-            // An answer after the deadline comes too late.
-            if until_ns.is_some_and(|until_ns| extension.answered_ns >= until_ns) {
-                break;
-            }
-            until_ns = until_ns.max(Some(extension.sent_ns.saturating_add(believed_ns)));
-        }
-        until_ns
-    })
+    Overlaps::of_beliefs(record).report
 }
 
 /// Checks that two holders that exclude each other never say at the same time that they hold the lock. A successful
@@ -75,6 +57,47 @@ pub fn confirmed_overlap(record: &GrantHistory<'_>) -> CheckReport {
             .ok_or(record.history.operation(grant.operation).client);
         last_check_ns.get(&(&grant.lock, hold)).copied()
     })
+    .report
+}
+
+/// The report of a check, with the grants that overlap.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Overlaps<'r> {
+    pub report: CheckReport,
+    /// For each finding in turn: the grant that still held the lock, and the grant that came too early.
+    pub grants: Vec<[&'r Grant; 2]>,
+}
+
+impl<'r> Overlaps<'r> {
+    /// Runs the check [`early_expiry`].
+    pub fn of_leases(record: &'r GrantHistory<'_>) -> Self {
+        let promise = "no lock is granted to another before its holder's lease could have expired";
+        let report = CheckReport::new("early expiry", promise);
+        check_holds(report, record, |extensions, grant| {
+            let last_ns = extensions.iter().map(|extension| extension.sent_ns).max()?;
+            Some(last_ns.saturating_add(shortest_life_ns(grant.ttl_ms)))
+        })
+    }
+
+    /// Runs the check [`holder_overlap`].
+    pub fn of_beliefs(record: &'r GrantHistory<'_>) -> Self {
+        let promise =
+            "no two holders that exclude each other believe to hold a lock at the same time";
+        let report = CheckReport::new("holder overlap", promise);
+        check_holds(report, record, |extensions, grant| {
+            let believed_ns = shortest_life_ns(grant.ttl_ms).saturating_sub(MARGIN_NS);
+            let mut until_ns = None;
+            for extension in extensions {
+                // An answer after the deadline comes too late.
+                if until_ns.is_some_and(|until_ns| extension.answered_ns >= until_ns) {
+                    break;
+                }
+                until_ns = until_ns.max(Some(extension.sent_ns.saturating_add(believed_ns)));
+            }
+            until_ns
+        })
+    }
 }
 
 /// A grant or successful renewal, which extends a lease.
@@ -143,14 +166,16 @@ fn check_holds<'r>(
     mut report: CheckReport,
     record: &'r GrantHistory<'_>,
     lease_ends_ns: impl Fn(&[Extension], &Grant) -> Option<u64>,
-) -> CheckReport {
+) -> Overlaps<'r> {
+    let mut grants = Vec::new();
     let timeless = record
         .history
         .events()
         .iter()
         .position(|event| event.time_ns.is_none());
     if let Some(index) = timeless.filter(|_| !record.grants.is_empty()) {
-        return report.unknown(format!("event {index} has no time"));
+        let report = report.unknown(format!("event {index} has no time"));
+        return Overlaps { report, grants };
     }
     let mut holds: BTreeMap<&Value, Vec<Hold<'r>>> = BTreeMap::new();
     let extensions = extensions(record);
@@ -177,9 +202,10 @@ fn check_holds<'r>(
     }
     for (lock, mut holds) in holds {
         start_before_later_tokens(record, &mut holds);
-        find_overlaps(record, lock, holds, &mut report);
+        find_overlaps(record, lock, holds, &mut report, &mut grants);
     }
-    report.conclude("the history grants no lock")
+    let report = report.conclude("the history grants no lock");
+    Overlaps { report, grants }
 }
 
 /// Moves the start of holds back. Grants are made in the order of their fencing tokens. So a hold began before any
@@ -197,15 +223,16 @@ fn start_before_later_tokens(record: &GrantHistory<'_>, holds: &mut [Hold<'_>]) 
     }
 }
 
-fn find_overlaps(
+fn find_overlaps<'r>(
     record: &GrantHistory<'_>,
     lock: &Value,
-    mut holds: Vec<Hold<'_>>,
+    mut holds: Vec<Hold<'r>>,
     report: &mut CheckReport,
+    grants: &mut Vec<[&'r Grant; 2]>,
 ) {
     holds.retain(|hold| hold.from_ns < hold.until_ns);
     holds.sort_by_key(|hold| (hold.from_ns, hold.grant.token, hold.grant.operation));
-    let mut current: Vec<Hold<'_>> = Vec::new();
+    let mut current: Vec<Hold<'r>> = Vec::new();
     for hold in holds {
         current.retain(|other| other.until_ns > hold.from_ns);
         let excluded = current
@@ -220,6 +247,7 @@ fn find_overlaps(
                 "{lock} went to {new} by {by} while {holder} held it by {before}, {beyond_ms:.3} ms too early"
             );
             report.find(operations, words);
+            grants.push([other.grant, hold.grant]);
         }
         current.push(hold);
     }

@@ -1,75 +1,61 @@
 //! Rewrites what the checks on locks have found, so that it names clients. The checks know only leases and processes.
+//! The process `p` of the history belongs to the client `p % clients`.
 
 use std::collections::HashMap;
 
-use jepsen_checker::lock_checks::GrantHistory;
-use jepsen_checker::{History, Malformed, Operation};
+use jepsen_checker::History;
+use jepsen_checker::lock_checks::{GrantHistory, Overlaps};
 
-use crate::run_directory::{CheckResult, FindingRecord, TWO_HOLDERS};
+use super::record_report;
+use crate::run_directory::CheckResult;
 use crate::system::RENEW_HAS_NO_KEY;
 
-/// The checks whose findings consist of two grants of one lock.
-const OF_OVERLAPS: [&str; 2] = ["early expiry", "holder overlap"];
 const ID_DIGITS: usize = 32;
 /// Enough of a lease's id to find it in the history.
 const SHOWN_DIGITS: usize = 6;
 
-/// The process `p` of the history belongs to the client `p % clients`.
-pub(super) fn name_clients(
-    history: &History,
-    clients: u64,
-    is_adapter: bool,
-    checks: &mut [CheckResult],
-) -> Result<(), Malformed> {
-    let client_of = |operation: &Operation| operation.client % clients;
+/// Names the client of each lease in the checks that have failed.
+pub(super) fn name_clients(history: &History, clients: u64, checks: &mut [CheckResult]) {
+    if !checks.iter().any(CheckResult::invalidates_run) {
+        return;
+    }
     let mut owners: HashMap<&str, u64> = HashMap::new();
     for operation in history.operations() {
         let lease = operation.input.field("lease").and_then(|id| id.as_str());
-        owners.extend(lease.map(|lease| (lease, client_of(operation))));
+        owners.extend(lease.map(|lease| (lease, operation.client % clients)));
     }
     for check in checks.iter_mut().filter(|check| check.invalidates_run()) {
         check.explanation = shorten_leases(&check.explanation, &owners);
         for finding in &mut check.findings {
             finding.words = shorten_leases(&finding.words, &owners);
         }
-        if OF_OVERLAPS.contains(&&*check.check) {
-            let record = GrantHistory::read(history)?;
-            for finding in &mut check.findings {
-                name_two_holders(&record, finding, is_adapter, client_of);
-            }
-        }
     }
-    Ok(())
 }
 
-fn name_two_holders(
+/// Like [`record_report`], but each finding begins with the lock and the clients that held it.
+pub(super) fn record_overlaps(
     record: &GrantHistory<'_>,
-    finding: &mut FindingRecord,
+    overlaps: &Overlaps<'_>,
+    clients: u64,
     is_adapter: bool,
-    client_of: impl Fn(&Operation) -> u64,
-) {
-    let history = record.history;
-    let grants = record.grants.iter().filter_map(|grant| {
-        let acquire = history.operation(grant.operation);
-        let is_evidence = finding
-            .lines
-            .contains(&history.event(acquire.invocation).line);
-        let is_its_lock = finding.words.starts_with(&format!("{} ", grant.lock));
-        (is_evidence && is_its_lock).then(|| (grant, client_of(acquire)))
-    });
-    let [(first, one), (_, other)] = grants.collect::<Vec<_>>()[..] else {
-        return;
-    };
-    let lock = &first.lock;
-    let holders = if one == other {
-        format!("two leases of client {one} {TWO_HOLDERS} {lock} at once")
-    } else {
-        format!("two clients {TWO_HOLDERS} {lock} at once: client {one} and client {other}")
-    };
-    finding.words = format!("{holders}; {}", finding.words);
-    if is_adapter && record.renewals.iter().any(|it| it.holder == first.holder) {
-        finding.words += &format!(". The first lease was renewed. Note that {RENEW_HAS_NO_KEY}");
+) -> CheckResult {
+    let mut check = record_report(record.history, &overlaps.report);
+    for (finding, grants @ [first, _]) in check.findings.iter_mut().zip(&overlaps.grants) {
+        let [one, other] = grants.map(|it| record.history.operation(it.operation).client % clients);
+        let lock = &first.lock;
+        let holders = if one == other {
+            format!("two leases of client {one} held the lock {lock} at once")
+        } else {
+            format!("two clients held the lock {lock} at once: client {one} and client {other}")
+        };
+        finding.words = format!("{holders}; {}", finding.words);
+        finding.two_holders = Some(holders);
+        if is_adapter && record.renewals.iter().any(|it| it.holder == first.holder) {
+            finding.words +=
+                &format!(". The first lease was renewed. Note that {RENEW_HAS_NO_KEY}");
+        }
     }
+    check
 }
 
 /// Replaces each id of a lease by its first digits and its client.
@@ -86,9 +72,6 @@ fn shorten_leases(text: &str, owners: &HashMap<&str, u64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use jepsen_checker::lock_checks::holder_overlap;
-
-    use super::super::record_report;
     use super::super::test_histories::story;
     use super::*;
 
@@ -101,9 +84,10 @@ mod tests {
                7 n1 acquire {{"lease":"{other}"}} -> null"#
         );
         let history = story("lock/3", &lines);
-        let report = holder_overlap(&GrantHistory::read(&history).unwrap());
-        let mut checks = [record_report(&history, &report)];
-        name_clients(&history, 10, true, &mut checks).unwrap();
+        let record = GrantHistory::read(&history).unwrap();
+        let overlaps = Overlaps::of_beliefs(&record);
+        let mut checks = [record_overlaps(&record, &overlaps, 10, true)];
+        name_clients(&history, 10, &mut checks);
         let expected = r#"two clients held the lock "lock/3" at once: client 2 and client 7"#;
         assert_eq!(checks[0].describe_two_holders(), Some(expected));
         let words = checks[0].first_finding();

@@ -5,11 +5,13 @@ use itertools::Itertools;
 use jepsen_checker::Malformed;
 
 use super::{RunRecord, new_result};
-use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, RunVerdict};
+use crate::gap::{Gap, GapKind};
+use crate::nemesis::BY_HAND;
+use crate::run_directory::{COVERAGE_CHECK, CheckResult, FaultOutcome, FaultRecord, RunVerdict};
 use crate::workload::Part;
 
 /// Names each kind of gap once.
-pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<String>) -> Result<CheckResult, Malformed> {
+pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckResult, Malformed> {
     let recorded = run.recorded;
     // These reasons come first, because they explain the other gaps.
     let mut missing = cut_short;
@@ -22,30 +24,23 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<String>) -> Result<Check
         let is_installed = |fault: &&FaultRecord| fault.outcome == FaultOutcome::Installed;
         let installed: Vec<&FaultRecord> = expected.clone().filter(is_installed).collect();
         if installed.is_empty() {
-            absent.push(format!("`{name}`"));
+            absent.push(name.as_str());
             let why = expected.find_map(|fault| fault.reason.as_deref());
-            details.extend(why.map(|why| (name, why)));
+            details.extend(why.map(|why| (name.as_str(), why)));
         } else if !installed.iter().any(|fault| recorded.is_counted(fault)) {
             uncounted.push(format!("`{name}`"));
             let uncovered = |fault: &&FaultRecord| recorded.uncovered.get(&fault.number);
             parts.extend(installed.iter().filter_map(uncovered).flatten());
         }
     }
-    match (&absent[..], &details[..]) {
-        ([], _) => {}
-        ([only], []) => missing.push(format!("the planned fault {only} did not happen")),
-        ([only], [(_, why)]) => {
-            missing.push(format!("the planned fault {only} did not happen: {why}"))
-        }
-        _ => missing.push(format!(
-            "the planned faults {} did not happen",
-            absent.join(", ")
-        )),
+    if !absent.is_empty() {
+        missing.push(describe_absent(&absent, &details));
     }
     if !uncounted.is_empty() {
         let names = uncounted.join(", ");
         let why = parts.into_iter().unique().map(describe_gap).join(",");
-        missing.push(format!("no fault {names} counted:{why}"));
+        let words = format!("no fault {names} counted:{why}");
+        missing.push(Gap::new(GapKind::FaultNotCounted, words));
     }
     missing.extend(recorded.reach.find_gaps(run.history)?);
     let promise = "the run could have failed: locks or keys were used before and after the planned faults, every node \
@@ -58,14 +53,32 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<String>) -> Result<Check
             format!("{counted} of {} faults counted", faults.len()),
         )
     } else {
-        (RunVerdict::Unknown, missing.join("; "))
+        let words = missing.iter().map(|gap| &gap.words).join("; ");
+        (RunVerdict::Unknown, words)
     };
     if absent.len() > 1 {
         explanation.extend(details.iter().map(|(name, why)| format!("\n{name}: {why}")));
     }
-    let mut result = new_result("coverage", promise, verdict, explanation);
+    let mut result = new_result(COVERAGE_CHECK, promise, verdict, explanation);
     result.examined = faults.len() as u64;
+    result.gap = missing.first().map(|gap| gap.kind);
     Ok(result)
+}
+
+/// `details` has the reason for each absent fault that was skipped.
+fn describe_absent(absent: &[&str], details: &[(&str, &str)]) -> Gap {
+    let names = absent.iter().map(|name| format!("`{name}`")).join(", ");
+    let words = match (absent, details) {
+        ([_], [(_, why)]) => format!("the planned fault {names} did not happen: {why}"),
+        ([_], _) => format!("the planned fault {names} did not happen"),
+        _ => format!("the planned faults {names} did not happen"),
+    };
+    let kind = if absent.contains(&BY_HAND) {
+        GapKind::FaultByHandMissing
+    } else {
+        GapKind::FaultMissing
+    };
+    Gap::new(kind, words)
 }
 
 fn describe_gap(part: Part) -> String {

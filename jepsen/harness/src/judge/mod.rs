@@ -14,7 +14,7 @@ mod one_of;
 mod queue_order;
 mod rare_states;
 mod reach;
-mod remote;
+mod recovery;
 mod repeats;
 mod search;
 #[cfg(test)]
@@ -25,22 +25,21 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use jepsen_checker::lock_checks::{
-    GrantHistory, Recovery, TokenScope, early_expiry, fencing, guarded_resource, holder_overlap,
-    recovery, unguarded_resource,
+    GrantHistory, Overlaps, TokenScope, fencing, guarded_resource, unguarded_resource,
 };
 use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::transactions::Isolation;
 use jepsen_checker::{
-    CheckReport, Conclusion, EventIndex, FailMeaning, History, Malformed, Operation, OperationId,
-    OperationOutcome,
+    CheckReport, Conclusion, EventIndex, FailMeaning, History, Malformed, OperationId,
 };
 use lock_specification::AppliedLog;
 
+use crate::gap::{Gap, GapKind};
 use crate::history::{Recorder, count_operations, workload_of};
-use crate::nemesis::{Fault, HEALED};
+use crate::nemesis::Fault;
 use crate::run_directory::{
-    CheckResult, ClusterSample, FaultCount, FaultOutcome, FaultRecord, FindingRecord, Results,
-    RunVerdict,
+    ADAPTER_CHECK, CheckResult, ClusterSample, FaultCount, FaultOutcome, FaultRecord,
+    FindingRecord, NODES_CHECK, Results, RunVerdict,
 };
 use crate::system::{Feature, LockEvent};
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
@@ -49,13 +48,6 @@ use search::search;
 
 /// How long operations may fail after everything is healed.
 pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
-/// The reason why a run is unknown in which every check of the answers is excused.
-pub(crate) const NO_CHECK: &str =
-    "no check of the answers applies at this isolation level or under these faults";
-
-/// The reason why a run is unknown in which a system with long leases grants nothing in the end.
-pub(crate) const WAITS_FOR_LEASES: &str = "no lock was granted after the faults, perhaps because the system waits for \
-                                           the leases of `long-holds` (if so, let the adapter refuse a long `ttl_ms`)";
 
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
@@ -70,7 +62,7 @@ pub(crate) struct Recorded {
     /// Describes the nodes that exited with a status other than 0 after a requested stop.
     pub(crate) exit_statuses: Vec<String>,
     /// The reasons why the run did less than planned, such as Ctrl-C or a dead client.
-    pub(crate) cut_short: Vec<String>,
+    pub(crate) cut_short: Vec<Gap>,
     /// Set if this machine was too busy to measure how fast the system recovers.
     pub(crate) was_too_busy: Option<String>,
     /// An answer of the adapter that breaks the protocol. Then the run says nothing about the system.
@@ -135,7 +127,8 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     {
         with_locks.retain(|name| *name != Workload::LongHolds.into_str());
         if outcome == LongHoldsOutcome::InDoubt {
-            cut_short.extend(outcome.describe().map(String::from));
+            let why = outcome.describe();
+            cut_short.extend(why.map(|why| Gap::new(GapKind::LongHoldInDoubt, why)));
         }
     }
     let mut locks = None;
@@ -146,49 +139,26 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         locks = judged;
         violation = violation.or(page);
     }
-    if faults.iter().any(|fault| {
-        fault.fault == Fault::ClockDrift.into_str() && fault.outcome != FaultOutcome::Skipped
-    }) {
-        ignore_checks_by_time(&mut checks);
-    }
     let judges_answers = checks.iter().any(|check| check.counts);
     // The checks of what clients saw stay before this check, because they interest readers most.
-    checks.push(check_nodes(run));
+    if !run.is_remote {
+        checks.push(check_nodes(run));
+    }
     // A run that was cut short does not show whether the system recovers.
     let is_patient = |workload: &Workload| *workload != Workload::BlindRetries;
     if run.workloads.iter().any(is_patient) && cut_short.is_empty() {
-        let is_patient = |name: &str| name != Workload::BlindRetries.into_str();
-        let patient = keep_workloads(history, is_patient, history.fail_meaning())?;
-        let rules = Recovery {
-            healed: HEALED,
-            within_ms: RECOVERY_WITHIN.as_millis() as u64,
-            least_operations: 1,
-            least_of_each: 5,
-            knows_all_outcomes: run.applied.is_some(),
-        };
-        let recovery = record_report(&patient, &recovery(&patient, rules));
-        match &recorded.was_too_busy {
-            // On a busy machine, a correct system can recover too late. But load does not excuse a permanent refusal.
-            Some(why)
-                if recovery.verdict == RunVerdict::Invalid
-                    && find_final_refusal(history).is_none() =>
-            {
-                cut_short.push(why.clone());
-            }
-            // A correct system may wait after a restart until its longest lease has ended.
-            _ if recovery.verdict == RunVerdict::Invalid && may_wait_for_long_leases(run) => {
-                cut_short.push(format!("{WAITS_FOR_LEASES}; {}", recovery.first_finding()));
-            }
-            _ => checks.push(recovery),
+        let check = recovery::check(run, history)?;
+        match recovery::find_excuse(run, history, &check) {
+            Some(excuse) => cut_short.push(excuse),
+            None if run.is_remote => checks.push(recovery::weaken_for_remote(check)),
+            None => checks.push(check),
         }
     }
     if !judges_answers {
-        cut_short.push(NO_CHECK.to_owned());
+        let why = "no check of the answers applies at this isolation level or under these faults";
+        cut_short.push(Gap::new(GapKind::NoCheck, why));
     }
     checks.push(coverage::check(run, cut_short)?);
-    if run.is_remote {
-        remote::keep_to_what_clients_know(&mut checks);
-    }
     let mut states = BTreeMap::new();
     if let Some(applied) = run.applied {
         states = rare_states::count(history, applied, run.samples, faults)?;
@@ -204,9 +174,12 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         checks.iter_mut().for_each(|check| check.counts = false);
         let promise = "the adapter answers each request once, as the protocol says";
         let why = format!("this is the adapter's mistake: {mistake}");
-        checks.push(new_result("adapter", promise, RunVerdict::Unknown, why));
+        checks.push(CheckResult {
+            gap: Some(GapKind::AdapterMistake),
+            ..new_result(ADAPTER_CHECK, promise, RunVerdict::Unknown, why)
+        });
     }
-    client_names::name_clients(history, recorded.reach.clients, run.is_adapter, &mut checks)?;
+    client_names::name_clients(history, recorded.reach.clients, &mut checks);
     let survived = describe_faults(faults, |fault| recorded.is_counted(fault));
     let (verdict, why) = combine_verdicts(&checks, &survived);
     let results = Results {
@@ -235,23 +208,31 @@ fn judge_locks(
     let record = GrantHistory::read(history)?;
     let has = |feature| run.features.contains(&feature);
     let runs = |workload| run.workloads.contains(&workload);
-    let mut reports = Vec::new();
+    let result_of = |report: CheckReport| record_report(history, &report);
     let (mut judged, mut violation) = (None, None);
     let faults = &run.recorded.faults;
-    let is_restored = faults.iter().any(|fault| {
-        fault.fault == Fault::Restore.into_str() && fault.outcome != FaultOutcome::Skipped
-    });
+    let may_have_had = |kind: Fault| {
+        faults
+            .iter()
+            .any(|it| it.fault == kind.into_str() && it.outcome != FaultOutcome::Skipped)
+    };
+    let is_restored = may_have_had(Fault::Restore);
+    // Leases promise nothing when clocks drift too much, so checks that depend on time do not count then.
+    let by_time = |check| CheckResult {
+        counts: !may_have_had(Fault::ClockDrift),
+        ..check
+    };
     if is_restored {
         // A restore begins a new log, and forgets leases and requests. So only what clients were told can be judged.
-        reports.push(fencing(&record, TokenScope::Cluster));
+        checks.push(result_of(fencing(&record, TokenScope::Cluster)));
     } else if let Some(applied) = run.applied {
-        reports.extend(log::judge_log(history, applied)?);
+        checks.extend(log::judge_log(history, applied)?.into_iter().map(result_of));
         let order = queue_order::check(history, faults, run.samples)?;
         // Most workloads hardly wait, and most faults excuse the order.
-        reports.extend(Some(order).filter(|order| order.examined > 0));
-        reports.push(log::check_terms(applied, run.samples));
+        checks.extend((order.examined > 0).then(|| result_of(order)));
+        checks.push(result_of(log::check_terms(applied, run.samples)));
         if runs(Workload::Events) {
-            reports.push(log::check_events(applied, &run.recorded.streams));
+            checks.push(result_of(log::check_events(applied, &run.recorded.streams)));
         }
     } else {
         let model = AnyModel::Locks(Locks::LeaseLock);
@@ -263,25 +244,31 @@ fn judge_locks(
         let facts = [("reads of holders", shown)];
         let name = "linearizability";
         let searched = search(&model, name, promise, &locks, run.search_until, &facts)?;
-        checks.push(searched.0);
+        checks.push(by_time(searched.0));
         (judged, violation) = (Some(locks), searched.1);
         if has(Feature::Tokens) {
-            reports.push(fencing(&record, TokenScope::Lock));
+            checks.push(result_of(fencing(&record, TokenScope::Lock)));
         }
-        reports.extend(Some(holders::check(&record)).filter(|it| it.examined > 0));
+        let reads = holders::check(&record);
+        checks.extend((reads.examined > 0).then(|| by_time(result_of(reads))));
     }
     // After a restore, a lease can be made anew. `early_expiry` would take that for a renewal of its old locks.
-    reports.extend((!is_restored).then(|| early_expiry(&record)));
-    reports.push(holder_overlap(&record));
+    let early_expiry = (!is_restored).then(|| Overlaps::of_leases(&record));
+    let holder_overlap = Overlaps::of_beliefs(&record);
+    for overlaps in early_expiry.into_iter().chain([holder_overlap]) {
+        let clients = run.recorded.reach.clients;
+        let check = client_names::record_overlaps(&record, &overlaps, clients, run.is_adapter);
+        checks.push(by_time(check));
+    }
     if runs(Workload::FenceChecks) {
-        reports.push(fence::check(&record));
+        checks.push(result_of(fence::check(&record)));
     }
     if runs(Workload::OneOf) {
-        reports.push(one_of::check(history, is_restored)?);
+        checks.push(result_of(one_of::check(history, is_restored)?));
     }
     // A restore forgets the runs that have succeeded since its backup.
     if runs(Workload::Once) && !is_restored {
-        reports.push(once::check(history)?);
+        checks.push(result_of(once::check(history)?));
     }
     let with_resources = [
         Workload::FencedCounter,
@@ -289,31 +276,18 @@ fn judge_locks(
         Workload::OneOf,
     ];
     if has(Feature::Tokens) && with_resources.into_iter().any(runs) {
-        reports.push(guarded_resource(history)?);
+        checks.push(result_of(guarded_resource(history)?));
     }
     let paused_clients = run.recorded.faults.iter().any(|fault| {
         fault.fault == Fault::PauseClients.into_str() && fault.outcome == FaultOutcome::Installed
     });
     if runs(Workload::FencedCounter) && paused_clients {
-        reports.push(unguarded_resource(history)?);
-    }
-    checks.extend(reports.iter().map(|report| record_report(history, report)));
-    for check in checks {
+        let mut control = result_of(unguarded_resource(history)?);
         // This control shows why fencing is needed. Beside other workloads, a pause may miss all users of the resource.
-        let is_missed = check.check == "unguarded resource" && check.verdict == RunVerdict::Unknown;
-        check.counts &= !(is_missed && run.workloads.len() > 1);
+        control.counts = control.verdict != RunVerdict::Unknown || run.workloads.len() == 1;
+        checks.push(control);
     }
     Ok((judged, violation))
-}
-
-/// Leases promise nothing when clocks drift too much, so checks that depend on time do not affect the verdict.
-fn ignore_checks_by_time(checks: &mut [CheckResult]) {
-    for check in checks {
-        check.counts &= !matches!(
-            &*check.check,
-            "linearizability" | "early expiry" | "holder overlap" | "reads of holders"
-        );
-    }
 }
 
 /// Returns the worst verdict of the checks that count, and the reason. `survived` is appended to a valid run's reason.
@@ -373,53 +347,6 @@ fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
     }
 }
 
-fn may_wait_for_long_leases(run: &RunRecord<'_>) -> bool {
-    let healed = run.history.last_remark(HEALED);
-    let is_late_grant = |it: &Operation| {
-        &*it.function == "acquire" && it.answer().is_some() && Some(it.invocation) > healed
-    };
-    run.is_adapter
-        && run.recorded.long_holds == Some(LongHoldsOutcome::Usable)
-        && !run.history.operations().iter().any(is_late_grant)
-}
-
-/// Returns the most frequent error if no request succeeded after all faults were healed. Returns `None` if a request
-/// succeeded, or if the error looks temporary.
-fn find_final_refusal(history: &History) -> Option<String> {
-    let healed = history.last_remark(HEALED)?;
-    let mut reasons: BTreeMap<String, u64> = BTreeMap::new();
-    let after = history.operations().iter();
-    for operation in after.filter(|operation| operation.invocation > healed) {
-        match operation.outcome {
-            OperationOutcome::Ok(_) => return None,
-            OperationOutcome::Info => {}
-            OperationOutcome::Fail(_) => {
-                let error = history.error(operation);
-                let code = error.map(|error| error.field("code").unwrap_or(error).to_string());
-                *reasons.entry(code.unwrap_or_default()).or_default() += 1;
-            }
-        }
-    }
-    let (reason, _) = reasons.into_iter().max_by_key(|(_, count)| *count)?;
-    // Words in the errors of a system that is only slow, or has no leader yet.
-    let temporary = [
-        "leader",
-        "refused",
-        "not sent",
-        "timed out",
-        "timeout",
-        "quorum",
-        "unavailable",
-        "overload",
-        "busy",
-        "again",
-        "starting",
-        "not ready",
-    ];
-    let lower = reason.to_lowercase();
-    (!temporary.iter().any(|word| lower.contains(word))).then_some(reason)
-}
-
 fn new_result(name: &str, promise: &str, verdict: RunVerdict, explanation: String) -> CheckResult {
     CheckResult {
         check: name.to_owned(),
@@ -429,6 +356,7 @@ fn new_result(name: &str, promise: &str, verdict: RunVerdict, explanation: Strin
         examined: 0,
         explanation,
         findings: Vec::new(),
+        gap: None,
     }
 }
 
@@ -440,7 +368,7 @@ fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
     }
     // The exit statuses are only listed. They do not change the verdict.
     words.extend_from_slice(&run.recorded.exit_statuses);
-    new_result("nodes", promise, verdict, words.join("; "))
+    new_result(NODES_CHECK, promise, verdict, words.join("; "))
 }
 
 fn new_finding(history: &History, words: String, operations: &[OperationId]) -> FindingRecord {
@@ -449,7 +377,11 @@ fn new_finding(history: &History, words: String, operations: &[OperationId]) -> 
         .flat_map(|id| history.operation(*id).events())
         .map(|event| history.event(event).line)
         .collect();
-    FindingRecord { words, lines }
+    FindingRecord {
+        words,
+        lines,
+        two_holders: None,
+    }
 }
 
 fn record_report(history: &History, report: &CheckReport) -> CheckResult {

@@ -10,6 +10,7 @@ use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::{History, Malformed, Operation, OperationOutcome, Value};
 
 use super::chosen_ids;
+use crate::gap::{Gap, GapKind};
 use crate::history::{locks_of, steps_of, workload_of};
 use crate::nemesis::HEALED;
 use crate::workload::Workload;
@@ -50,7 +51,7 @@ struct Use<'h> {
 
 impl Reach {
     /// Says what is missing. A longer run may close these gaps.
-    pub(crate) fn find_gaps(&self, history: &History) -> Result<Vec<String>, Malformed> {
+    pub(crate) fn find_gaps(&self, history: &History) -> Result<Vec<Gap>, Malformed> {
         let (on_data, on_locks): (Vec<Workload>, Vec<Workload>) = self
             .workloads
             .iter()
@@ -84,7 +85,9 @@ impl Reach {
         history: &History,
         used: &Use<'_>,
         [unserved, unmet, unshared]: [String; 3],
-    ) -> Option<String> {
+    ) -> Option<Gap> {
+        let not_served = |words: String| Gap::new(GapKind::NodeDidNotServe, words);
+        let not_met = |words: String| Gap::new(GapKind::ClientsDidNotMeet, words);
         let healed = history.last_remark(HEALED);
         let nodes_with = |is_wanted: &dyn Fn(&Operation) -> bool| -> Nodes<'_> {
             let wanted = used.requests.iter().filter(|it| is_wanted(it));
@@ -100,23 +103,27 @@ impl Reach {
         if self.some_nodes_refuse {
             let silent = name(&|node| !asked.contains(node));
             let silent = silent.map(|nodes| format!("{unserved} or was refused at {nodes}"));
-            return silent.or(used.meeting.is_empty().then_some(unmet));
+            return silent
+                .map(not_served)
+                .or(used.meeting.is_empty().then(|| not_met(unmet)));
         }
         if let Some(nodes) = name(&|node| !served.contains(node)) {
-            return Some(format!("{unserved} at {nodes}"));
+            return Some(not_served(format!("{unserved} at {nodes}")));
         }
         if let Some(nodes) = name(&|node| !recovered.contains(node)) {
-            return Some(format!("{unserved} at {nodes} after everything was healed"));
+            return Some(not_served(format!(
+                "{unserved} at {nodes} after everything was healed"
+            )));
         }
         if used.meeting.is_empty() {
-            return Some(unmet);
+            return Some(not_met(unmet));
         }
         let blind = name(&|node| used.reading.contains(node) && !used.meeting.contains(node));
         if let Some(nodes) = blind {
-            return Some(format!("at {nodes}, {unmet}"));
+            return Some(not_met(format!("at {nodes}, {unmet}")));
         }
         let alone = name(&|node| self.nodes.len() > 1 && !used.sharing.contains(node));
-        alone.map(|nodes| format!("for {nodes}, {unshared}"))
+        alone.map(|nodes| not_met(format!("for {nodes}, {unshared}")))
     }
 
     fn are_of_different_clients(&self, one: &Operation, other: &Operation) -> bool {
@@ -336,7 +343,8 @@ mod tests {
             some_nodes_refuse,
         };
         let history = story(&format!("{workload}/0"), lines);
-        reach.find_gaps(&history).unwrap().join("; ")
+        let gaps = reach.find_gaps(&history).unwrap();
+        gaps.iter().map(|gap| &gap.words).join("; ")
     }
 
     #[test]

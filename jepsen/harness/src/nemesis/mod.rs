@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 pub(crate) use fault::{Fault, Library, select};
 use injector::{Heal, Injector};
-pub(crate) use user_faults::{UserFaults, expected_user_faults};
+pub(crate) use user_faults::{BY_HAND, UserFaults, expected_user_faults};
 
 use crate::cluster::Cluster;
 use crate::command::error_text;

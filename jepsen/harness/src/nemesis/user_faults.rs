@@ -14,11 +14,12 @@ use super::COVERAGE_LIMIT;
 use super::shell::Shell;
 use crate::arguments::RemoteArguments;
 use crate::command::{error_text, message};
+use crate::gap::{Gap, GapKind};
 use crate::run_directory::{FaultOutcome, FaultRecord, LinesWriter, NEMESIS, RunDirectory};
 use crate::system::remote::Remote;
 use crate::workload::Shared;
 
-const BY_HAND: &str = "by-hand";
+pub(crate) const BY_HAND: &str = "by-hand";
 /// The group of the faults `command-1`, `command-2` and so on.
 const COMMANDS: &str = "commands";
 /// How long clients work before the first command, so that the cluster has something to lose.
@@ -85,7 +86,7 @@ impl<'r> UserFaults<'r> {
 
     /// Causes or records faults until `end`. Fails if a command fails. Call [`Self::heal`] afterwards, also if this
     /// function has failed or was cancelled.
-    pub(crate) async fn run(&mut self, end: Instant, seed: u64) -> Result<()> {
+    pub(crate) async fn run(&mut self, end: Instant, seed: u64) -> Result<(), Gap> {
         if self.is_by_hand() {
             self.read_marks(end).await;
         } else {
@@ -97,7 +98,7 @@ impl<'r> UserFaults<'r> {
 
     /// Causes the faults in turn. Between two faults, the cluster is left alone for as long as a fault lasts, and
     /// until the first one counts.
-    async fn run_commands(&mut self, end: Instant, seed: u64) -> Result<()> {
+    async fn run_commands(&mut self, end: Instant, seed: u64) -> Result<(), Gap> {
         let arguments = self.arguments;
         let mut rng = StdRng::seed_from_u64(seed);
         let mut next = Instant::now() + BEFORE_FIRST_FAULT;
@@ -118,7 +119,8 @@ impl<'r> UserFaults<'r> {
                 break;
             };
             self.set_doubt(started.as_ref().err().map(error_text));
-            started.map_err(|why| anyhow!("--fault {why:#}"))?;
+            started
+                .map_err(|why| Gap::new(GapKind::FaultCommandFailed, format!("--fault {why:#}")))?;
             // The caller heals the last fault, because that must not be cancelled.
             let heal_at = Instant::now() + arguments.fault_time;
             if heal_at >= end {
@@ -161,7 +163,7 @@ impl<'r> UserFaults<'r> {
     }
 
     /// Heals the active fault, if there is one. If this is cancelled, the fault stays active.
-    pub(crate) async fn heal(&mut self) -> Result<()> {
+    pub(crate) async fn heal(&mut self) -> Result<(), Gap> {
         let Some(active) = &self.active else {
             return Ok(());
         };
@@ -181,7 +183,7 @@ impl<'r> UserFaults<'r> {
             self.set_doubt(Some(error_text(why)));
         }
         self.finish();
-        healed
+        healed.map_err(|why| Gap::new(GapKind::FaultNotHealed, why))
     }
 
     fn begin(&mut self, fault: &str, group: &str, target: &str, heal: Option<(usize, usize)>) {

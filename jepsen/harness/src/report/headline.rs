@@ -1,9 +1,9 @@
 //! The first lines of a report: the reason for the verdict in one sentence, and what to do next.
 
 use super::shorten;
-use crate::judge::{NO_CHECK, WAITS_FOR_LEASES};
+use crate::gap::GapKind;
 use crate::run_directory::{
-    CheckResult, INTERRUPTED, OUT_OF_TIME, Results, RunDescription, RunVerdict,
+    ADAPTER_CHECK, COVERAGE_CHECK, CheckResult, NODES_CHECK, Results, RunDescription, RunVerdict,
 };
 
 const MAX_REASON_CHARS: usize = 240;
@@ -12,65 +12,6 @@ pub(super) struct Headline {
     pub(super) reason: String,
     pub(super) next: &'static str,
 }
-
-const NEXT_IF_UNMET: &str = "Repeat the run with more --clients or a higher --rate. If that does not help, look at the \
-                             answers in history.jsonl.";
-const NEXT_IF_UNSERVED: &str = "See under “Details” why operations failed. If healthy nodes of this system refuse all \
-                                requests, add \"some_nodes_refuse\": true to the adapter's `info`.";
-
-/// Words in the reason for the verdict *unknown*, and what helps then. The first row that matches counts.
-const NEXT_IF_UNKNOWN: [(&str, &str); 17] = [
-    (
-        "may still be broken",
-        "Heal the cluster yourself now. Then repeat the run.",
-    ),
-    (
-        "--fault `",
-        "Correct the command: commands.log has its output. Then repeat the run.",
-    ),
-    (
-        "adapter's mistake",
-        "Correct the adapter, and repeat the run. This run says nothing about the system.",
-    ),
-    (INTERRUPTED, "Repeat the run, and let it end by itself."),
-    (
-        OUT_OF_TIME,
-        "Repeat the run on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long.",
-    ),
-    ("too busy", "Repeat the run on a less busy machine."),
-    (
-        WAITS_FOR_LEASES,
-        "Repeat the run with --workload lock. If no lock is granted then either, the system does not recover.",
-    ),
-    (
-        "counted:",
-        "See under “Details” why operations failed. If the system is only slow, repeat the run with a longer --time.",
-    ),
-    (
-        "long hold was lost",
-        "Repeat the run without --within, and let it end by itself. Make sure that the adapter answers `lock_held` and `was_held`.",
-    ),
-    ("another client", NEXT_IF_UNMET),
-    (
-        "client ",
-        "Find out why the client ended or hung: the terminal shows what it printed. Then repeat the run.",
-    ),
-    (
-        "`by-hand`",
-        "Repeat the run. Type a name when you cause a fault, and an empty line when you have healed it.",
-    ),
-    (
-        "the planned fault",
-        "Repeat the run with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why.",
-    ),
-    (
-        NO_CHECK,
-        "Repeat the run with a stronger --isolation, another workload, or other faults.",
-    ),
-    ("succeeded at", NEXT_IF_UNSERVED),
-    ("granted at", NEXT_IF_UNSERVED),
-    ("one node and", NEXT_IF_UNMET),
-];
 
 impl Headline {
     pub(super) fn new(run: &RunDescription, results: Option<&Results>) -> Self {
@@ -87,7 +28,7 @@ impl Headline {
             // The coverage says why a run was cut short, which is why other checks have seen too little.
             .min_by_key(|check| {
                 (
-                    check.check != "coverage",
+                    check.check != COVERAGE_CHECK,
                     check.describe_two_holders().is_none(),
                 )
             });
@@ -130,13 +71,13 @@ fn reason_if_invalid(check: &CheckResult) -> String {
 fn reason_if_unknown(check: &CheckResult) -> String {
     let why = first_clause(check.summary());
     match &*check.check {
-        "coverage" | "adapter" => why.to_owned(),
+        COVERAGE_CHECK | ADAPTER_CHECK => why.to_owned(),
         name => format!("the check “{name}” could not decide: {why}"),
     }
 }
 
 fn next_if_invalid(run: &RunDescription, check: &CheckResult) -> &'static str {
-    if check.check == "nodes" {
+    if check.check == NODES_CHECK {
         "Read the end of the node's log, under “Details”."
     } else if run.system == crate::system::PALISADE {
         "Read the evidence, and keep this folder: a repeated run may not find the violation again."
@@ -146,17 +87,53 @@ fn next_if_invalid(run: &RunDescription, check: &CheckResult) -> &'static str {
 }
 
 fn next_if_unknown(check: &CheckResult) -> &'static str {
-    let why = first_clause(check.summary());
-    let known = NEXT_IF_UNKNOWN
-        .iter()
-        .find(|(words, _)| why.contains(words));
-    match known {
-        Some((_, next)) => next,
-        None if check.check == "recovery" || why.contains("serve again") => {
-            "Make sure that all faults are healed, and see under “Details” why operations failed. Then repeat the run."
+    let Some(gap) = check.gap else {
+        return "Repeat the run. If a search ran out of time or memory, use fewer --clients. Otherwise use a longer --time.";
+    };
+    match gap {
+        GapKind::ClientsDidNotMeet => {
+            "Repeat the run with more --clients or a higher --rate. If that does not help, look at the \
+             answers in history.jsonl."
         }
-        None => {
-            "Repeat the run. If a search ran out of time or memory, use fewer --clients. Otherwise use a longer --time."
+        GapKind::NodeDidNotServe => {
+            "See under “Details” why operations failed. If healthy nodes of this system refuse all \
+             requests, add \"some_nodes_refuse\": true to the adapter's `info`."
+        }
+        GapKind::FaultNotHealed => "Heal the cluster yourself now. Then repeat the run.",
+        GapKind::FaultCommandFailed => {
+            "Correct the command: commands.log has its output. Then repeat the run."
+        }
+        GapKind::AdapterMistake => {
+            "Correct the adapter, and repeat the run. This run says nothing about the system."
+        }
+        GapKind::Interrupted => "Repeat the run, and let it end by itself.",
+        GapKind::OutOfTime => {
+            "Repeat the run on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long."
+        }
+        GapKind::MachineTooBusy => "Repeat the run on a less busy machine.",
+        GapKind::WaitsForLeases => {
+            "Repeat the run with --workload lock. If no lock is granted then either, the system does not recover."
+        }
+        GapKind::FaultNotCounted => {
+            "See under “Details” why operations failed. If the system is only slow, repeat the run with a longer --time."
+        }
+        GapKind::LongHoldInDoubt => {
+            "Repeat the run without --within, and let it end by itself. Make sure that the adapter answers `lock_held` and `was_held`."
+        }
+        GapKind::ClientFailed => {
+            "Find out why the client ended or hung: the terminal shows what it printed. Then repeat the run."
+        }
+        GapKind::FaultByHandMissing => {
+            "Repeat the run. Type a name when you cause a fault, and an empty line when you have healed it."
+        }
+        GapKind::FaultMissing => {
+            "Repeat the run with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why."
+        }
+        GapKind::NoCheck => {
+            "Repeat the run with a stronger --isolation, another workload, or other faults."
+        }
+        GapKind::NotRecovered => {
+            "Make sure that all faults are healed, and see under “Details” why operations failed. Then repeat the run."
         }
     }
 }

@@ -116,6 +116,7 @@ mod tests {
             examined: 1,
             explanation: "1 < 2 & \u{1b}[1m".to_owned(),
             findings: Vec::new(),
+            gap: None,
         };
         let results = Results {
             states: Default::default(),

@@ -1,6 +1,7 @@
 use std::fs;
 
 use super::*;
+use crate::gap::GapKind;
 use serde_json::json;
 
 /// The tests put this into every text from outside. If it were not escaped, the page would have a second script.
@@ -128,6 +129,7 @@ fn headline_of_an_unknown_run_has_the_first_reason() {
     results.checks.push(CheckResult {
         check: "coverage".to_owned(),
         explanation: "the run was interrupted; the planned fault `kill` did not happen".to_owned(),
+        gap: Some(GapKind::Interrupted),
         ..results.checks[1].clone()
     });
     directory.write(RESULTS, &results).unwrap();

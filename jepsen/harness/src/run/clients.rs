@@ -14,9 +14,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::limits::{Limits, Phase, RECOVERY};
 use super::{Plan, limit_start};
+use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
 use crate::judge::Recorded;
-use crate::run_directory::{HISTORY, OUT_OF_TIME, RunDirectory};
+use crate::run_directory::{HISTORY, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess};
 use crate::workload::{self, Client, Shared, Workload};
 
@@ -146,25 +147,25 @@ impl Clients {
 
     /// Stops the clients. If a client does not answer its last request, the run cannot be valid. `cut_short` has the
     /// reasons that are already known.
-    pub(super) async fn stop(mut self, plan: &Plan, mut cut_short: Vec<String>) -> Recorded {
+    pub(super) async fn stop(mut self, plan: &Plan, mut cut_short: Vec<Gap>) -> Recorded {
+        let of_client = |why: String| Gap::new(GapKind::ClientFailed, why);
         self.stop.send_replace(true);
         let deadline = self.limits.deadline(Phase::StopClients, Instant::now());
         let finished = timeout_at(deadline, async {
             while let Some(ended) = self.tasks.join_next().await {
                 if let Err(error) = ended {
-                    cut_short.push(format!("a client failed: {error}"));
+                    cut_short.push(of_client(format!("a client failed: {error}")));
                 }
             }
         });
         let shared = &self.shared;
         if finished.await.is_err() {
             let is_waiting = shared.processes.iter().any(ClientHandle::is_waiting);
-            let late =
-                is_waiting.then(|| format!("{OUT_OF_TIME} while clients waited for answers"));
-            cut_short.extend(shared.hanging_clients().or(late));
+            let late = is_waiting.then(|| Gap::out_of_time("while clients waited for answers"));
+            cut_short.extend(shared.hanging_clients().map(of_client).or(late));
             self.tasks.shutdown().await;
         }
-        cut_short.extend(shared.failed_clients());
+        cut_short.extend(shared.failed_clients().map(of_client));
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
             uncovered: shared.coverage.lock().uncovered(),

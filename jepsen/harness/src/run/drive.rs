@@ -11,10 +11,11 @@ use super::limits::Phase;
 use super::{Plan, limit_start};
 use crate::cluster::{Cluster, Sampler};
 use crate::command::{error_text, message};
+use crate::gap::{Gap, GapKind};
 use crate::history::Recorder;
 use crate::judge::Recorded;
 use crate::nemesis::Nemesis;
-use crate::run_directory::{CLUSTER, LinesWriter, NEMESIS, OUT_OF_TIME, RunDirectory};
+use crate::run_directory::{CLUSTER, LinesWriter, NEMESIS, RunDirectory};
 
 /// How long members may take to serve after everything is healed.
 const HEAL_LIMIT: Duration = Duration::from_secs(40);
@@ -87,7 +88,7 @@ async fn use_cluster(
             result = nemesis.run(now) => failures.extend(result.err()),
             why = interrupt.wait() => cut_short.push(why),
             () = sleep_until(limits.deadline(Phase::Healing, end)) => {
-                cut_short.push(format!("{OUT_OF_TIME} during `{}`", nemesis.active_faults()));
+                cut_short.push(Gap::out_of_time(&format!("during `{}`", nemesis.active_faults())));
             }
         }
         clients.show_progress(start.elapsed(), &nemesis.active_faults());
@@ -99,13 +100,13 @@ async fn use_cluster(
         match timeout_at(healed_by, nemesis.heal_all(HEAL_LIMIT)).await {
             Ok(healed) => failures.extend(healed.err()),
             Err(_) => {
-                cut_short.push(format!("{OUT_OF_TIME} before all nodes served again"));
+                cut_short.push(Gap::out_of_time("before all nodes served again"));
                 is_abandoned = true;
             }
         }
     }
-    if is_abandoned {
-        cut_short.extend(nemesis.abandon().err().map(error_text));
+    if is_abandoned && let Err(why) = nemesis.abandon() {
+        cut_short.push(Gap::new(GapKind::ClientFailed, why));
     }
     let faults = std::mem::take(&mut nemesis.records);
     drop(nemesis);

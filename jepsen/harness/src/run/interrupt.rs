@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use futures::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::run_directory::INTERRUPTED;
+use crate::gap::{Gap, GapKind};
 
 /// Once this exists, Ctrl-C, SIGTERM and a closed terminal no longer end the process.
 pub(super) struct Interrupt(Vec<Signal>);
@@ -21,10 +21,10 @@ impl Interrupt {
             .context("signals cannot be received")
     }
 
-    /// Waits for a signal, and returns [`INTERRUPTED`].
-    pub(super) async fn wait(&mut self) -> String {
+    /// Waits for a signal.
+    pub(super) async fn wait(&mut self) -> Gap {
         futures::future::select_all(self.0.iter_mut().map(|signal| signal.recv().boxed())).await;
-        INTERRUPTED.to_owned()
+        Gap::new(GapKind::Interrupted, "the run was interrupted")
     }
 }
 

@@ -151,6 +151,11 @@ async fn find_system(arguments: &RunArguments) -> Result<(Arc<System>, Option<Ar
     Ok((system, remote))
 }
 
+/// Clients take the workloads in turn, so the last workloads may get none.
+fn workloads_with_client(workloads: &[Workload], clients: usize) -> &[Workload] {
+    &workloads[..clients.min(workloads.len())]
+}
+
 impl Plan {
     async fn new(arguments: &RunArguments, limits: Limits) -> Result<Self> {
         let (system, remote) = find_system(arguments).await?;
@@ -214,7 +219,7 @@ impl Plan {
         if asked_workload.is_none() {
             workloads.truncate((clients / CLIENTS_OF_WORKLOAD).max(1));
         }
-        let used = &workloads[..clients.min(workloads.len())];
+        let used = workloads_with_client(&workloads, clients);
         let workloads_left_out: Vec<Workload> = Workload::ALL
             .iter()
             .copied()
@@ -258,7 +263,7 @@ impl Plan {
 
     /// The workloads that have a client.
     fn used_workloads(&self) -> &[Workload] {
-        &self.workloads[..self.clients.min(self.workloads.len())]
+        workloads_with_client(&self.workloads, self.clients)
     }
 
     /// Notes what was planned and may be missing in a valid run, and has not taken place.

@@ -12,10 +12,11 @@ use super::clients::{Clients, SERVE_LIMIT, clear_progress};
 use super::interrupt::Interrupt;
 use super::limits::Phase;
 use crate::arguments::RemoteArguments;
-use crate::command::{error_text, message};
+use crate::command::message;
+use crate::gap::{Gap, GapKind};
 use crate::judge::Recorded;
 use crate::nemesis::{HEALED, UserFaults};
-use crate::run_directory::{CLUSTER, OUT_OF_TIME, RunDirectory};
+use crate::run_directory::{CLUSTER, RunDirectory};
 use crate::system::palisade::Palisade;
 use crate::system::remote::Remote;
 use crate::system::{Feature, Kind, System};
@@ -76,7 +77,7 @@ async fn disturb(
     clients: &Clients,
     faults: &mut UserFaults<'_>,
     interrupt: &mut Interrupt,
-) -> Vec<String> {
+) -> Vec<Gap> {
     let (limits, start) = (&plan.limits, Instant::now());
     let end = limits.deadline(Phase::Faults, start);
     let shows_progress = !faults.is_by_hand();
@@ -95,13 +96,13 @@ async fn disturb(
     };
     let mut cut_short = Vec::new();
     tokio::select! {
-        ran = faults.run(end, plan.seed) => cut_short.extend(ran.err().map(error_text)),
+        ran = faults.run(end, plan.seed) => cut_short.extend(ran.err()),
         why = interrupt.wait() => cut_short.push(why),
         () = watch_clients => {}
     }
     // Nothing cancels this, not even another Ctrl-C. A cluster that is still broken is the most urgent news.
     if let Err(why) = faults.heal().await {
-        cut_short.insert(0, error_text(why));
+        cut_short.insert(0, why);
     }
     if !cut_short.is_empty() || !clients.are_all_running() {
         return cut_short;
@@ -112,10 +113,10 @@ async fn disturb(
         clients.shared.end_faults();
         clients.shared.recorder.nemesis(HEALED, "everything", None);
         clients.show_recovery(plan, deadline).await;
-        anyhow::Ok(())
+        Ok::<(), Gap>(())
     };
     tokio::select! {
-        recovered = recover => Vec::from_iter(recovered.err().map(error_text)),
+        recovered = recover => Vec::from_iter(recovered.err()),
         why = interrupt.wait() => vec![why],
     }
 }
@@ -126,17 +127,19 @@ async fn wait_until_healed(
     remote: &Remote,
     clients: &Clients,
     deadline: Instant,
-) -> Result<()> {
-    let late = format!("{OUT_OF_TIME} before the cluster served again");
+) -> Result<(), Gap> {
+    let late = Gap::out_of_time("before the cluster served again");
     let Kind::Palisade(palisade) = &system.kind else {
         let serves = clients.wait_for_successes(SUCCESSES_AFTER_HEALING, deadline);
-        return serves.await.then_some(()).context(late);
+        return serves.await.then_some(()).ok_or(late);
     };
     // The last attempt begins a little earlier, so that its error can be reported.
     let granting = remote.wait_for_grants(palisade, deadline - Duration::from_secs(1));
     match timeout_at(deadline, granting).await {
-        Ok(granted) => granted.context("the cluster does not serve again"),
-        Err(_) => bail!(late),
+        Ok(granted) => granted
+            .context("the cluster does not serve again")
+            .map_err(|why| Gap::new(GapKind::NotRecovered, why)),
+        Err(_) => Err(late),
     }
 }
 
