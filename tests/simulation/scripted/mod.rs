@@ -18,6 +18,7 @@
 
 mod client;
 mod cluster;
+pub mod delays;
 mod disks;
 mod real_client;
 

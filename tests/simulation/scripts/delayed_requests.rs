@@ -1,64 +1,21 @@
 //! A client gives up on a node, and goes on elsewhere. The request that it has left behind must not undo that.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use lock_api::{TokenHash, path};
 use tokio::time::timeout;
 
+use crate::scripted::delays::{CATCH_UP_TIME, CLIENT_TIMEOUT, for_each_delay, hold_up};
 use crate::scripted::*;
-
-const CLIENT_TIMEOUT: Duration = seconds(1);
-/// After this time, a node that works again has done all that it had been asked.
-const CATCH_UP_TIME: Duration = seconds(3);
-
-/// Where a request is held up.
-#[derive(Clone, Copy, Debug)]
-enum Delay {
-    /// The node reads the request when the client has closed the connection.
-    AtPausedNode,
-    /// The node has proposed the request while the client was still there.
-    OnTheWayToLeader,
-}
-
-/// Runs a story once for each [`Delay`], with a follower to delay the request and a client of the leader.
-fn for_each_delay(story: impl AsyncFn(&Cluster, Delay, usize, &Client) + Send + 'static) {
-    script(3, async move |cluster| {
-        for delay in [Delay::AtPausedNode, Delay::OnTheWayToLeader] {
-            let leader = cluster.leader().await;
-            let [slow, _] = others(leader);
-            // The follower opens its connection for proposals.
-            cluster.at(slow).take(&format!("{delay:?}"), 1).await;
-            story(cluster, delay, slow, &cluster.at(leader)).await;
-        }
-    });
-}
-
-/// Lets `delayed` time out at the node `slow`, which closes its connection. The request goes on after `meanwhile`.
-async fn hold_up<T>(
-    (cluster, delay, slow): (&Cluster, Delay, usize),
-    delayed: impl Future,
-    meanwhile: impl Future<Output = T>,
-) -> T {
-    // The follower learns of all earlier changes.
-    sleep(seconds(1)).await;
-    let held_back = match delay {
-        Delay::AtPausedNode => {
-            cluster.pause([slow]).await;
-            None
-        }
-        Delay::OnTheWayToLeader => Some(cluster.disturb_from(slow, Disturbance::HoldsBackRequests)),
-    };
-    assert!(timeout(CLIENT_TIMEOUT, delayed).await.is_err(), "{delay:?}");
-    let result = meanwhile.await;
-    drop(held_back);
-    cluster.run([slow]).await;
-    sleep(CATCH_UP_TIME).await;
-    result
-}
 
 /// Sends a command, and closes the connection when it is dropped.
 async fn last_command(mut connection: RedisConnection, command: &[&str]) {
     connection.call(command).await.unwrap();
+}
+
+/// The date after this time, in milliseconds since 1970.
+fn date_after(time: Duration) -> u64 {
+    (UNIX_EPOCH.elapsed().unwrap() + time).as_millis() as u64
 }
 
 async fn open_lease(client: &Client) -> Value {
@@ -367,6 +324,62 @@ fn delayed_request_does_not_bring_a_removed_access_token_back() {
             401,
             "{delay:?}"
         );
+    });
+}
+
+#[test]
+fn late_rotation_brings_back_neither_its_secret_nor_its_date() {
+    for_each_delay(async |cluster, delay, slow, client| {
+        let add = json!({"name": "app", "sha256": TokenHash::of("first"), "role": "lock"});
+        client.post(path::TOKENS, &add).await.expect(200);
+        let [old, new] = [("old", 7_200), ("new", 3_600)].map(|(secret, lifetime)| {
+            let date = date_after(seconds(lifetime));
+            json!({"name": "app", "sha256": TokenHash::of(secret), "expires_unix_ms": date})
+        });
+        let at_slow = cluster.at(slow);
+        let delayed = at_slow.post(path::ROTATE_TOKEN, &old);
+        let meanwhile = client.post(path::ROTATE_TOKEN, &new);
+        hold_up((cluster, delay, slow), delayed, meanwhile)
+            .await
+            .expect(200);
+        for (secret, status) in [("old", 401), ("new", 200)] {
+            let app = client.clone().with_token(secret);
+            assert_eq!(app.get(path::CLUSTER).await.status, status, "{delay:?}");
+        }
+        let listed = client.get(path::TOKENS).await.expect(200);
+        assert_eq!(
+            listed["tokens"][1]["expires_unix_ms"],
+            new["expires_unix_ms"]
+        );
+        let remove = json!({"name": "app"});
+        client.post(path::REMOVE_TOKEN, &remove).await.expect(200);
+    });
+}
+
+/// With a valid access token, a duplicate that comes this late on an open connection counts as a new request.
+#[test]
+fn forgotten_duplicate_takes_no_lock_after_its_access_token_has_expired() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let ([slow, _], admin) = (others(leader), cluster.at(leader));
+        let mut add = json!({"name": "app", "sha256": TokenHash::of("app"), "role": "lock"});
+        add["expires_unix_ms"] = date_after(seconds(30)).into();
+        admin.post(path::TOKENS, &add).await.expect(200);
+        let [app, at_slow] = [leader, slow].map(|node| cluster.at(node).with_token("app"));
+        let lease = open_lease(&at_slow).await;
+        let request = Acquire::new("job").with("lease", lease.clone());
+        cluster.pause([slow]).await;
+        let (delayed, ()) = tokio::join!(at_slow.repeat(path::ACQUIRE, &request.body), async {
+            cycle(&app, &request).await;
+            make_many_requests(&app, &lease).await;
+            sleep(seconds(35)).await;
+            app.post(path::RENEW, &json!({"lease": lease}))
+                .await
+                .expect(200);
+            cluster.run([slow]).await;
+        });
+        delayed.expect_problem(401, "unauthenticated");
+        assert!(admin.is_free("job").await);
     });
 }
 

@@ -3,6 +3,7 @@
 use lock_api::path;
 use tokio::time::timeout;
 
+use crate::scripted::delays::{for_each_delay, hold_up};
 use crate::scripted::*;
 
 const LOCK: &str = "nightly";
@@ -125,6 +126,65 @@ fn late_forget_deletes_no_later_success() {
         drop(held_back);
         sleep(seconds(3)).await;
         assert_done(&client, "v2").await;
+    });
+}
+
+#[test]
+fn late_forget_of_old_histories_deletes_no_later_success() {
+    for_each_delay(async |cluster, delay, slow, client| {
+        // A history with a due date would be kept anyway.
+        let succeed_without_date = async |run: &str| {
+            let finish = begin(client, &start(run)).await;
+            client.post(path::FINISH, &finish).await.expect(200);
+        };
+        let run = format!("{delay:?}");
+        succeed_without_date(&run).await;
+        let forget = json!({"prefix": LOCK, "ended_before_unix_ms": NEXT_DUE});
+        let at_slow = cluster.at(slow);
+        let delayed = at_slow.post(path::FORGET_OLD, &forget);
+        hold_up((cluster, delay, slow), delayed, async {
+            client.post(path::FORGET_OLD, &forget).await.expect(200);
+            succeed_without_date(&run).await;
+        })
+        .await;
+        assert_done(client, &run).await;
+    });
+}
+
+#[test]
+fn late_retire_keeps_the_due_date_of_a_later_run() {
+    for_each_delay(async |cluster, delay, slow, client| {
+        succeed(client, &format!("before-{delay:?}")).await;
+        let (retire, at_slow) = (json!({"lock": LOCK}), cluster.at(slow));
+        let delayed = at_slow.post(path::RETIRE, &retire);
+        hold_up((cluster, delay, slow), delayed, async {
+            client.post(path::RETIRE, &retire).await.expect(200);
+            succeed(client, &format!("after-{delay:?}")).await;
+        })
+        .await;
+        assert_eq!(history(client).await["due_unix_ms"], NEXT_DUE, "{delay:?}");
+    });
+}
+
+#[test]
+fn late_note_replaces_no_newer_note() {
+    for_each_delay(async |cluster, delay, slow, client| {
+        let finish = begin(client, &start(&format!("{delay:?}"))).await;
+        let (lease, token) = (&finish["lease"], &finish["token"]);
+        let [old, new] = ["old", "new"]
+            .map(|note| json!({"lock": LOCK, "lease": lease, "token": token, "note": note}));
+        let at_slow = cluster.at(slow);
+        let delayed = at_slow.post(path::NOTE, &old);
+        let meanwhile = client.post(path::NOTE, &new);
+        hold_up((cluster, delay, slow), delayed, meanwhile)
+            .await
+            .expect(200);
+        assert_eq!(
+            history(client).await["holds"][0]["note"],
+            "new",
+            "{delay:?}"
+        );
+        client.post(path::FINISH, &finish).await.expect(200);
     });
 }
 

@@ -25,6 +25,55 @@ fn leader_transfers_its_leadership_before_it_stops() {
     });
 }
 
+/// The leader hands over to `successor`. The follower `late` reads the messages of this handover only when the others
+/// have elected a leader and granted a lock.
+async fn assert_late_handover_changes_nothing(cluster: &Cluster, successor: usize, late: usize) {
+    let old = cluster.leader().await;
+    let (at_old, client) = (cluster.at(old), cluster.among(others(late)));
+    let before = term(&client).await;
+    let transfer = json!({"to_node_id": cluster.node_id(successor).await});
+    // The messages are still on their way when the follower is paused.
+    let far = cluster.disturb_from(old, Disturbance::Delays(millis(50)));
+    tokio::join!(at_old.post(path::TRANSFER, &transfer), async {
+        cluster
+            .until_logged(old, "handing the leadership over")
+            .await;
+        cluster.pause([late]).await;
+    });
+    drop(far);
+    let held = client.granted(&Acquire::new("job")).await;
+    let (leader, elected_in) = (cluster.leader().await, term(&client).await);
+    assert!(elected_in > before);
+
+    cluster.run([late]).await;
+    let (at_late, rival) = (cluster.at(late), Acquire::new("job"));
+    let refused = at_late.repeat(path::ACQUIRE, &rival.body).await;
+    refused.expect_problem(409, "lock_held");
+    sleep(seconds(3)).await;
+    at_late.assert_holds(&held).await;
+    assert_eq!(
+        (cluster.leader().await, term(&at_late).await),
+        (leader, elected_in)
+    );
+}
+
+#[test]
+fn successor_that_learns_of_its_handover_late_deposes_no_newer_leader() {
+    script(3, async |cluster| {
+        let [successor, _] = others(cluster.leader().await);
+        assert_late_handover_changes_nothing(cluster, successor, successor).await;
+    });
+}
+
+#[test]
+fn voter_that_gets_a_handover_and_its_requests_for_votes_late_follows_the_successor() {
+    script(3, async |cluster| {
+        let [successor, voter] = others(cluster.leader().await);
+        assert_late_handover_changes_nothing(cluster, successor, voter).await;
+        assert_eq!(cluster.leader().await, successor);
+    });
+}
+
 #[test]
 fn leader_that_nobody_has_answered_says_that_it_has_no_majority() {
     script(3, async |cluster| {
