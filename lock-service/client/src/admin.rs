@@ -184,14 +184,14 @@ impl Client {
         self.read(path::TOKENS, &()).await
     }
 
-    /// Adds an access token. The cluster gets only its hash. Once the cluster has an access token, every request needs
-    /// one. Repeating is harmless.
+    /// The released short form of [`Self::create_token`].
+    #[doc(hidden)]
     pub async fn add_token(&self, body: &AddTokenRequest) -> Result<TokensChangedResponse, Error> {
         self.write(path::TOKENS, body).await
     }
 
-    /// Replaces an access token by a new one, which has the same name, role and prefixes. Leases, quotas and places in
-    /// queues stay. Repeating is harmless.
+    /// The released short form of [`Self::replace_token`].
+    #[doc(hidden)]
     pub async fn rotate_token(
         &self,
         body: &RotateTokenRequest,
@@ -199,7 +199,8 @@ impl Client {
         self.write(path::ROTATE_TOKEN, body).await
     }
 
-    /// Like [`Self::add_token`], also for an access token that expires or that belongs to a workload.
+    /// Adds an access token. The cluster gets only its hash. Once the cluster has an access token, every request needs
+    /// one. It can expire, or belong to a workload. Repeating is harmless.
     pub async fn create_token(
         &self,
         body: &NewTokenRequest,
@@ -207,7 +208,8 @@ impl Client {
         self.write(path::TOKENS, body).await
     }
 
-    /// Like [`Self::rotate_token`], also with a new expiry or with a workload's new keys.
+    /// Replaces an access token by a new one, which has the same name, role and prefixes. Leases, quotas and places in
+    /// queues stay. It can get a new expiry, or a workload's new keys. Repeating is harmless.
     pub async fn replace_token(
         &self,
         body: &ReplaceTokenRequest,
