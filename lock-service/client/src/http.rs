@@ -170,7 +170,9 @@ impl Http {
             Ok(response) => {
                 let leader = response.headers().get(LEADER_HEADER);
                 let leads = leader.map(|leader| leader == LEADER_IS_SELF);
-                self.leads.lock().insert(endpoint.clone(), leads);
+                if self.is_leader(endpoint) != leads {
+                    self.leads.lock().insert(endpoint.clone(), leads);
+                }
                 Ok(response)
             }
             // Only if the connection failed is it certain that nothing was sent.

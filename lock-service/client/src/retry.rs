@@ -193,7 +193,8 @@ impl Failure {
     }
 }
 
-enum Verdict {
+/// What a reply means for its call.
+enum ReplyMeaning {
     Answered,
     Refused(Box<Problem>),
     /// The outcome is unknown, and repeating the request will not tell.
@@ -344,24 +345,24 @@ impl<'a> Call<'a> {
                         self.contacted = true;
                         self.transport.follow_leader(endpoint);
                         self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
-                        match self.judge_reply(&reply, accepted, local) {
-                            Verdict::Answered => {
+                        match self.interpret_reply(&reply, accepted, local) {
+                            ReplyMeaning::Answered => {
                                 return Ok(Answer {
                                     reply,
                                     sent,
                                     first_effect: self.uncertain_since.is_none(),
                                 });
                             }
-                            Verdict::Refused(problem) => {
+                            ReplyMeaning::Refused(problem) => {
                                 self.record_answer(endpoint, sent);
                                 return Err(Error::Refused { problem });
                             }
-                            Verdict::Undecidable(reason) => {
+                            ReplyMeaning::Undecidable(reason) => {
                                 self.record_reason(endpoint, reason);
                                 self.record_effect(sent);
                                 return Err(self.give_up());
                             }
-                            Verdict::Failed(failure) => failure,
+                            ReplyMeaning::Failed(failure) => failure,
                         }
                     }
                     Err(no_reply) => Failure::of_node(no_reply.reason, no_reply.may_have_arrived),
@@ -395,26 +396,31 @@ impl<'a> Call<'a> {
             .record_answer(endpoint, (!self.waits()).then_some(time));
     }
 
-    fn judge_reply(&mut self, reply: &Reply, accepted: &[u16], limit: Duration) -> Verdict {
+    fn interpret_reply(
+        &mut self,
+        reply: &Reply,
+        accepted: &[u16],
+        limit: Duration,
+    ) -> ReplyMeaning {
         if (200..300).contains(&reply.status) {
-            return Verdict::Answered;
+            return ReplyMeaning::Answered;
         }
         let Some(problem) = reply.problem() else {
             return match reply.status {
-                status if accepted.contains(&status) => Verdict::Answered,
+                status if accepted.contains(&status) => ReplyMeaning::Answered,
                 // The request reached the peer port, which executes no requests of clients.
-                421 => Verdict::Failed(Failure::of_node(reply.text(), false)),
-                _ => Verdict::Failed(Failure::of_node(reply.not_palisade(), true)),
+                421 => ReplyMeaning::Failed(Failure::of_node(reply.text(), false)),
+                _ => ReplyMeaning::Failed(Failure::of_node(reply.not_palisade(), true)),
             };
         };
         if self.ids.differ_from(&problem) {
-            return Verdict::Failed(self.reject_foreign_answer());
+            return ReplyMeaning::Failed(self.reject_foreign_answer());
         }
         if problem.code == ErrorCode::StillWaiting {
-            return Verdict::Answered;
+            return ReplyMeaning::Answered;
         }
         if problem.code == ErrorCode::Unauthenticated && self.token_may_be_accepted() {
-            return Verdict::Failed(Failure::of_node(problem.to_string(), false));
+            return ReplyMeaning::Failed(Failure::of_node(problem.to_string(), false));
         }
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
         if problem.code == ErrorCode::DeadlineExceeded && limit >= NORMAL_ATTEMPT {
@@ -439,7 +445,7 @@ impl<'a> Call<'a> {
             if is_of_cluster(&problem.code) {
                 self.rejection = Some(Box::new(problem));
             }
-            return Verdict::Failed(Failure {
+            return ReplyMeaning::Failed(Failure {
                 uncertain,
                 of_cluster,
                 retry_after: retry_after.min(LONGEST_RETRY_AFTER),
@@ -448,9 +454,9 @@ impl<'a> Call<'a> {
         }
         // A rejection that did not pass through the log tells nothing about an earlier attempt.
         if uncertain || (self.uncertain_since.is_some() && !is_decision(&problem.code)) {
-            return Verdict::Undecidable(problem.to_string());
+            return ReplyMeaning::Undecidable(problem.to_string());
         }
-        Verdict::Refused(Box::new(problem))
+        ReplyMeaning::Refused(Box::new(problem))
     }
 
     /// How long the request can wait in a queue.

@@ -39,6 +39,16 @@ fn renew_all(request: &Request) -> Reaction {
     answer(json!({"leases": leases.iter().map(result).collect::<Value>(), "position": "9.0"}))
 }
 
+/// Says twice that an attempt was too short, leaves `unanswered` renewals without an answer, and then answers slowly.
+fn renew_slowly(unanswered: usize) -> impl Fn(&Request) -> Reaction {
+    let count = AtomicUsize::new(0);
+    move |_| match count.fetch_add(1, Ordering::SeqCst) {
+        0 | 1 => problem("deadline_exceeded"),
+        number if number < 2 + unanswered => Reaction::Hang,
+        _ => Reaction::Later(Duration::from_millis(2_500), renewed(15_000).into()),
+    }
+}
+
 async fn take(client: &Client, count: usize) -> Vec<LockGuard> {
     let mut guards = Vec::new();
     for _ in 0..count {
@@ -116,12 +126,7 @@ async fn abandoned_lock_is_left_out_of_later_renewals() {
 
 #[tokio::test(start_paused = true)]
 async fn renewal_keeps_its_long_attempts_while_a_slow_cluster_has_no_leader() {
-    let count = AtomicUsize::new(0);
-    let server = cluster(move |_| match count.fetch_add(1, Ordering::SeqCst) {
-        0 | 1 => problem("deadline_exceeded"),
-        2 | 3 => Reaction::Hang,
-        _ => Reaction::Later(Duration::from_millis(2_500), renewed(15_000).into()),
-    });
+    let server = cluster(renew_slowly(2));
     let guards = take(&client(&[&server]), 1).await;
     sleep(TTL).await;
     assert!(guards[0].is_held());
@@ -159,15 +164,7 @@ async fn request_ends_at_the_deadline_even_if_the_timer_is_late() {
 
 #[tokio::test(start_paused = true)]
 async fn first_renewal_after_a_wait_has_more_time_in_a_slow_cluster() {
-    let count = AtomicUsize::new(0);
-    let server = cluster_with_handlers(
-        |request| granted(request, false),
-        move |_| match count.fetch_add(1, Ordering::SeqCst) {
-            0 | 1 => problem("deadline_exceeded"),
-            2 => Reaction::Hang,
-            _ => Reaction::Later(Duration::from_millis(2_500), renewed(15_000).into()),
-        },
-    );
+    let server = cluster_with_handlers(|request| granted(request, false), renew_slowly(1));
     assert!(take(&client(&[&server]), 1).await[0].is_held());
 }
 

@@ -1,5 +1,6 @@
 //! Tests what the client does when a request is refused, or when its answer is late or lost.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -148,6 +149,30 @@ async fn drop_releases_a_lock_in_the_background() {
     drop(take(&client).await.unwrap());
     assert!(client.settle(Duration::from_secs(20)).await);
     assert_eq!(server.requests("/v1/release")[0].body["token"], TOKEN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_remembers_slow_answers_and_stays_at_a_node_that_needs_more_time() {
+    const EARLIER_CALLS: usize = 10;
+    for (answer_ms, asked_nodes) in [(10, 2), (800, 1)] {
+        let count = Arc::new(AtomicUsize::new(0));
+        let react = move |_: &Request| {
+            if count.fetch_add(1, Ordering::SeqCst) == EARLIER_CALLS {
+                return problem("deadline_exceeded");
+            }
+            let body = json!({"verdict": "current", "lock": "a", "token": 7, "position": "1.0"});
+            let answer = Reaction::Answer(200, body);
+            Reaction::Later(Duration::from_millis(answer_ms), answer.into())
+        };
+        let nodes = [&FakeServer::start(react.clone()), &FakeServer::start(react)];
+        let (client, lock) = (builder(&nodes).build().unwrap(), "a".parse().unwrap());
+        for _ in 0..=EARLIER_CALLS {
+            client.fence(&lock, FencingToken(7)).await.unwrap();
+        }
+        let counts = nodes.map(|node| node.requests("/v1/fence?lock=a&token=7").len());
+        let asked = counts.iter().filter(|count| **count > 0).count();
+        assert_eq!(asked, asked_nodes, "after answers in {answer_ms} ms");
+    }
 }
 
 #[tokio::test(start_paused = true)]
