@@ -107,7 +107,9 @@ fn parse_block(page: &str, found: &Captures<'_>) -> Block {
         let reason = comment.name("reason").map(|it| it.as_str().to_owned());
         match (&comment["what"], reason) {
             ("not run", Some(_)) => block.is_run = false,
-            ("newcomer", source) => (block.is_for_newcomer, block.source) = (true, source),
+            ("newcomer", source) if matches!(source.as_deref(), None | Some("git" | "release")) => {
+                (block.is_for_newcomer, block.source) = (true, source);
+            }
             ("save as", Some(file)) => (block.is_for_newcomer, block.file) = (true, Some(file)),
             ("quotes", Some(file)) => block.quotes = Some(file),
             ("before", Some(script)) => block.before.push(script),
