@@ -9,6 +9,21 @@ use crate::number::or_zero;
 use crate::text::open_enum;
 use crate::{LockName, Position, Principal, TokenHash};
 
+/// A JSON Web Key has a secret, which must not reach the cluster.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[error("it has a private or shared key; give only the issuer's public keys")]
+pub struct KeyIsSecret;
+
+/// Fails if this JSON Web Key is private (`d`) or shared (`k`).
+#[doc(hidden)]
+pub fn check_key_is_public(key: &serde_json::Value) -> Result<(), KeyIsSecret> {
+    match key.get("d").or(key.get("k")) {
+        Some(_) => Err(KeyIsSecret),
+        None => Ok(()),
+    }
+}
+
 open_enum! {
     /// What an access token allows. Each role includes the roles that are listed before it.
     pub enum TokenRole {

@@ -9,6 +9,7 @@ use jsonwebtoken::jwk::{
     AlgorithmParameters, CommonParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse,
 };
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use lock_api::check_key_is_public;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
@@ -42,17 +43,9 @@ impl Serialize for Key {
 }
 
 impl Key {
-    pub fn check_is_public(json: &Value) -> anyhow::Result<()> {
-        ensure!(
-            json.get("d").is_none() && json.get("k").is_none(),
-            "it has a private or shared key; give only the issuer's public keys"
-        );
-        Ok(())
-    }
-
     /// Reads a JSON Web Key. Fails unless it is a public key for signatures.
     fn read(json: &Value) -> anyhow::Result<Arc<Self>> {
-        Self::check_is_public(json)?;
+        check_key_is_public(json)?;
         let jwk = Jwk::deserialize(json).map_err(|_| anyhow!("it is not a JSON Web Key"))?;
         let common = &jwk.common;
         let may_verify = |allowed: &Vec<_>| allowed.contains(&KeyOperations::Verify);

@@ -6,7 +6,7 @@ use axum::extract::State;
 use futures::future::join_all;
 use lock_api::{
     NewTokenRequest, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokensChangedResponse,
-    TokensResponse, Workload,
+    TokensResponse, Workload, check_key_is_public,
 };
 use lock_model::{AccessToken, LockTable, Operation, Response, Role, TokenChange, TokenTerms};
 use raft_core::Node;
@@ -17,7 +17,7 @@ use super::audit::log_if_abandoned;
 use super::extract::{Call, RequestOptions};
 use super::{App, Reply, service_for_read};
 use crate::auth::Caller;
-use crate::auth::{Key, KeySet, MAX_CLAIM_BYTES, discovery_address};
+use crate::auth::{KeySet, MAX_CLAIM_BYTES, discovery_address};
 use crate::http::bodies;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field};
@@ -130,7 +130,7 @@ fn workload_terms(workload: &Workload, keys: Option<&[Value]>) -> Result<TokenTe
         discovery_address(&workload.issuer).map_err(|why| invalid_field("workload.issuer", why))?;
     }
     let stored = |keys: &[Value]| {
-        keys.iter().try_for_each(Key::check_is_public)?;
+        keys.iter().try_for_each(check_key_is_public)?;
         anyhow::Ok(serde_json::to_string(&KeySet::of(keys)?)?)
     };
     Ok(TokenTerms::Workload {
