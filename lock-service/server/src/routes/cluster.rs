@@ -25,7 +25,7 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
     let service = app.service()?;
     let view = service.node().view();
     let unchecked = Checked { index: None, view };
-    Ok(Json::new(&describe_cluster(service, &unchecked, None)))
+    describe_cluster(service, &unchecked, None).await
 }
 
 /// `GET /v1/cluster/health`: like `GET /v1/cluster`, after an attempt to commit an entry.
@@ -38,14 +38,15 @@ pub async fn health(
     let service = app.service()?;
     let checked = app.commit_check.run(service, options.deadline()).await;
     let commits = Some(checked.index.is_some());
-    Ok(Json::new(&describe_cluster(service, &checked, commits)))
+    describe_cluster(service, &checked, commits).await
 }
 
-fn describe_cluster(
+async fn describe_cluster(
     service: &Service,
     checked: &Checked,
     commits: Option<bool>,
-) -> ClusterResponse {
+) -> Reply<ClusterResponse> {
+    let facts = facts::gather(service, &checked.view).await?;
     let node = service.node();
     let status = &checked.view.status;
     let is_leader = status.progress.role == raft_core::Role::Leader;
@@ -113,10 +114,10 @@ fn describe_cluster(
         verdict: None,
         members: members.collect(),
     };
-    let verdict = Verdict::new(&cluster, &facts::gather(service, &checked.view));
+    let verdict = Verdict::new(&cluster, &facts);
     cluster.may_fail = cluster.may_fail.map(|_| verdict.may_fail);
     cluster.verdict = Some(verdict);
-    cluster
+    Ok(Json::new(&cluster))
 }
 
 pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse> {

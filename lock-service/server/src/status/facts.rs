@@ -8,16 +8,18 @@ use lock_model::{
     Acquire, AcquireKind, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion,
     Operation, Refusal, Response, Settings,
 };
+use raft_core::simulated_host::spawn_blocking;
 use raft_core::{ClusterView, Delay, RaftNode};
 
 use crate::cluster_clock::whole_ms;
+use crate::http::problem::Failure;
 use crate::service::{MemoryLimit, Service};
 use crate::telemetry::metrics::quota_ratios;
 
 /// Most locks have an owner, metadata or a value. The trial has a value of this size instead.
 const TRIAL_VALUE_BYTES: u64 = 2_048;
 
-pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
+pub async fn gather(service: &Service, view: &ClusterView) -> Result<NodeFacts, Failure> {
     let (node, table) = (service.node(), service.table());
     let reports = || {
         view.reports
@@ -45,9 +47,12 @@ pub fn gather(service: &Service, view: &ClusterView) -> NodeFacts {
         shortest_ttl_ms: None,
     };
     if !facts.needed_ttl_ms.is_empty() {
-        facts.shortest_ttl_ms = table.lease_summaries().map(|lease| lease.ttl_ms).min();
+        // This reads all leases. It waits for no turn, because operators need the verdict on an overloaded node too.
+        let shortest =
+            spawn_blocking(move || table.lease_summaries().map(|lease| lease.ttl_ms).min());
+        facts.shortest_ttl_ms = shortest.await.map_err(|error| Failure::internal(&error))?;
     }
-    facts
+    Ok(facts)
 }
 
 /// Returns the TTL that survives the stop of a member, where the default does not.
@@ -62,8 +67,8 @@ fn find_needed_ttls(
         .ttl_default_ms
         .min(Settings::default().ttl_default_ms);
     let members = view.status.members.iter().map(|member| member.node);
-    let needed =
-        Vec::from_iter(members.map(|id| (id, whole_ms(ttl_for_stop(node.delay_without(id))))));
+    let needed_ms = |id| whole_ms(ttl_for_stop(node.delay_in_view_without(view, id)));
+    let needed = Vec::from_iter(members.map(|id| (id, needed_ms(id))));
     // A follower's stop causes no election. It matters only if it leaves a slow majority where there was a fast one.
     let has_fast_majority = needed.iter().any(|(_, ms)| *ms <= default_ms);
     let matters = |id| has_fast_majority || view.status.progress.leader == Some(id);
