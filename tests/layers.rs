@@ -2,7 +2,7 @@
 //! (cycle). So each package and module can be read without the layers above it.
 //!
 //! The tests search the source text, except test code, for `crate::`. To run them without building anything else:
-//! `rustc --test tests/layers.rs -o /tmp/layers && (cd tests && /tmp/layers)`.
+//! `rustc --edition 2024 --test tests/layers.rs -o /tmp/layers && (cd tests && /tmp/layers)`.
 
 #![cfg(test)]
 
