@@ -30,7 +30,8 @@ fn change_tokens_enforces_its_limits() {
     let too_many_prefixes = TokenRefusal::TooManyPrefixes { given: 65, max: 64 };
     assert_eq!(change(add(0, 65)), refused(too_many_prefixes));
     for number in 0..100_000 {
-        assert_eq!(change(add(number, 0)), changed);
+        let prefixes = if number == 1 { 64 } else { 0 };
+        assert_eq!(change(add(number, prefixes)), changed);
     }
     let too_many = TokenRefusal::TooMany { max: 100_000 };
     assert_eq!(change(add(100_000, 0)), refused(too_many));
@@ -40,8 +41,12 @@ fn change_tokens_enforces_its_limits() {
         hash: hash(number),
         overlap_ms,
     };
+    let max_ms = 30 * 24 * 3_600_000;
+    let given_ms = max_ms + 1;
+    let too_long = TokenRefusal::OverlapTooLong { given_ms, max_ms };
+    assert_eq!(change(rotate(200_000, given_ms)), refused(too_long));
     for number in 200_000..200_008 {
-        assert_eq!(change(rotate(number, 1_000)), changed);
+        assert_eq!(change(rotate(number, max_ms)), changed);
     }
     let too_many_old = TokenRefusal::TooManyOld {
         name: name(7),

@@ -94,7 +94,7 @@ fn number(text: &str) -> u64 {
         .unwrap_or_else(|_| panic!("{text} is not a number"))
 }
 
-fn lease(name: &str) -> LeaseId {
+pub fn lease(name: &str) -> LeaseId {
     match name.as_bytes() {
         [letter @ b'A'..=b'Z'] => LeaseId([*letter; 16]),
         _ => panic!("{name} is not a lease: one capital letter"),

@@ -5,8 +5,8 @@
 //! test writes the actual results into the scripts. Review the diff afterwards.
 //!
 //! These lines show the state: `locks [PREFIX]`, `leases`, `fence LOCK TOKEN`, `deadline`, `tokens`, `access-tokens`,
-//! `usage`, `history LOCK`, `due LOCK`, `needed-restore-hold` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the
-//! state read from it.
+//! `usage`, `history LOCK`, `due LOCK`, `needed-restore-hold`, `safe-to-replay LEASE TOKEN` and `events [AFTER]`. The
+//! line `restore` writes a snapshot, and continues with the state read from it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use lock_model::*;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::commands::{Words, command, lock};
+use crate::commands::{Words, command, lease, lock};
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 
 /// Runs the lines of a script on one state.
@@ -110,6 +110,11 @@ impl Runner {
                 })
                 .collect(),
             ["needed-restore-hold"] => vec![format!("{} ms", table.needed_restore_hold_ms())],
+            ["safe-to-replay", id, token] => {
+                let tokens = [Token(token.parse().unwrap())];
+                let is_safe = table.is_release_safe_to_replay(lease(id), &tokens);
+                vec![is_safe.to_string()]
+            }
             ["tokens"] => vec![format!("the last is {}", table.token_counter())],
             ["events"] => table.events().map(event).collect(),
             ["events", after] => match table.events_after(after.parse().unwrap()) {
