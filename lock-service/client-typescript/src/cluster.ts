@@ -67,7 +67,6 @@ const DECISION_CODES = [
   "already_held",
   "already_waiting",
   "grant_ended",
-  "held_back",
   "lease_ended",
   "lease_not_found",
   "lock_held",

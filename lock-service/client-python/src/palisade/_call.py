@@ -40,7 +40,6 @@ DECISIONS = (
     "already_held",
     "already_waiting",
     "grant_ended",
-    "held_back",
     "lease_ended",
     "lease_not_found",
     "lock_held",
