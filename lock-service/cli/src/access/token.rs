@@ -12,7 +12,7 @@ use data_encoding::HEXLOWER;
 use itertools::Itertools;
 use lock_api::{
     NewTokenRequest, Principal, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokenRole,
-    TokenView, TokensChangedResponse, TokensResponse, Workload,
+    TokenView, TokensChangedResponse, TokensResponse, Workload, check_key_is_public,
 };
 use lock_client::{Client, LockName};
 use serde::{Deserialize, Serialize};
@@ -333,11 +333,7 @@ fn read_keys(paths: &[PathBuf]) -> Result<Option<Vec<Value>>, Failure> {
             "expected a JSON Web Key Set, {\"keys\": [...]}, as at the issuer's `jwks_uri`, or from `kubectl get --raw /openid/v1/jwks`",
         )?;
         // The cluster would refuse it, but a private key should not travel there.
-        let is_private = |key: &Value| key.get("d").or(key.get("k")).is_some();
-        ensure!(
-            !set.keys.iter().any(is_private),
-            "it has a private or shared key; give only the issuer's public keys"
-        );
+        set.keys.iter().try_for_each(check_key_is_public)?;
         Ok(set.keys)
     };
     let sets = paths.iter().map(|path| {
