@@ -79,6 +79,10 @@ impl Collector {
 
     /// Also accepts HTTPS, from clients with a certificate of the same CA. Returns the URL.
     async fn serve_https(&self, own: &NodeCertificate) -> String {
+        #[allow(
+            deprecated,
+            reason = "ring has no post-quantum algorithms, but it is small and quick to build"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
         roots

@@ -16,6 +16,8 @@ pub use files::read_file;
 pub use number::{AmbiguousNumber, check_unambiguous};
 pub use pem::to_pem;
 pub use printable::{is_hidden, printable, printable_except};
-pub use raft_core_shared::certificates::{InvalidCertificates, certificates, is_der, tidy_pem};
+pub use raft_core_shared::certificates::{
+    InvalidCertificates, certificates, crypto_provider, is_der, tidy_pem,
+};
 pub use raft_core_shared::input_file::InputFile;
 pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};

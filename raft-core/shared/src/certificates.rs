@@ -103,3 +103,12 @@ fn is_marker(text: &str) -> bool {
             || (label.ends_with("PRIVATE KEY") && !label.contains('\n'))
     })
 }
+
+/// The cryptography of all TLS connections.
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum algorithms, but it is small and quick to build"
+)]
+pub fn crypto_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use raft_core_shared::certificates::{self, is_der, tidy_pem};
 use raft_core_shared::input_file::InputFile;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -42,7 +41,7 @@ pub fn certificates_with_key(
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
     let mut chain = certificates(certificate, chain)?;
     let private = private_key(key, private)?;
-    let signing = default_provider()
+    let signing = raft_core_shared::certificates::crypto_provider()
         .key_provider
         .load_private_key(private.clone_key())
         .map_err(|_| {

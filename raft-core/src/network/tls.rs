@@ -131,7 +131,7 @@ fn load(
     [chain, key, authorities]: &Texts,
     own_address: &str,
 ) -> Result<TlsConfigs, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = raft_core_shared::certificates::crypto_provider();
     let certificate = format!("the peer certificate {}", settings.certificate);
     let (chain, key) = certificates_with_key(
         (&certificate, chain),

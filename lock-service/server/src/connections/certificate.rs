@@ -127,7 +127,7 @@ fn load_certificate(chain: &Path, key: &Path, address: &str) -> anyhow::Result<L
             chain.display()
         )
     });
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = user_input::crypto_provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

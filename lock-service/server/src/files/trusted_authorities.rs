@@ -1,7 +1,6 @@
 //! Whom a node trusts when it connects to other services, such as a collector of traces or an issuer of tokens.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::anyhow;
 use raft_core::read_certificate_file;
@@ -10,7 +9,7 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use rustls_platform_verifier::BuilderVerifierExt;
 
 pub fn tls_builder() -> anyhow::Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = user_input::crypto_provider();
     Ok(ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?)
 }
 

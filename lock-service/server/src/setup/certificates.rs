@@ -168,7 +168,7 @@ impl Ca {
     /// files, and its key and its certificate do not belong together.
     fn verify(&self, issued: &CertificateDer<'_>, hosts: &[String]) -> anyhow::Result<()> {
         let roots = Arc::new(self.roots.clone());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = user_input::crypto_provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         for host in hosts {
             let name = server_name(&address(&host.replace('*', "any"), 1))?;

@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use rustls::{ClientConfig, RootCertStore};
@@ -50,7 +49,7 @@ impl Access {
     }
 
     pub(crate) fn tls_config(&self) -> Result<ClientConfig, rustls::Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = user_input::crypto_provider();
         let builder =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let mut roots = RootCertStore::empty();
