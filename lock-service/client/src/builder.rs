@@ -235,8 +235,7 @@ impl ClientBuilder {
     /// own.
     ///
     /// # Errors
-    /// [`Error::NoEndpoints`], [`Error::InvalidEndpoint`], [`Error::NoCaCertificates`], or [`Error::SetUp`] for another
-    /// unusable setting.
+    /// [`Error::NoEndpoints`], [`Error::InvalidEndpoint`], or [`Error::SetUp`] for another unusable setting.
     pub fn build(mut self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
             self = self.add_defaults(|name| std::env::var(name).ok(), &StoredClusters::load()?)?;

@@ -143,12 +143,18 @@ pub enum Error {
     /// The guard or session is lost. If a request was sent, its effect ends with the lease.
     #[error("the lock is lost: {0}")]
     Lost(Loss),
-    /// An endpoint uses HTTPS, but the client was given no CA, and the system has none. Nothing was sent.
-    #[error("this system has no CA certificates")]
-    NoCaCertificates,
 }
 
+/// This is no variant of its own, because released programs expect [`Error::SetUp`].
+pub(crate) const NO_CA_CERTIFICATES: &str = "this system has no CA certificates";
+
 impl Error {
+    /// Whether an endpoint uses HTTPS, but the client was given no CA, and the system has none.
+    #[doc(hidden)]
+    pub fn lacks_ca_certificates(&self) -> bool {
+        matches!(self, Self::SetUp(why) if why == NO_CA_CERTIFICATES)
+    }
+
     /// The cluster's error code, if the cluster rejected the request.
     pub fn code(&self) -> Option<&ErrorCode> {
         match self {

@@ -12,7 +12,7 @@ use rustls::{
 };
 use rustls_platform_verifier::BuilderVerifierExt;
 
-use crate::Error;
+use crate::error::{Error, NO_CA_CERTIFICATES};
 
 /// Returns the TLS settings of this crate, for your own connections to nodes. They trust the CAs in `authorities_pem`,
 /// or the machine's CAs if it is `None`. Fails if the CAs cannot be used.
@@ -92,7 +92,7 @@ pub(crate) fn config(
     own: Option<&(Vec<u8>, Vec<u8>)>,
 ) -> Result<ClientConfig, Error> {
     let set_up = |error: rustls::Error| Error::SetUp(format!("TLS: {error}"));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = user_input::crypto_provider();
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(set_up)?;
@@ -116,7 +116,7 @@ pub(crate) fn config(
             .with_platform_verifier()
             .map_err(|error| match error {
                 // On Linux, the verifier has no other error of this kind.
-                rustls::Error::General(_) => Error::NoCaCertificates,
+                rustls::Error::General(_) => Error::SetUp(NO_CA_CERTIFICATES.to_owned()),
                 error => set_up(error),
             })?,
     };

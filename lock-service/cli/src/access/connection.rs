@@ -181,11 +181,12 @@ impl Connection {
         if let Some(prefix) = &gateway.path_prefix {
             builder = builder.path_prefix(prefix);
         }
-        builder.build().map_err(|error| match &error {
-            Error::NoCaCertificates => {
+        builder.build().map_err(|error| {
+            if error.lacks_ca_certificates() {
                 anyhow!("{error}. Name the cluster's CA with --ca or PALISADE_CA")
+            } else {
+                error.into()
             }
-            _ => error.into(),
         })
     }
 
