@@ -1,17 +1,16 @@
 //! What an entry of the log can ask of the lock table. The bodies of HTTP requests have their own types.
 //!
-//! A [`Command`] is stored as a [`StoredCommand`], so it can change freely. The smaller types that derive `Serialize` are
-//! stored as they are: never change their fields, and add variants only at the end.
+//! [`Command`] is no disk format, because `formats` converts it. But the smaller types that derive `Serialize` are stored
+//! as they are: never change their fields, and add variants only at the end.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::Needs;
 use crate::{
     ClusterId, Job, LeaseId, LockName, Metadata, Mode, ModelVersion, Moment, Owner, Position,
-    Principal, QuotaChange, Report, RequestId, ResultMessage, RunName, Settings, StoredCommand,
-    Timestamp, Token, TokenChange, TokenTerms, Value,
+    Principal, QuotaChange, Report, RequestId, ResultMessage, RunName, Settings, Timestamp, Token,
+    TokenChange, TokenTerms, Value,
 };
 
 /// The place of a command in the log, and the time at which the leader stamped the command.
@@ -25,8 +24,7 @@ pub struct Entry {
 }
 
 /// Who asks, under which conditions, and for what.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredCommand", into = "StoredCommand")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     /// The leases and tombstones that the operation creates count against this principal's quota. The log has the
     /// principal only for operations that can create them.
@@ -249,7 +247,8 @@ pub struct Acquire {
     pub kind: AcquireKind,
 }
 
-/// What an acquire wants of its locks. `node` is where the client waits.
+/// What an acquire wants of its locks. `node` is where the client waits. It is `None` if the request does not wait, or
+/// if the cluster does not yet [know the nodes](crate::Rules::knows_nodes_of_attempts) of attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AcquireKind {
     /// All locks together, or none. Their order does not matter, and the setting `locks_per_lease_max` limits their
@@ -265,6 +264,29 @@ pub enum AcquireKind {
         /// As for [`Operation::SetDate`].
         unix_ms: u64,
     },
+}
+
+/// How many of its locks a request needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Needs {
+    #[default]
+    All,
+    One,
+}
+
+impl Needs {
+    /// How many locks a request gets that names `named` locks.
+    pub(crate) fn count(self, named: usize) -> usize {
+        match self {
+            Self::All => named,
+            Self::One => 1,
+        }
+    }
+
+    /// The locks that have events for a waiting request. Otherwise one long list would push out all other events.
+    pub(crate) fn announced(self, locks: &[LockRequest]) -> impl Iterator<Item = &LockRequest> {
+        locks.iter().take(self.count(locks.len()))
+    }
 }
 
 impl Acquire {

@@ -7,7 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::{Due, Lease, Lock, LockTable, Needs, Origin, WaitingRequest, change_lock};
+use crate::command::Needs;
+use crate::state::{Due, Lease, Lock, LockTable, Origin, WaitingRequest, change_lock};
 use crate::waiters::{Pool, PoolId};
 use crate::{LeaseId, LockName, LockRequest, Mode, RecordedHold, Token};
 

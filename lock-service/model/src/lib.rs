@@ -76,12 +76,12 @@
 //! |---|---|
 //! | commands, answers, refusals, events | `command`, `outcome`, `refusal`, `event` |
 //! | the rules, step by step | `apply/` |
-//! | which model version has which rule | `rules` |
+//! | which model version has which rule | `version`, `rules` |
 //! | the state and its indexes | `state` |
 //! | jobs, and the histories of locks | `job`, `history` |
 //! | reading the state | `read` |
 //! | how much memory the state takes | `memory`, `memory_use` |
-//! | stored commands, snapshots and model versions | `formats/` |
+//! | stored commands and snapshots | `formats/` |
 //! | what must always be true | `invariants` |
 
 #![forbid(unsafe_code)]
@@ -123,6 +123,7 @@ mod rules;
 mod settings;
 mod state;
 mod timestamp;
+mod version;
 mod waiters;
 mod work;
 
@@ -134,9 +135,7 @@ pub use command::{
     Entry, LockChange, LockRequest, NodeNumber, ONE_OF_MAX, Operation, SeenHolder,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
-pub use formats::{
-    Frozen, ModelVersion, ReadError, StoredAcquire, StoredCommand, UnknownModelVersion,
-};
+pub use formats::{Frozen, ReadError, StoredAcquire, StoredCommand};
 pub use history::{
     Dated, DueDate, HOLDS_MAX, History, HoldEnd, RUNS_MAX, RecordedHold, RunAttempt,
 };
@@ -161,3 +160,4 @@ pub use rules::Rules;
 pub use settings::{Settings, SettingsError};
 pub use state::{Delay as DelayView, DelayCounts, DelayReason, LockTable, Origin};
 pub use timestamp::Timestamp;
+pub use version::{ModelVersion, UnknownModelVersion};

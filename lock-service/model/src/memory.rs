@@ -5,9 +5,10 @@
 //! text counts each time that it is used, because a state that was read from a snapshot shares few texts. Events and
 //! access tokens do not count: clients cannot make them grow.
 
+use crate::command::Needs;
 use crate::decided_requests::{Decided, OlderAnswer, RequestEnd};
 use crate::recent_changes::Subject;
-use crate::state::{LastGrant, Lease, LockTable, Needs, Tombstone, Wait};
+use crate::state::{LastGrant, Lease, LockTable, Tombstone, Wait};
 use crate::{
     Acquire, Command, History, LeaseId, LockChange, LockHeldReason, LockName, LockRequest,
     Metadata, Mode, Operation, Owner, Principal, RecordedHold, Refusal, RequestId, Value,

@@ -7,7 +7,8 @@
 use std::iter::once;
 use std::sync::Arc;
 
-use crate::state::{Lock, LockTable, Needs, Wait, change_lock};
+use crate::command::Needs;
+use crate::state::{Lock, LockTable, Wait, change_lock};
 use crate::waiters::{Pool, PoolId, Waiters};
 use crate::{LockRequest, Mode, Position, Principal};
 

@@ -1,5 +1,5 @@
 //! Which rules a model version has. Old logs must replay as they did, so old rules stay. Code asks for a rule by its
-//! name, and only this table knows the numbers. `formats/version.rs` does the same for commands.
+//! name, and only this table knows the numbers. `formats/needed_version.rs` does the same for commands.
 
 use crate::{LockTable, ModelVersion};
 

@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::{Attempts, Connections};
+use crate::command::Needs;
 use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
 use crate::memory_use::{MemoryUse, trim};
 use crate::recent_changes::RecentChanges;
@@ -200,29 +201,6 @@ pub(crate) struct Wait {
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) pool: Option<PoolId>,
-}
-
-/// How many of its locks a request needs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Needs {
-    #[default]
-    All,
-    One,
-}
-
-impl Needs {
-    /// How many locks a request gets that names `named` locks.
-    pub(crate) fn count(self, named: usize) -> usize {
-        match self {
-            Self::All => named,
-            Self::One => 1,
-        }
-    }
-
-    /// The locks that have events for a waiting request. Otherwise one long list would push out all other events.
-    pub(crate) fn announced(self, locks: &[LockRequest]) -> impl Iterator<Item = &LockRequest> {
-        locks.iter().take(self.count(locks.len()))
-    }
 }
 
 /// Fields that were added to waiting requests after the encoding of `Wait` could no longer change.

@@ -10,10 +10,9 @@ use super::Transition;
 use super::grant::Request;
 use super::lease::{check_limit, check_size};
 use crate::attempts::Connections;
+use crate::command::Needs;
 use crate::decided_requests::{Decided, RequestEnd};
-use crate::state::{
-    Delay, DelayReason, Lease, Lock, Needs, Origin, Wait, WaitAdditions, WaitingRequest,
-};
+use crate::state::{Delay, DelayReason, Lease, Lock, Origin, Wait, WaitAdditions, WaitingRequest};
 use crate::waiters::PoolId;
 use crate::{
     Acquire, BodyHash, EventKind, Field, Grant, Granted, LeaseEnd, LeaseId, Limit, LockRequest,

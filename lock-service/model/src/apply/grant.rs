@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use super::Transition;
 use crate::attempts::Attempts;
+use crate::command::Needs;
 use crate::recent_changes::Subject;
 use crate::restore_needs::blocking_ms;
-use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Needs, Origin, Wait, change_lock};
+use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Origin, Wait, change_lock};
 use crate::{
     BodyHash, EventKind, Grant, Job, LeaseId, LockName, LockRequest, Position, RequestId, Token,
     Value, WaitEnd,

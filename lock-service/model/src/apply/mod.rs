@@ -161,7 +161,8 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Refuses a command that the cluster does not have yet, or whose conditions are not met.
+    /// Refuses a command that the cluster does not have yet, or whose conditions are not met. The order of the checks
+    /// decides the refusal, so it must not change.
     fn check(&self, command: &Command) -> Result<(), Refusal> {
         let (conditions, operation) = (command.conditions, &command.operation);
         if matches!(operation, Operation::Bootstrap { .. }) {

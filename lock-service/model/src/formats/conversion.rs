@@ -2,11 +2,26 @@
 //!
 //! The functions are tables with one row for each stored variant. rustfmt would give each field a line of its own.
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 use crate::{
     Acquire, AcquireKind, Command, Operation, Principal, Quota, QuotaChange, StoredAcquire,
     StoredCommand as Stored,
 };
 
+impl Serialize for Command {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        Stored::from(self.clone()).serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Stored::deserialize(from).map(Self::from)
+    }
+}
+
+/// Loses nothing that a log can have: each build has written the oldest form, and the conditions in the same order.
 impl From<Stored> for Command {
     #[rustfmt::skip]
     fn from(stored: Stored) -> Self {
@@ -122,7 +137,6 @@ impl From<Command> for Stored {
                 Self::Restore { cluster_id, token_floor, hold_ms },
             Operation::SetTokenLead { lead } => Self::SetTokenLead { lead },
         };
-        // No build has written these two in another order, or one of them twice.
         if let Some(since) = conditions.unchanged_since {
             stored = Self::IfUnchanged { since, command: Box::new(stored) };
         }

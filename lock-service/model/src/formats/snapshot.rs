@@ -39,7 +39,8 @@ use serde::{Deserialize, Serialize};
 
 use super::version_1;
 use crate::attempts::Attempts;
-use crate::state::{Cluster, Lease, Lock, LockTable, Needs, Tombstone, Wait, WaitAdditions};
+use crate::command::Needs;
+use crate::state::{Cluster, Lease, Lock, LockTable, Tombstone, Wait, WaitAdditions};
 use crate::{
     AccessToken, ClusterId, Event, EventKind, LeaseId, LockName, ModelVersion, Position, Principal,
     Quota, Settings, Timestamp, Token, UnknownModelVersion,
