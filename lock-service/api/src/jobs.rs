@@ -281,7 +281,7 @@ pub struct RecordedHold {
     pub message: Option<ResultMessage>,
     /// Why the lock was taken, or why there is no result.
     pub note: Option<ResultMessage>,
-    /// As in the request.
+    /// As in the request. A request without dates gets those of an earlier attempt of its run.
     pub next_due_unix_ms: Option<u64>,
     /// As in the request.
     pub scheduled_unix_ms: Option<u64>,

@@ -14,7 +14,7 @@ pub const HOLDS_MAX: usize = 100;
 /// How many runs a history keeps. This is a rule of model version 9, so it must not change.
 pub const RUNS_MAX: usize = 1_000;
 
-/// A moment of the cluster clock, and its date. Dates are only stored and shown: no rule depends on them.
+/// A moment of the cluster clock, and its date. No grant or refusal depends on a date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dated {
     pub clock: Timestamp,
@@ -156,6 +156,12 @@ impl History {
     pub fn last_attempt(&self, run: &RunName) -> Option<RunOver> {
         let found = self.runs.iter().rfind(|(name, _)| name == run);
         found.map(|(_, last)| *last)
+    }
+
+    /// The dates of the run's last hold that has some.
+    pub(crate) fn schedule_of(&self, run: &RunName) -> Option<Schedule> {
+        let mut holds = self.holds.iter().rev().filter(|it| it.run() == Some(run));
+        holds.find_map(|it| it.schedule)
     }
 
     /// Why this request must not try its run. While an attempt runs, a request waits for its result.

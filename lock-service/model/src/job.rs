@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobResult, Once, ResultMessage, Token};
 
+/// How much a good clock can be ahead. This is a rule of model version 11, so it must not change.
+const CLOCK_TOLERANCE_MS: u64 = 15 * 60_000;
+
 /// Marks a request whose hold is recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
@@ -31,6 +34,21 @@ pub struct ScheduledStarts {
 }
 
 impl Schedule {
+    /// Whether this run comes after `other`. A run far in the future does not count, because it comes from a wrong
+    /// clock, and the right ones must be able to correct its due date.
+    pub(crate) fn is_later_than(self, other: Self, now_unix_ms: u64) -> bool {
+        match self.starts.zip(other.starts) {
+            Some((own, other)) => {
+                let latest = now_unix_ms
+                    .saturating_add(CLOCK_TOLERANCE_MS)
+                    .max(other.next_unix_ms);
+                other.this_unix_ms < own.this_unix_ms && own.this_unix_ms <= latest
+            }
+            // Without scheduled times, only a date in the past tells an older run from a shorter schedule.
+            None => other.next_due_unix_ms < self.next_due_unix_ms.min(now_unix_ms),
+        }
+    }
+
     /// When this run's own success is due. It gets as much time as the next run.
     pub(crate) fn due_unix_ms(self) -> u64 {
         let between = |it: ScheduledStarts| it.next_unix_ms.saturating_sub(it.this_unix_ms);

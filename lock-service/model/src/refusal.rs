@@ -1,5 +1,6 @@
 //! Refusals: why a command had no effect. A refusal is an ordinary response, the same on every node, and not an error
 //! of the node. A refusal changes nothing, except that some are *remembered*: a repeat gets the same refusal.
+//! A request whose run is done can also set its job's due date.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};

@@ -58,4 +58,8 @@ rules! {
     V10 limits_work_of_entries;
     /// A renewal, or a command that only continues a live hold or wait, runs even if its overdue items do not fit.
     V11 continues_beside_overdue_items;
+    /// A success moves the due date even if only another request for its run has the dates.
+    V11 shares_dates_of_runs;
+    /// A run that a later success has overtaken does not make its job due earlier.
+    V11 keeps_due_date_of_later_runs;
 }

@@ -8,6 +8,7 @@ use crate::{Answer, Specification, Wait, ensure};
 
 const KEPT_HOLDS: usize = 100;
 const KEPT_RUNS: usize = 1_000;
+const QUARTER_HOUR_MS: u64 = 900_000;
 
 fn last_attempt(history: &History, run: &RunName) -> Option<RunOver> {
     let mut runs = history.runs.iter();
@@ -81,11 +82,52 @@ impl Specification {
         Ok(())
     }
 
-    /// The job is due when this run is, unless it is due before.
+    /// The next due dates of all later runs that have succeeded, except for runs that are still far away.
+    fn later_dates(&self, lock: &LockName, own: Schedule) -> Vec<u64> {
+        let (history, now) = (&self.histories[lock], self.now().unix_ms);
+        let mut dates = Vec::new();
+        for hold in history.last_success.iter().chain(&history.holds) {
+            let (Some(other), Some(report)) = (hold.schedule, &hold.report) else {
+                continue;
+            };
+            let is_later = if let (Some(own), Some(other)) = (own.starts, other.starts) {
+                let is_near = other.this_unix_ms <= own.next_unix_ms
+                    || other.this_unix_ms.saturating_sub(now) <= QUARTER_HOUR_MS;
+                is_near && other.this_unix_ms > own.this_unix_ms
+            } else {
+                own.next_due_unix_ms < now && own.next_due_unix_ms < other.next_due_unix_ms
+            };
+            if is_later && report.result == JobResult::Succeeded && self.model_version >= 11 {
+                dates.push(other.next_due_unix_ms);
+            }
+        }
+        dates
+    }
+
+    /// A success sets the due date. After the success of a later run, it can only move the date on.
+    fn set_next_due(&mut self, lock: &LockName, schedule: Schedule) {
+        let mut dates = self.later_dates(lock, schedule);
+        let history = self.histories.entry(lock.clone()).or_default();
+        if let (DueDate::At(before), false) = (history.due, dates.is_empty()) {
+            dates.push(before);
+        }
+        history.due = DueDate::At(dates.into_iter().fold(schedule.next_due_unix_ms, u64::max));
+    }
+
+    /// A request with scheduled times whose run is done sets the due date, as if it had succeeded itself.
+    pub(crate) fn watch_done_job(&mut self, lock: &LockName, job: &Job, last: RunOver) {
+        let counts = self.model_version >= 11 && last.result == Some(JobResult::Succeeded);
+        if let Some(schedule) = job.schedule.filter(|it| counts && it.starts.is_some()) {
+            self.set_next_due(lock, schedule);
+            self.note_change(Thing::History(lock.clone()));
+        }
+    }
+
+    /// The job is due when this run is, unless it is due before, or a later run has succeeded.
     pub(crate) fn watch_job(&mut self, lock: &LockName, job: &Job) {
-        let (Some(schedule), Some(history)) = (job.schedule, self.histories.get_mut(lock)) else {
-            return;
-        };
+        let Some(schedule) = job.schedule else { return };
+        let later = self.later_dates(lock, schedule).into_iter().max();
+        let history = self.histories.entry(lock.clone()).or_default();
         let mut due = i128::from(schedule.next_due_unix_ms);
         if let Some(starts) = schedule
             .starts
@@ -94,8 +136,8 @@ impl Specification {
             due += i128::from(starts.this_unix_ms) - i128::from(starts.next_unix_ms);
         }
         let due = u64::try_from(due).unwrap_or(0);
-        if !matches!(history.due, DueDate::At(earlier) if earlier < due) {
-            history.due = DueDate::At(due);
+        if !matches!(history.due, DueDate::At(earlier) if earlier < due || later.is_some()) {
+            history.due = DueDate::At(later.unwrap_or(due));
         }
         self.note_change(Thing::History(lock.clone()));
     }
@@ -134,6 +176,17 @@ impl Specification {
                 run,
             }
         });
+        let mut schedule = job.schedule;
+        if let Some(once) = job.once.as_ref().filter(|_| self.model_version >= 11) {
+            for earlier in history
+                .holds
+                .iter()
+                .rev()
+                .filter(|it| is_attempt_of(it, &once.run))
+            {
+                schedule = schedule.or(earlier.schedule);
+            }
+        }
         history.holds.push_back(RecordedHold {
             token: *token,
             lease: id,
@@ -143,7 +196,7 @@ impl Specification {
             report: None,
             end: None,
             note: None,
-            schedule: job.schedule,
+            schedule,
         });
         let surplus = history.holds.len().saturating_sub(KEPT_HOLDS);
         history.holds.drain(..surplus);
@@ -160,12 +213,8 @@ impl Specification {
         };
         hold.end = Some((now, how));
         let result = hold.report.as_ref().map(|report| report.result);
-        if result == Some(JobResult::Succeeded) {
-            history.last_success = Some(hold.clone());
-            if let Some(schedule) = hold.schedule.filter(|_| history.due != DueDate::Retired) {
-                history.due = DueDate::At(schedule.next_due_unix_ms);
-            }
-        }
+        let is_retired = history.due == DueDate::Retired;
+        let success = (result == Some(JobResult::Succeeded)).then(|| hold.clone());
         let was_used = how != HoldEnd::Released(ReleasedBy::Cancel);
         if let Some(RunAttempt { run, number, .. }) = hold.attempt.clone().filter(|_| was_used) {
             history.runs.retain(|(name, _)| *name != run);
@@ -177,6 +226,12 @@ impl Specification {
             history.runs.push_back((run, last));
             let surplus = history.runs.len().saturating_sub(KEPT_RUNS);
             history.runs.drain(..surplus);
+        }
+        if let Some(hold) = success {
+            if let Some(schedule) = hold.schedule.filter(|_| !is_retired) {
+                self.set_next_due(lock, schedule);
+            }
+            self.histories.entry(lock.clone()).or_default().last_success = Some(hold);
         }
         self.note_change(Thing::History(lock.clone()));
         let over = |wait: &Wait| Some((wait.place, self.run_over(lock, wait.job.as_ref()?)?));

@@ -185,6 +185,7 @@ impl Specification {
             let is_one_lock = acquire.locks.len() == 1 && *mode == Mode::Exclusive;
             ensure(is_one_lock, Refusal::JobNeedsOneLock)?;
             if let Some(last) = self.run_over(lock, job) {
+                self.watch_done_job(lock, job, last);
                 return Err(self.refuse(&acquire, Refusal::RunOver(last)));
             }
         }

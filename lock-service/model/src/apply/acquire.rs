@@ -73,9 +73,10 @@ impl Transition<'_> {
         let ttl_ms = self.check_lease(acquire, lease)?;
         let is_new = lease.is_none();
         if let Some(job) = job
-            && let Some(refusal) = self.check_job(job, &locks)?
+            && let Some(over) = self.check_job(job, &locks)?
         {
-            return Err(self.refuse(acquire, refusal));
+            self.date_done_run(job, &locks, over);
+            return Err(self.refuse(acquire, Refusal::RunOver(over)));
         }
         let action = self.choose_action(acquire, &locks, lease, position)?;
         let (must_wait, pool, locks) = match action {

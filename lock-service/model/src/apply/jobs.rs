@@ -13,7 +13,7 @@ use crate::state::LockTable;
 use crate::{
     Acquire, AcquireKind, Command, Dated, DueDate, HoldEnd, Job, JobResult, LeaseId, Limit,
     LockName, LockRequest, Mode, Operation, Owner, Position, Principal, Refusal, ReleasedBy,
-    Report, Response, ResultMessage, RunName, RunOver, Token, WaitEnd,
+    Report, Response, ResultMessage, RunName, RunOver, Schedule, Token, WaitEnd,
 };
 
 impl LockTable {
@@ -32,6 +32,29 @@ impl LockTable {
         }
     }
 
+    /// The due date that the successes of later runs have announced, if there are any.
+    fn due_after_later_runs(&self, lock: &LockName, schedule: Schedule) -> Option<u64> {
+        let history = self
+            .history(lock)
+            .filter(|_| self.rules().keeps_due_date_of_later_runs())?;
+        let now = self.date.at(self.clock).unix_ms;
+        let holds = history.holds.iter().chain(&history.last_success);
+        holds
+            .filter(|hold| hold.result() == Some(JobResult::Succeeded))
+            .filter_map(|hold| hold.schedule.filter(|it| it.is_later_than(schedule, now)))
+            .map(|later| later.next_due_unix_ms)
+            .max()
+    }
+
+    /// Sets the due date for a run that has succeeded.
+    fn count_success(&mut self, lock: &LockName, schedule: Schedule) {
+        let later = self.due_after_later_runs(lock, schedule);
+        self.change_history(lock, |history| {
+            let earliest = later.map_or(0, |later| later.max(history.due_unix_ms().unwrap_or(0)));
+            history.due = DueDate::At(schedule.next_due_unix_ms.max(earliest));
+        });
+    }
+
     /// The requests with a job that wait for a lock, oldest first.
     fn waiting_jobs(&self, lock: &LockName) -> Vec<(Position, Arc<Job>)> {
         let queues = self.locks.get(lock).into_iter();
@@ -44,12 +67,12 @@ impl LockTable {
 }
 
 impl Transition<'_> {
-    /// Checks the lock of a new request. Returns a refusal to remember if the request must not try its run.
+    /// Checks the lock of a new request. Returns the last attempt if the request must not try its run.
     pub(super) fn check_job(
         &self,
         job: &Job,
         locks: &[LockRequest],
-    ) -> Result<Option<Refusal>, Refusal> {
+    ) -> Result<Option<RunOver>, Refusal> {
         let [
             LockRequest {
                 lock,
@@ -60,8 +83,7 @@ impl Transition<'_> {
             return Err(Refusal::JobNeedsOneLock);
         };
         let history = self.table.history(lock).zip(job.once.as_ref());
-        let over = history.and_then(|(history, once)| history.refusal_for(once));
-        Ok(over.map(Refusal::RunOver))
+        Ok(history.and_then(|(history, once)| history.refusal_for(once)))
     }
 
     /// Gives the lock of a new request a history. A request that will wait needs it now, because its grant cannot be
@@ -93,11 +115,28 @@ impl Transition<'_> {
     /// A new request can only make its job due earlier. Only a success makes it due later.
     pub(super) fn expect_success(&mut self, job: &Job, lock: &LockName) {
         let Some(schedule) = job.schedule else { return };
+        let later = self.table.due_after_later_runs(lock, schedule);
         self.table.change_history(lock, |history| {
-            let before = history.due_unix_ms().unwrap_or(u64::MAX);
-            history.due = DueDate::At(before.min(schedule.due_unix_ms()));
+            let before = history.due_unix_ms();
+            history.due = DueDate::At(match later {
+                Some(later) => before.unwrap_or(later),
+                None => before.unwrap_or(u64::MAX).min(schedule.due_unix_ms()),
+            });
         });
         self.record_change(Subject::History(lock.clone()));
+    }
+
+    /// A request that finds its run done gives that success its dates. The success may have had none, or those of an
+    /// older schedule. Only scheduled times can show that the request is no late one.
+    pub(super) fn date_done_run(&mut self, job: &Job, locks: &[LockRequest], over: RunOver) {
+        if let (Some(schedule), [only]) = (job.schedule, locks)
+            && schedule.starts.is_some()
+            && over.result == Some(JobResult::Succeeded)
+            && self.table.rules().shares_dates_of_runs()
+        {
+            self.table.count_success(&only.lock, schedule);
+            self.record_change(Subject::History(only.lock.clone()));
+        }
     }
 
     pub(super) fn retire(&mut self, lock: &LockName) -> Response {
@@ -116,6 +155,7 @@ impl Transition<'_> {
         (lease, owner): (LeaseId, &Owner),
         token: Token,
     ) {
+        let shares_dates = self.table.rules().shares_dates_of_runs();
         let began = self.table.date.at(self.table.clock);
         self.table.change_history(lock, |history| {
             let attempt = job.once.as_ref().map(|once| {
@@ -126,6 +166,8 @@ impl Transition<'_> {
                     follows_failure: last.is_some_and(|it| it.result == Some(JobResult::Failed)),
                 }
             });
+            let once = job.once.as_ref().filter(|_| shares_dates);
+            let schedule = job.schedule.or_else(|| history.schedule_of(&once?.run));
             if history.holds.len() >= HOLDS_MAX {
                 history.holds.pop_front();
             }
@@ -137,7 +179,7 @@ impl Transition<'_> {
                 began,
                 end: None,
                 report: None,
-                schedule: job.schedule,
+                schedule,
                 note: None,
             });
         });
@@ -146,8 +188,14 @@ impl Transition<'_> {
     /// Is called at the end of every hold. A recorded hold is exclusive, so it is the one that ends.
     pub(super) fn record_end(&mut self, lock: &LockName, how: HoldEnd) {
         let history = self.table.history(lock);
-        if history.and_then(History::open_hold).is_none() {
+        let Some(hold) = history.and_then(History::open_hold) else {
             return;
+        };
+        // A job that was retired during its last run stays retired.
+        if let (Some(JobResult::Succeeded), Some(schedule)) = (hold.result(), hold.schedule)
+            && history.and_then(History::due_unix_ms).is_some()
+        {
+            self.table.count_success(lock, schedule);
         }
         let ended = self.table.date.at(self.table.clock);
         let attempt = self
@@ -245,10 +293,6 @@ fn end_open_hold(history: &mut History, ended: Dated, how: HoldEnd) -> Option<(R
     let hold = hold.clone();
     if hold.result() == Some(JobResult::Succeeded) {
         history.last_success = Some(hold.clone());
-        // A job that was retired during its last run stays retired.
-        if let (DueDate::At(due), Some(schedule)) = (&mut history.due, hold.schedule) {
-            *due = schedule.next_due_unix_ms;
-        }
     }
     let RunAttempt { run, number, .. } = hold.attempt.clone()?;
     // After a cancel, the client has not used the lock.

@@ -360,10 +360,15 @@ impl Workload {
         self.remember(line)
     }
 
+    /// Dates are few and five minutes apart, so that their comparisons go both ways, and meet their limits.
+    fn date(&mut self) -> u64 {
+        self.random.below(12) * 300_000
+    }
+
     /// Returns a command about one of the first two locks, which other requests use too.
     fn job(&mut self, table: &LockTable) -> String {
         let lock = format!("lock-{}", self.random.below(2));
-        let (run, date) = (self.random.below(4), self.random.below(1 << 40));
+        let (run, date) = (self.random.below(4), self.date());
         let history = table.history(&LockName::new(&lock).unwrap());
         let holds = history.iter().flat_map(|it| it.holds.iter().rev());
         let hold = holds.clone().nth(self.random.from(&[0, 0, 0, 0, 1, 2]));
@@ -395,10 +400,12 @@ impl Workload {
                     let (attempts, retry) = (self.random.from(&[1, 2, 3, 9]), self.random.below(2));
                     line += &format!(" once=v{run} attempts={attempts} retry={retry}");
                 }
-                let due = self.random.below(2_000);
+                let due = self.date();
                 match self.random.below(4) {
                     0 => line += &format!(" due={due}"),
-                    1 => line += &format!(" due={due} this=500 next={}", self.random.below(2_000)),
+                    1 | 2 => {
+                        line += &format!(" due={due} this={} next={}", self.date(), self.date())
+                    }
                     _ => {}
                 }
                 self.remember(line)
