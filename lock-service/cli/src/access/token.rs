@@ -323,7 +323,7 @@ fn read_keys(paths: &[PathBuf]) -> Result<Option<Vec<Value>>, Failure> {
     struct KeySet {
         keys: Vec<Value>,
     }
-    let read = |path: &Path| {
+    let read = |path: &Path| -> anyhow::Result<_> {
         let mut content = Vec::new();
         user_input::InputFile::open(path)?
             .take(MAX_KEY_FILE_BYTES)
