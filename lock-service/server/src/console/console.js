@@ -562,7 +562,7 @@ function timeliness(job, answer) {
   if (job.hanging) return h('b', { class: 'bad' }, 'hanging');
   if (job.overdue) return h('b', { class: 'bad' }, `overdue for ${duration(age(job.due_unix_ms, answer))}`);
   if (job.retired) return 'retired';
-  return job.due_unix_ms && `due in ${duration(-age(job.due_unix_ms, answer))}`;
+  return job.due_unix_ms && `on time if it succeeds within ${duration(-age(job.due_unix_ms, answer))}`;
 }
 
 function drawHistory(history) {

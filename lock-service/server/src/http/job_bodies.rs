@@ -1,6 +1,8 @@
 //! Turns histories into the bodies of responses, and finds what is wrong with a job: it is overdue, it hangs, or it has
 //! missed a run.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use lock_api::{
     HistorySummary, JobHealth, JobResult, LockName, RecordedHold, RunName, RunState, RunView,
 };
@@ -43,32 +45,40 @@ pub fn health(history: &History, now: Dated) -> JobHealth {
     health
 }
 
-/// The holds of a history, oldest first.
+/// The holds of a history, oldest first. Only their dates tell of missed runs, because the cluster knows no schedule.
 pub fn holds(history: &History, clock: Timestamp) -> Vec<RecordedHold> {
-    let mut last_scheduled = None;
-    let show = |hold| {
-        let mut shown = recorded_hold(hold, clock);
-        if hold.schedule.is_some() {
-            let before = last_scheduled.replace(hold);
-            shown.follows_missed_run = before
-                .is_some_and(|it| is_run_missed(it, hold))
-                .then_some(true);
-        }
-        shown
-    };
-    history.holds.iter().map(show).collect()
+    let mut holds = Vec::from_iter(history.holds.iter().map(|it| recorded_hold(it, clock)));
+    // A repair can come after later runs, so runs are compared in the order of their scheduled times.
+    let announced = BTreeMap::from_iter(
+        holds
+            .iter()
+            .filter_map(|it| it.scheduled_unix_ms.zip(it.next_scheduled_unix_ms)),
+    );
+    let mut seen = BTreeSet::new();
+    let mut before: Option<&RecordedHold> = None;
+    for hold in holds.iter_mut().filter(|it| it.next_due_unix_ms.is_some()) {
+        let is_first_attempt = hold.scheduled_unix_ms.is_none_or(|it| seen.insert(it));
+        let is_missed = before.is_some_and(|before| is_run_missed(before, hold, &announced));
+        hold.follows_missed_run = (is_first_attempt && is_missed).then_some(true);
+        before = Some(hold);
+    }
+    holds
 }
 
-/// Whether a run should have come between these holds. Only their dates tell, because the cluster knows no schedule.
-fn is_run_missed(before: &lock_model::RecordedHold, hold: &lock_model::RecordedHold) -> bool {
-    let (Some(earlier), Some(later)) = (before.schedule, hold.schedule) else {
-        return false;
-    };
-    match earlier.starts.zip(later.starts) {
-        Some((earlier, later)) => later.this_unix_ms > earlier.next_unix_ms,
+/// `announced` has the next scheduled time for the time of each run.
+fn is_run_missed(
+    before: &RecordedHold,
+    hold: &RecordedHold,
+    announced: &BTreeMap<u64, u64>,
+) -> bool {
+    match before.scheduled_unix_ms.and(hold.scheduled_unix_ms) {
+        Some(time) => announced
+            .range(..time)
+            .next_back()
+            .is_some_and(|(_, next)| *next < time),
         None => {
-            let is_same_run = hold.run().is_some() && hold.run() == before.run();
-            !is_same_run && hold.began.unix_ms > earlier.next_due_unix_ms
+            let is_same_run = hold.run.is_some() && hold.run == before.run;
+            !is_same_run && Some(hold.began_unix_ms) > before.next_due_unix_ms
         }
     }
 }

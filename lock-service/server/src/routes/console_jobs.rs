@@ -126,7 +126,13 @@ fn marks(holds: &[RecordedHold], health: &JobHealth, now: Dated) -> Vec<Value> {
             marks.push((mark, Some(hold)));
         }
     }
-    let next_due = holds.iter().rev().find_map(|hold| hold.next_due_unix_ms);
+    // A repair of an older run can be the last hold.
+    let begun = holds
+        .iter()
+        .filter(|it| it.next_due_unix_ms.is_some() && it.scheduled_unix_ms <= Some(now.unix_ms));
+    let next_due = begun
+        .max_by_key(|it| it.scheduled_unix_ms)
+        .and_then(|it| it.next_due_unix_ms);
     if health.overdue && next_due.is_none_or(|due| due < now.unix_ms) {
         marks.push((Mark::Missed, None));
     }
