@@ -334,8 +334,10 @@ async fn alert_fires_for_nodes_that_wait_for_peers() {
 
 #[tokio::test]
 async fn alert_fires_for_jobs_that_are_overdue() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/black_box/job_alert.yaml");
-    promtool("test rules", Path::new(file)).await;
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("black_box");
+    for file in ["job_alert.yaml", "frequent_job_alert.yaml"] {
+        promtool("test rules", &folder.join(file)).await;
+    }
 }
 
 /// Returns the names of all Palisade and Raft metrics that occur in `text`.

@@ -47,6 +47,30 @@ fn scheduled(cluster: &Cluster, script: &str) -> Command {
     command
 }
 
+/// A scheduled time, in milliseconds since 1970.
+fn minutes_ago(minutes: u64) -> u64 {
+    (UNIX_EPOCH.elapsed().unwrap().as_secs() / 60 - minutes) * 60_000
+}
+
+/// A quiet job that runs each day at the hour and minute of `time`.
+fn daily(cluster: &Cluster, time: u64, options: &str, script: &str) -> Command {
+    let schedule = format!("{} {} * * *", time / 60_000 % 60, time / HOUR_MS % 24);
+    let mut command = cluster.palisade(&format!(
+        "lock job --ttl 10m --quiet --time-zone UTC {options} --schedule"
+    ));
+    command.args([&schedule, "--", "sh", "-c", script]);
+    command
+}
+
+/// Records the success of a daily run over HTTP.
+async fn succeed_daily(cluster: &Cluster, time: u64) {
+    let start = json!({
+        "lock": "job", "once": time.to_string(), "scheduled_unix_ms": time,
+        "next_scheduled_unix_ms": time + 24 * HOUR_MS, "next_due_unix_ms": time + 25 * HOUR_MS,
+    });
+    succeed(cluster, start).await;
+}
+
 /// Runs `palisade`, and returns standard output.
 async fn print(cluster: &Cluster, line: &str, status: i32) -> String {
     run_to_end(&mut cluster.palisade(line), status).await.0
@@ -217,7 +241,10 @@ async fn job_is_overdue_until_its_scheduled_run_succeeds() {
         "{list}"
     );
     assert_eq!(said, "palisade: overdue: \"job\"\n");
+    succeed(&cluster, json!({"lock": "other"})).await;
     print(&cluster, "history --prefix other", 0).await;
+    let (_, said) = run_to_end(&mut cluster.palisade("history --prefix ohter"), 1).await;
+    assert!(said.contains("Check --prefix"), "{said}");
 
     for output in [run.as_str(), ""] {
         assert_eq!(
@@ -239,7 +266,8 @@ async fn quiet_job_warns_if_another_schedule_has_done_its_run() {
     )
     .await;
     let mut again = job(&cluster, "--schedule @yearly --quiet", "true");
-    assert_eq!(run_to_end(&mut again, 0).await.1, "");
+    let (_, said) = run_to_end(&mut again, 0).await;
+    assert!(!said.contains("another schedule"), "{said}");
     print(&cluster, "forget job --all", 0).await;
     let start = json!({
         "lock": "job", "once": run.trim(), "scheduled_unix_ms": 300_000 * HOUR_MS,
@@ -248,6 +276,83 @@ async fn quiet_job_warns_if_another_schedule_has_done_its_run() {
     succeed(&cluster, start).await;
     let (_, said) = run_to_end(&mut again, 0).await;
     assert!(said.contains("another schedule"), "{said}");
+}
+
+#[tokio::test]
+async fn only_a_start_near_its_time_is_silent() {
+    let cluster = Cluster::pooled().await;
+    for (minutes, lines) in [(20, 0), (360, 1)] {
+        let mut line = daily(&cluster, minutes_ago(minutes), "", "true");
+        assert_eq!(run_to_end(&mut line, 0).await.1, "");
+        let (_, said) = run_to_end(&mut line, 0).await;
+        assert_eq!(said.lines().count(), lines, "{said}");
+        print(&cluster, "forget job --all", 0).await;
+    }
+}
+
+#[tokio::test]
+async fn quiet_try_is_silent_only_if_the_holder_does_the_same_run() {
+    let cluster = Cluster::pooled().await;
+    let time = minutes_ago(5);
+    let first = spawn(daily(&cluster, time, "", "cat"));
+    until("it runs", async || !results(&cluster).await.is_empty()).await;
+    assert_eq!(
+        run_to_end(&mut daily(&cluster, time, "--try", "true"), 75)
+            .await
+            .1,
+        ""
+    );
+    assert_eq!(end_of(first).await.0, Some(0));
+
+    print(&cluster, "forget job --all", 0).await;
+    print(&cluster, "acquire job", 0).await;
+    let (_, said) = run_to_end(&mut daily(&cluster, time, "--try", "true"), 75).await;
+    assert!(said.contains("is not free"), "{said}");
+}
+
+#[tokio::test]
+async fn run_that_was_not_announced_runs_with_a_warning() {
+    let cluster = Cluster::pooled().await;
+    succeed_daily(&cluster, minutes_ago(60)).await;
+    let (output, said) = run_to_end(&mut daily(&cluster, minutes_ago(0), "", "echo ran"), 0).await;
+    assert_eq!(output, "ran\n");
+    assert!(said.contains("time zones differ"), "{said}");
+}
+
+#[tokio::test]
+async fn success_by_name_counts_for_a_failed_or_missed_run() {
+    let cluster = Cluster::pooled().await;
+    let time = minutes_ago(360);
+    let (run, _) = run_to_end(
+        &mut daily(&cluster, time, "", "echo $PALISADE_RUN; exit 3"),
+        3,
+    )
+    .await;
+    let repair = async || {
+        print(&cluster, "history", 1).await;
+        print(
+            &cluster,
+            &format!("lock job --once {} --retry-failed -- true", run.trim()),
+            0,
+        )
+        .await;
+        assert!(print(&cluster, "history", 0).await.contains("on time"));
+    };
+    repair().await;
+    print(&cluster, "forget job --all", 0).await;
+    succeed_daily(&cluster, time - 24 * HOUR_MS).await;
+    repair().await;
+}
+
+#[tokio::test]
+async fn late_repair_closes_its_gap_and_opens_no_other() {
+    let cluster = Cluster::pooled().await;
+    let today = minutes_ago(0);
+    for days_ago in [3, 1, 2, 0] {
+        succeed_daily(&cluster, today - days_ago * 24 * HOUR_MS).await;
+    }
+    let history = print(&cluster, "history job", 0).await;
+    assert!(!history.contains("missed"), "{history}");
 }
 
 #[tokio::test]
@@ -397,6 +502,7 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
         ("--once v1 --shared", "cannot be used with"),
         ("--once-per 7h", "divides a day"),
         ("--once-per 1d --time-zone Mars", "--time-zone"),
+        ("--schedule @dayly", "@daily"),
         ("--schedule 03:00", "five fields"),
         ("--schedule @daily --once v1", "cannot be used with"),
         ("--once v1 --overdue-after 1h", "cannot be used with"),

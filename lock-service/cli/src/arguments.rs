@@ -68,7 +68,7 @@ pub(crate) enum Command {
     Forget(ForgetArguments),
     /// Stop expecting a job, so that it is no longer overdue
     ///
-    /// Its history and its runs stay. It is expected again when it next runs with a schedule.
+    /// Its history and its runs stay. It is expected again when it next starts with a schedule.
     Retire {
         /// Name of the job's lock
         name: LockName,

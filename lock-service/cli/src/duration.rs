@@ -26,6 +26,12 @@ pub(crate) fn show(duration: Duration) -> String {
     match (seconds, rest) {
         (3_600.., 0) if seconds % 3_600 == 0 => format!("{}h", seconds / 3_600),
         (600.., 0) if seconds % 60 == 0 => format!("{}m", seconds / 60),
+        (3_600.., 0) => format!(
+            "{}h{}m{}s",
+            seconds / 3_600,
+            seconds / 60 % 60,
+            seconds % 60
+        ),
         (_, 0) => format!("{seconds}s"),
         (0, _) => format!("{rest}ms"),
         _ => format!("{}s", format!("{seconds}.{rest:03}").trim_end_matches('0')),
@@ -39,7 +45,16 @@ mod tests {
     #[test]
     fn durations_are_shown_as_they_are_parsed() {
         for text in [
-            "500ms", "15s", "1.5s", "4.341s", "10s", "1.05s", "120s", "30m", "2h",
+            "500ms",
+            "15s",
+            "1.5s",
+            "4.341s",
+            "10s",
+            "1.05s",
+            "120s",
+            "30m",
+            "2h",
+            "23h59m58s",
         ] {
             assert_eq!(show(parse(text).unwrap()), text);
         }

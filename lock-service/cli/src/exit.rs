@@ -64,6 +64,14 @@ impl Failure {
         Self::new(status_of(error), format_args!("{text}.{advice}"))
     }
 
+    pub(crate) fn add_sentence(self, sentence: &str) -> Self {
+        Self::new(self.status, format_args!("{} {sentence}", self.message))
+    }
+
+    pub(crate) fn status(&self) -> ExitCode {
+        ExitCode::from(self.status)
+    }
+
     pub(crate) fn report(self) -> ExitCode {
         say(self.message);
         ExitCode::from(self.status)

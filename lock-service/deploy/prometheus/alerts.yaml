@@ -286,6 +286,7 @@ groups:
       # Each node answers from its own copy, so nodes that are cut off or stuck do not count.
       # A job that has never started has no series. To notice that, add a line for it at the end of `expr`:
       #   or absent(palisade_job_due_timestamp_seconds{lock="reports/nightly"})
+      # Keep `for` short: a job that runs every five minutes is overdue for only 150 s before its next run.
       - alert: PalisadeJobOverdue
         expr: >
           time() - max by (cluster, namespace, service, lock) (

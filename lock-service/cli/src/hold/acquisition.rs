@@ -28,6 +28,8 @@ const NOTE_CHARACTERS: usize = 200;
 pub(crate) enum NotAcquired {
     /// The request has named a run, which has succeeded or failed.
     RunOver(Box<Problem>),
+    /// `--try --quiet` has found the lock taken. The user has not been told.
+    Taken(Failure),
     /// The user has been told why.
     Reported(ExitCode),
 }
@@ -146,7 +148,8 @@ pub(crate) async fn acquire(
         status => status,
     };
     if arguments.quiet && wait.is_zero() && is_held_by_others(&error) {
-        return Err(NotAcquired::Reported(ExitCode::from(status)));
+        let message = describe_error(&error, arguments, wait, "");
+        return Err(NotAcquired::Taken(Failure::new(status, message)));
     }
     let message = match error.code() {
         Some(ErrorCode::ModeMismatch) => describe_mismatch(client, arguments, &error).await,

@@ -73,7 +73,8 @@ pub(crate) struct RequestArguments {
 
     /// Be silent if there is nothing to do
     ///
-    /// Print nothing if the run is done, or if --try finds the lock taken. Errors are still printed.
+    /// Print nothing if the run is done, or if --try finds the lock taken. Errors are still printed. With
+    /// --schedule, this holds only near the scheduled time, and not on a terminal.
     #[arg(long, short)]
     pub(crate) quiet: bool,
 

@@ -89,6 +89,7 @@ pub(crate) async fn acquire(
         match acquisition::acquire(client, request, &arguments.request, &mut signals, true).await {
             Ok(held) => held,
             Err(NotAcquired::Reported(status)) => return Ok(status),
+            Err(NotAcquired::Taken(taken)) => return Ok(taken.status()),
             Err(NotAcquired::RunOver(problem)) => return Err(Error::Refused { problem }.into()),
         };
     if let Some(reason) = arguments

@@ -21,12 +21,12 @@ pub(crate) struct OnceArguments {
     /// Succeed once for each scheduled time
     ///
     /// Like --once, and the run is the latest time of this schedule. Copy it from the crontab: '0 22 * * 1-5', or @monthly.
-    /// Palisade starts nothing, but knows when the job is overdue. Waits for up to the time between two runs.
+    /// Palisade starts nothing, but knows when the job is overdue. Waits until the next scheduled time.
     #[arg(long, value_name = "CRON", help_heading = ONCE, value_parser = Schedule::parse)]
     pub(crate) schedule: Option<Schedule>,
 
     /// How long after its scheduled time a run must have succeeded [default: 1h or --maximum-hold, whichever is longer,
-    /// but at most the time between two runs]
+    /// but it ends 5m before the next run, or halfway between frequent runs]
     #[arg(long, value_name = "DURATION", help_heading = ONCE, requires = "schedule", conflicts_with_all = ["once", "once_per"], value_parser = duration::parse)]
     pub(crate) overdue_after: Option<Duration>,
 

@@ -176,6 +176,6 @@ pub(crate) async fn retire(client: &Client, lock: LockName, output: Output) -> O
         return Err(unknown(&what));
     }
     output.show(&retired, |_| {
-        format!("{what} is retired, until it next runs with a schedule\n")
+        format!("{what} is retired: no alert watches it until it next starts with a schedule\n")
     })
 }

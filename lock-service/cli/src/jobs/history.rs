@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use itertools::Itertools;
 use lock_api::{
-    HistoriesQuery, HistoryResponse, HistorySummary, HoldState, JobHealth, RecordedHold,
+    ErrorCode, HistoriesQuery, HistoryResponse, HistorySummary, HoldState, JobHealth, RecordedHold,
 };
 use lock_client::{Client, LockName, RunName};
 
@@ -15,7 +15,7 @@ use crate::exit::{Failure, Outcome};
 use crate::output::{Output, or_dash, time};
 use crate::text::date;
 
-/// The exit status if a job is overdue, or if its last success is too old.
+/// The exit status if a job is overdue, its last success is too old, or a prefix has no job.
 const NO: u8 = 1;
 /// How many overdue jobs the message names.
 const NAMED_JOBS: usize = 10;
@@ -27,7 +27,7 @@ const NAMED_JOBS: usize = 10;
 #[command(after_help = "\
 Example: palisade history >/dev/null || send-alert
 
-Exit status: 0, or 1 if the list has an overdue job or the last success is older than --max-age, 69 if the cluster is unreachable.")]
+Exit status: 0, or 1 if the list has an overdue job, --prefix finds no job, or the last success is older than --max-age; 69 if the cluster is unreachable.")]
 pub(crate) struct HistoryArguments {
     /// Name of the lock [default: list the jobs]
     pub(crate) name: Option<LockName>,
@@ -162,7 +162,15 @@ async fn list(client: &Client, prefix: Option<String>, output: Output) -> Outcom
         ..HistoriesQuery::default()
     };
     loop {
-        let page = client.histories(&query).await?;
+        let page = client
+            .histories(&query)
+            .await
+            .map_err(|error| match error.code() {
+                Some(ErrorCode::Forbidden) => {
+                    Failure::with_advice(&error, " List your own jobs with --prefix.")
+                }
+                _ => error.into(),
+            })?;
         all.extend(page.histories);
         query.cursor = page.next_cursor;
         if query.cursor.is_none() {
@@ -185,6 +193,15 @@ async fn list(client: &Client, prefix: Option<String>, output: Output) -> Outcom
             all.iter().map(row),
         ),
     });
+    if let Some(prefix) = query
+        .prefix
+        .filter(|prefix| all.is_empty() && !prefix.is_empty())
+    {
+        return Err(Failure::new(
+            NO,
+            format_args!("no job's name begins with {prefix:?}. Check --prefix"),
+        ));
+    }
     let mut overdue = all.iter().filter(|it| it.health.overdue);
     let named = overdue
         .by_ref()

@@ -5,3 +5,7 @@ pub(crate) mod forget;
 pub(crate) mod history;
 pub(crate) mod period;
 pub(crate) mod schedule;
+pub(crate) mod start;
+
+#[cfg(test)]
+mod tests;

@@ -17,6 +17,8 @@ use user_input::unquote;
 /// scheduler. This is half a minute, so that no time in a crontab is close to the boundary.
 const EARLY_START: Duration = Duration::from_secs(30);
 
+const RUN_FORMAT: &str = "%FT%H:%MZ";
+
 const FIELDS: [&str; 5] = [
     "minute (0-59)",
     "hour (0-23)",
@@ -25,11 +27,23 @@ const FIELDS: [&str; 5] = [
     "day of the week (0-7, sun-sat)",
 ];
 
+const NICKNAMES: [&str; 7] = [
+    "@hourly",
+    "@daily",
+    "@midnight",
+    "@weekly",
+    "@monthly",
+    "@yearly",
+    "@annually",
+];
+
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
     cron: Cron,
     /// When the clocks change, cron starts a job once for each of its times, unless its minute or hour begins with `*`.
     follows_clock: bool,
+    /// Whether a weekday has the form `6#3` or `6L`. That comes from Quartz and AWS, where Sunday is 1 and not 0.
+    pub(crate) has_quartz_weekday: bool,
 }
 
 /// When a run is meant to start, and when the next one is.
@@ -41,11 +55,11 @@ pub(crate) struct ScheduledRun {
 
 impl Schedule {
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
-        let fields = Vec::from_iter(unquote(text).split_whitespace());
+        let lowercase = unquote(text).to_lowercase();
+        let fields = Vec::from_iter(lowercase.split_whitespace());
         ensure!(!text.contains("TZ="), "give the time zone with --time-zone");
         ensure!(
-            fields.len() == 5
-                || matches!(fields[..], [name] if name.starts_with('@') && name != "@reboot"),
+            fields.len() == 5 || matches!(fields[..], [name] if NICKNAMES.contains(&name)),
             "expected the five fields of a crontab in quotes, such as '0 22 * * 1-5', or @hourly, @daily, @weekly, \
              @monthly or @yearly"
         );
@@ -65,7 +79,7 @@ impl Schedule {
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
         // The parser would take this for the whole week.
-        let text = fields.join(" ").to_lowercase().replace("0-sun", "0-0");
+        let text = fields.join(" ").replace("0-sun", "0-0");
         // The library's errors do not say which field is wrong.
         for (place, (field, name)) in text
             .split(' ')
@@ -84,6 +98,11 @@ impl Schedule {
         Ok(Self {
             cron,
             follows_clock,
+            has_quartz_weekday: fields.get(4).is_some_and(|days| {
+                days.as_bytes()
+                    .windows(2)
+                    .any(|pair| matches!(pair, [b'0'..=b'9', b'#' | b'l']))
+            }),
         })
     }
 
@@ -152,7 +171,13 @@ fn first_moment_from(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
 impl ScheduledRun {
     /// Machines of different versions must agree on this text. It is in UTC, because a local time can occur twice.
     pub(crate) fn name(self) -> String {
-        self.start.strftime("%FT%H:%MZ").to_string()
+        self.start.strftime(RUN_FORMAT).to_string()
+    }
+
+    /// The opposite of [`Self::name`].
+    pub(crate) fn time_of(name: &str) -> Option<Timestamp> {
+        let time: Timestamp = name.parse().ok()?;
+        (time.strftime(RUN_FORMAT).to_string() == name).then_some(time)
     }
 
     pub(crate) fn period(self) -> Duration {
@@ -167,17 +192,16 @@ pub(crate) fn parse_zone(name: &str) -> anyhow::Result<TimeZone> {
     known.context("expected the name of a time zone, such as Europe/Berlin or UTC")
 }
 
-/// The zone in which the scheduler most likely counts.
-pub(crate) fn local_zone() -> anyhow::Result<TimeZone> {
+/// The zone that `CRON_TZ` or `TZ` names.
+pub(crate) fn zone_of_variables() -> anyhow::Result<Option<TimeZone>> {
     let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
     if let Some(name) = variable("CRON_TZ") {
-        return parse_zone(&name).context("CRON_TZ");
+        return parse_zone(&name).context("CRON_TZ").map(Some);
     }
-    match variable("TZ") {
-        // It can also name a file, or spell out the rules.
-        Some(name) => TimeZone::try_system().or_else(|_| parse_zone(&name).context("TZ")),
-        None => Ok(machine_zone()),
-    }
+    // It can also name a file, or spell out the rules.
+    let zone = variable("TZ")
+        .map(|name| TimeZone::try_system().or_else(|_| parse_zone(&name).context("TZ")));
+    zone.transpose()
 }
 
 /// The zone of `/etc/localtime`, or UTC in a container without it. Debian's cron counts in it, whatever variables it
@@ -212,6 +236,8 @@ mod tests {
             30 2,14 * * *   | Europe/Berlin 2026-03-29T01:00:01 2026-03-29T01:00 2026-03-29T12:30
             30 2,14 * * *   | Europe/Berlin 2026-10-25T01:30:01 2026-10-25T00:30 2026-10-25T13:30
             30 23 * * 6     | America/Nuuk  2027-03-28T01:00:00 2027-03-28T01:00 2027-04-04T00:30
+            0 0 * * fri#3   | UTC           2026-12-29T00:00:00 2026-12-18T00:00 2027-01-15T00:00
+            0 0 * * friL    | UTC           2026-12-29T00:00:00 2026-12-25T00:00 2027-01-29T00:00
             0 12 * * 0-sun  | UTC           2026-12-29T00:00:00 2026-12-27T12:00 2027-01-03T12:00
             30 * * * *      | Europe/Berlin 2026-10-25T01:30:01 2026-10-25T01:30 2026-10-25T02:30
             @hourly         | Europe/Berlin 2026-10-25T00:00:01 2026-10-25T00:00 2026-10-25T01:00";
@@ -229,6 +255,20 @@ mod tests {
                 format!("{}:00Z", words[3]),
                 "{row}"
             );
+        }
+    }
+
+    #[test]
+    fn only_numbered_weekdays_of_quartz_are_doubted() {
+        for (days, is_doubted) in [
+            ("6#3", true),
+            ("6L", true),
+            ("fri#3", false),
+            ("friL", false),
+            ("6", false),
+        ] {
+            let schedule = Schedule::parse(&format!("0 0 * * {days}")).unwrap();
+            assert_eq!(schedule.has_quartz_weekday, is_doubted, "{days}");
         }
     }
 

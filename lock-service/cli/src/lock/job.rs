@@ -1,44 +1,58 @@
 //! `--schedule`, `--once`, `--once-per` and `--record`: names the run, says why it is over, and records the command's result.
 
 use std::env;
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, Problem};
+use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, HistoryResponse, Problem};
 use lock_client::{Client, Error, JobResult, LockGuard, LockRequest, RunName, RunState};
 
 use super::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::hold::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
 use crate::jobs::period::Period;
-use crate::jobs::schedule::{ScheduledRun, local_zone, machine_zone};
+use crate::jobs::schedule::{Schedule, ScheduledRun, machine_zone, zone_of_variables};
+use crate::jobs::start::{Dates, ScheduledStart, estimate_dates};
 use crate::text::{date, unix_time};
 
 /// The longest wait that a cluster allows by default.
 const LONGEST_DEFAULT_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long after its scheduled time a run's success is due, unless the options or the schedule say otherwise.
-const DEFAULT_OVERDUE_AFTER: Duration = Duration::from_hours(1);
 
 pub(super) struct Run {
     name: RunName,
-    scheduled: Option<ScheduledRun>,
+    /// With `--schedule`.
+    start: Option<ScheduledStart>,
+}
+
+fn now() -> Timestamp {
+    Timestamp::UNIX_EPOCH + unix_time()
 }
 
 /// Returns the run, if there is one. Sets the options that it implies.
 pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option<Run>> {
-    let (once, now) = (&arguments.once, Timestamp::UNIX_EPOCH + unix_time());
-    let (name, period, scheduled) = if let Some(schedule) = &once.schedule {
-        let zone = once.time_zone.clone().map_or_else(local_zone, Ok)?;
-        let run = schedule.run_at(now, &zone)?;
-        if once.time_zone.is_none() && schedule.run_at(now, &machine_zone())?.start > run.start {
+    let (once, now) = (&arguments.once, now());
+    let (name, wait, start) = if let Some(schedule) = &once.schedule {
+        if schedule.has_quartz_weekday {
             say(
-                "warning: the schedule counts in the zone of CRON_TZ or TZ, but this start fits the machine's zone better. \
-                 Runs can be skipped. Give the scheduler's zone with --time-zone: for Debian's cron, that is the machine's",
+                "warning: --schedule counts weekdays as cron does, so 6 is Saturday. In Quartz and AWS, it is Friday. \
+                 Write the day's name, as in fri#3 or friL",
             );
         }
-        (RunName::new(run.name())?, run.period(), Some(run))
+        let zone = once
+            .time_zone
+            .clone()
+            .map_or_else(|| guess_zone(schedule, now), Ok)?;
+        let start = ScheduledStart::new(
+            schedule,
+            &zone,
+            now,
+            once.overdue_after,
+            arguments.maximum_hold,
+        )?;
+        (start.run.clone(), start.time_until_next_run(), Some(start))
     } else if let Some(period) = once.once_per {
         if once.time_zone.is_none() && period.is_moved_by_summer_time(&TimeZone::system(), now) {
             say(
@@ -65,31 +79,61 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
     request.record = true;
     if !request.try_once {
         // Only a machine that still waits can take over.
-        request.wait.get_or_insert(period.min(LONGEST_DEFAULT_WAIT));
+        request.wait.get_or_insert(wait.min(LONGEST_DEFAULT_WAIT));
     }
-    Ok(Some(Run { name, scheduled }))
+    Ok(Some(Run { name, start }))
 }
 
-pub(super) fn ask_once(
+/// The zone in which the scheduler most likely counts.
+fn guess_zone(schedule: &Schedule, now: Timestamp) -> anyhow::Result<TimeZone> {
+    let Some(zone) = zone_of_variables()? else {
+        return Ok(machine_zone());
+    };
+    if schedule.run_at(now, &machine_zone())?.start > schedule.run_at(now, &zone)?.start {
+        say(
+            "warning: the schedule counts in the zone of CRON_TZ or TZ, but this start fits the machine's zone better. \
+             Runs can be skipped. Give the scheduler's zone with --time-zone: for Debian's cron, that is the machine's",
+        );
+    }
+    Ok(zone)
+}
+
+/// `None` if the cluster does not answer. No grant depends on the history, so the caller goes on without it.
+async fn read_history(client: &Client, arguments: &LockArguments) -> Option<HistoryResponse> {
+    client
+        .history(arguments.request.name.as_ref()?, None)
+        .await
+        .ok()
+}
+
+async fn find_dates(client: &Client, run: &Run, arguments: &LockArguments) -> Option<Dates> {
+    if let Some(start) = &run.start {
+        return Some(start.dates);
+    }
+    // Only the name of a scheduled run is worth a look at the history.
+    ScheduledRun::time_of(run.name.as_str())?;
+    let dates = estimate_dates(&run.name, &read_history(client, arguments).await?)?;
+    say(format_args!(
+        "the run \"{}\" was missed, and the next one is assumed for {}. If that is wrong, run the job's line with \
+         --schedule afterwards",
+        run.name,
+        date(dates.next_scheduled)
+    ));
+    Some(dates)
+}
+
+pub(super) async fn ask_once(
+    client: &Client,
     request: LockRequest,
     run: Option<&Run>,
     arguments: &LockArguments,
 ) -> LockRequest {
     let Some(run) = run else { return request };
     let (mut request, once) = (request.once(&run.name), &arguments.once);
-    if let Some(run) = run.scheduled {
-        let usual = arguments
-            .maximum_hold
-            .unwrap_or_default()
-            .max(DEFAULT_OVERDUE_AFTER);
-        let allowed = once.overdue_after.unwrap_or(usual.min(run.period()));
-        let date = |time: Timestamp| UNIX_EPOCH + time.as_duration().unsigned_abs();
-        let due = run
-            .next_start
-            .checked_add(allowed)
-            .unwrap_or(Timestamp::MAX);
-        request = request.scheduled(date(run.start), date(run.next_start));
-        request = request.next_due(date(due));
+    if let Some(dates) = find_dates(client, run, arguments).await {
+        let date = |unix_ms| UNIX_EPOCH + Duration::from_millis(unix_ms);
+        request = request.scheduled(date(dates.scheduled), date(dates.next_scheduled));
+        request = request.next_due(date(dates.next_due));
     }
     if let Some(attempts) = once.max_attempts {
         request = request.max_attempts(attempts);
@@ -104,42 +148,69 @@ pub(super) fn ask_once(
     }
 }
 
-/// Tells the user why the command is not run.
-pub(super) async fn explain(
+/// Warns if a start that has got the lock does not fit the node's date or the job's history.
+pub(super) async fn check_start(client: &Client, run: Option<&Run>, arguments: &LockArguments) {
+    if let Some(start) = run.and_then(|run| run.start.as_ref())
+        && let Some(history) = read_history(client, arguments).await
+        && let Some(warning) = start.find_warning(&history, now())
+    {
+        say(format_args!(
+            "warning: \"{}\": this is the run \"{}\". {warning}",
+            history.lock, start.run
+        ));
+    }
+}
+
+fn why_no_twin(start: &ScheduledStart, history: Option<&HistoryResponse>) -> Option<String> {
+    match history {
+        Some(history) => start.why_no_twin(history, now()),
+        None => Some("The cluster did not tell who does this run".to_owned()),
+    }
+}
+
+/// A person who pastes the line of a crontab into a terminal is no twin, whatever the time.
+fn may_twin_be_silent(arguments: &LockArguments) -> bool {
+    arguments.request.quiet && !std::io::stderr().is_terminal()
+}
+
+/// With `--try --quiet`: says that the lock is taken only if a scheduled run may be lost.
+pub(super) async fn explain_taken(
+    client: &Client,
+    taken: Failure,
+    run: Option<Run>,
+    arguments: &LockArguments,
+) -> Outcome {
+    let Some(start) = run.and_then(|run| run.start) else {
+        return Ok(taken.status());
+    };
+    match why_no_twin(&start, read_history(client, arguments).await.as_ref()) {
+        Some(why) => Err(taken.add_sentence(&why)),
+        None if may_twin_be_silent(arguments) => Ok(taken.status()),
+        None => Err(taken),
+    }
+}
+
+/// Tells the user that the run is done or has failed.
+pub(super) async fn explain_run_over(
     client: &Client,
     problem: &Problem,
     run: Option<Run>,
     arguments: &LockArguments,
 ) -> Outcome {
-    let is_done = problem.code == ErrorCode::RunDone;
-    let scheduled = run.as_ref().and_then(|run| run.scheduled);
-    let is_quiet = is_done && arguments.request.quiet;
-    if is_quiet && scheduled.is_none() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    let (Some(lock), Some(run)) = (&arguments.request.name, run.map(|it| it.name)) else {
+    let (Some(lock), Some(Run { name: run, start })) = (&arguments.request.name, run) else {
         return Err(Failure::new(exit::UNAVAILABLE, problem));
     };
-    // The details only help people, so the cluster need not answer.
-    let history = tokio::time::timeout(HOLDER_TIMEOUT, client.history(lock, Some(&run))).await;
-    let mut holds = history
-        .into_iter()
-        .flatten()
-        .flat_map(|history| history.holds);
-    let last = holds.find(|hold| Some(hold.token) == problem.token);
-    let their_next = last.as_ref().and_then(|hold| hold.next_scheduled_unix_ms);
-    let own_next = scheduled.map(|run| run.next_start.as_millisecond().unsigned_abs());
-    if their_next
-        .zip(own_next)
-        .is_some_and(|(theirs, own)| theirs != own)
-    {
-        say(format_args!(
-            "warning: \"{lock}\": this run was done with another schedule or time zone. If that was another job, \
-             give each its own lock"
-        ));
-    } else if is_quiet {
+    let is_done = problem.code == ErrorCode::RunDone;
+    if is_done && arguments.request.quiet && start.is_none() {
         return Ok(ExitCode::SUCCESS);
     }
+    let history = read_history(client, arguments).await;
+    let doubt = start.and_then(|start| why_no_twin(&start, history.as_ref()));
+    if is_done && doubt.is_none() && may_twin_be_silent(arguments) {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut holds = history.into_iter().flat_map(|history| history.holds);
+    let last = holds.find(|hold| Some(hold.token) == problem.token);
     let max_attempts = arguments.once.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS);
     let has_attempts_left = last
         .as_ref()
@@ -157,8 +228,9 @@ pub(super) async fn explain(
     });
     let details = details.unwrap_or_default();
     if is_done {
+        let doubt = doubt.map(|doubt| format!(". {doubt}")).unwrap_or_default();
         say(format_args!(
-            "\"{lock}\": the run \"{run}\" is done{details}; nothing was run"
+            "\"{lock}\": the run \"{run}\" is done{details}; nothing was run{doubt}"
         ));
         return Ok(ExitCode::SUCCESS);
     }

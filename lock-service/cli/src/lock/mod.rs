@@ -63,7 +63,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     let request = acquisition::request(&client, &arguments.request, value.clone())
         .metadata(arguments.metadata().map_err(Failure::usage)?)
         .stop_time(grace + KILL_ALLOWANCE);
-    let request = job::ask_once(request, run.as_ref(), &arguments);
+    let request = job::ask_once(&client, request, run.as_ref(), &arguments).await;
     let mut signals = Signals::catch(&SIGNALS)?;
     let has_terminal = terminal::Terminal::open().is_some();
     match acquisition::acquire(
@@ -75,9 +75,14 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     )
     .await
     {
-        Ok(held) => supervisor::run(&client, held, value, &arguments, grace, signals).await,
+        Ok(held) => {
+            // The command does not wait for the check.
+            let command = supervisor::run(&client, held, value, &arguments, grace, signals);
+            tokio::join!(command, job::check_start(&client, run.as_ref(), &arguments)).0
+        }
+        Err(NotAcquired::Taken(taken)) => job::explain_taken(&client, taken, run, &arguments).await,
         Err(NotAcquired::RunOver(problem)) => {
-            job::explain(&client, &problem, run, &arguments).await
+            job::explain_run_over(&client, &problem, run, &arguments).await
         }
         Err(NotAcquired::Reported(status)) => Ok(status),
     }

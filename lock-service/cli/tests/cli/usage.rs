@@ -593,3 +593,9 @@ fn wrong_gateway_options_are_named_without_secrets() {
         assert!(!stderr(&output).contains("sesame"), "{output:?}");
     }
 }
+
+#[test]
+fn history_advises_a_prefix_if_the_list_is_forbidden() {
+    let server = FakeServer::start(|_| problem("forbidden"));
+    assert_ends(&run(&server, "history"), 2, &["--prefix"]);
+}
