@@ -51,7 +51,9 @@ fn signal_ends_a_command_that_waits_for_the_cluster() {
         let Some((running, first)) = start(&server, &["history", "a"]) else {
             return;
         };
-        until("it asks", || !server.requests("/v1/history?lock=a").is_empty());
+        until("it asks", || {
+            !server.requests("/v1/history?lock=a").is_empty()
+        });
         send(signal, first);
         assert_ends(&running.wait_with_output(), status, &[]);
     }

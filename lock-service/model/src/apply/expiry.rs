@@ -44,10 +44,9 @@ impl Transition<'_> {
         if !self.table.is_anything_overdue() {
             return;
         }
-        let is_bounded = match command.operation {
-            Operation::Renew { .. } => self.table.rules().continues_beside_overdue_items(),
-            _ => command.conditions.unchanged_since.is_some(),
-        };
+        let is_renewal = matches!(command.operation, Operation::Renew { .. });
+        let is_bounded = command.conditions.unchanged_since.is_some()
+            || (is_renewal && self.table.rules().continues_beside_overdue_items());
         let mut used = Overdue {
             room: self.room_in_entry().filter(|_| is_bounded),
             ..Overdue::default()
