@@ -1,5 +1,6 @@
 //! What commands, events and refusals say about a job. The encodings are disk formats.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -33,23 +34,32 @@ pub struct ScheduledStarts {
     pub next_unix_ms: u64,
 }
 
+impl ScheduledStarts {
+    pub(crate) fn is_from_wrong_clock(self, now_unix_ms: u64) -> bool {
+        self.this_unix_ms > now_unix_ms.saturating_add(CLOCK_TOLERANCE_MS)
+    }
+
+    pub(crate) fn contains(self, unix_ms: u64) -> bool {
+        (self.this_unix_ms..self.next_unix_ms).contains(&unix_ms)
+    }
+}
+
 impl Schedule {
-    /// Whether this run comes after `other`. A run far in the future does not count, because it comes from a wrong
-    /// clock, and the right ones must be able to correct its due date.
+    /// Whether this run comes after `other`, in the same schedule. A run far in the future does not count, because the
+    /// right clocks must be able to correct its due date.
     pub(crate) fn is_later_than(self, other: Self, now_unix_ms: u64) -> bool {
         match self.starts.zip(other.starts) {
-            Some((own, other)) => {
-                let latest = now_unix_ms
-                    .saturating_add(CLOCK_TOLERANCE_MS)
-                    .max(other.next_unix_ms);
-                other.this_unix_ms < own.this_unix_ms && own.this_unix_ms <= latest
-            }
+            Some((own, other)) => match own.this_unix_ms.cmp(&other.next_unix_ms) {
+                Ordering::Less => false,
+                Ordering::Equal => true,
+                Ordering::Greater => !own.is_from_wrong_clock(now_unix_ms),
+            },
             // Without scheduled times, only a date in the past tells an older run from a shorter schedule.
             None => other.next_due_unix_ms < self.next_due_unix_ms.min(now_unix_ms),
         }
     }
 
-    /// When this run's own success is due. It gets as much time as the next run.
+    /// When this run's own success is due, if no earlier run has announced that. It gets as much time as the next run.
     pub(crate) fn due_unix_ms(self) -> u64 {
         let between = |it: ScheduledStarts| it.next_unix_ms.saturating_sub(it.this_unix_ms);
         let earlier_ms = self.starts.map_or(0, between);

@@ -62,4 +62,6 @@ rules! {
     V11 shares_dates_of_runs;
     /// A run that a later success has overtaken does not make its job due earlier.
     V11 keeps_due_date_of_later_runs;
+    /// A run keeps a due date that lies before the next run, even if that next run gets less time.
+    V11 keeps_announced_due_date;
 }

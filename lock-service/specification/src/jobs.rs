@@ -93,7 +93,7 @@ impl Specification {
             let is_later = if let (Some(own), Some(other)) = (own.starts, other.starts) {
                 let is_near = other.this_unix_ms <= own.next_unix_ms
                     || other.this_unix_ms.saturating_sub(now) <= QUARTER_HOUR_MS;
-                is_near && other.this_unix_ms > own.this_unix_ms
+                is_near && other.this_unix_ms >= own.next_unix_ms
             } else {
                 own.next_due_unix_ms < now && own.next_due_unix_ms < other.next_due_unix_ms
             };
@@ -117,13 +117,18 @@ impl Specification {
     /// A request with scheduled times whose run is done sets the due date, as if it had succeeded itself.
     pub(crate) fn watch_done_job(&mut self, lock: &LockName, job: &Job, last: RunOver) {
         let counts = self.model_version >= 11 && last.result == Some(JobResult::Succeeded);
-        if let Some(schedule) = job.schedule.filter(|it| counts && it.starts.is_some()) {
+        let now = self.now().unix_ms;
+        let is_near = |it: ScheduledStarts| it.this_unix_ms.saturating_sub(now) <= QUARTER_HOUR_MS;
+        if let Some(schedule) = job
+            .schedule
+            .filter(|it| counts && it.starts.is_some_and(is_near))
+        {
             self.set_next_due(lock, schedule);
             self.note_change(Thing::History(lock.clone()));
         }
     }
 
-    /// The job is due when this run is, unless it is due before, or a later run has succeeded.
+    /// The job is due when this run is, unless it is due before, the run has its date, or a later run has succeeded.
     pub(crate) fn watch_job(&mut self, lock: &LockName, job: &Job) {
         let Some(schedule) = job.schedule else { return };
         let later = self.later_dates(lock, schedule).into_iter().max();
@@ -136,7 +141,13 @@ impl Specification {
             due += i128::from(starts.this_unix_ms) - i128::from(starts.next_unix_ms);
         }
         let due = u64::try_from(due).unwrap_or(0);
-        if !matches!(history.due, DueDate::At(earlier) if earlier < due || later.is_some()) {
+        let has_own_date = matches!(
+            (history.due, schedule.starts, self.model_version),
+            (DueDate::At(at), Some(run), 11..) if run.this_unix_ms <= at && at < run.next_unix_ms
+        );
+        if !has_own_date
+            && !matches!(history.due, DueDate::At(earlier) if earlier < due || later.is_some())
+        {
             history.due = DueDate::At(later.unwrap_or(due));
         }
         self.note_change(Thing::History(lock.clone()));

@@ -171,13 +171,17 @@ fn first_moment_from(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
 impl ScheduledRun {
     /// Machines of different versions must agree on this text. It is in UTC, because a local time can occur twice.
     pub(crate) fn name(self) -> String {
-        self.start.strftime(RUN_FORMAT).to_string()
+        Self::name_at(self.start)
+    }
+
+    pub(crate) fn name_at(time: Timestamp) -> String {
+        time.strftime(RUN_FORMAT).to_string()
     }
 
     /// The opposite of [`Self::name`].
     pub(crate) fn time_of(name: &str) -> Option<Timestamp> {
         let time: Timestamp = name.parse().ok()?;
-        (time.strftime(RUN_FORMAT).to_string() == name).then_some(time)
+        (Self::name_at(time) == name).then_some(time)
     }
 
     pub(crate) fn period(self) -> Duration {

@@ -13,12 +13,14 @@ use jiff::tz::TimeZone;
 use lock_api::{HistoryResponse, HoldState, RecordedHold, RunName};
 
 use super::schedule::{Schedule, ScheduledRun};
-use crate::text::{date, time};
+use crate::text::time;
 
 /// How long after its scheduled time a run's success is due, unless the options or the schedule say otherwise.
 const DEFAULT_OVERDUE_AFTER: Duration = Duration::from_hours(1);
-/// How long before the next run a success is due at the latest. The alert needs a minute and a half of this.
+/// How long before the next run a success is due at the latest.
 const TIME_FOR_ALERT: Duration = Duration::from_mins(5);
+/// The `for` of `PalisadeJobOverdue`, one scrape and one evaluation.
+pub(super) const ALERT_DELAY_MS: u64 = 90_000;
 /// Timers can delay a start at random. From this delay on, a wrong schedule or zone is the more likely cause.
 const TWIN_DELAY: Duration = Duration::from_hours(1);
 /// How much the clocks of a healthy fleet may differ.
@@ -30,6 +32,13 @@ pub(crate) struct Dates {
     pub(crate) scheduled: u64,
     pub(crate) next_scheduled: u64,
     pub(crate) next_due: u64,
+}
+
+impl Dates {
+    /// How long after its scheduled time the next run is due.
+    fn allowed_ms(self) -> u64 {
+        self.next_due.saturating_sub(self.next_scheduled)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -50,19 +59,19 @@ impl ScheduledStart {
         maximum_hold: Option<Duration>,
     ) -> anyhow::Result<Self> {
         let run = schedule.run_at(now, zone)?;
-        // The cluster gives this run and the next the same time, so that time must fit both.
-        let period = run
-            .period()
-            .min(schedule.run_at(run.next_start, zone)?.period());
+        let period = schedule.run_at(run.next_start, zone)?.period();
         let usual = maximum_hold.unwrap_or_default().max(DEFAULT_OVERDUE_AFTER);
         let longest = period.saturating_sub(TIME_FOR_ALERT).max(period / 2);
         let next_due = run
             .next_start
             .checked_add(overdue_after.unwrap_or(usual.min(longest)));
-        let twin_delay = overdue_after.unwrap_or_default().max(TWIN_DELAY);
         // The last of a day's frequent runs has a long period, but its timer has no longer delay.
         let previous = schedule.run_at(run.start - Duration::from_mins(1), zone)?;
-        let twin_delay = twin_delay.min(run.period().min(previous.period()) / 2);
+        let interval = run.period().min(previous.period());
+        let allowed = overdue_after
+            .filter(|it| *it < interval)
+            .unwrap_or_default();
+        let twin_delay = allowed.max(TWIN_DELAY.min(interval / 2));
         Ok(Self {
             run: RunName::new(run.name())?,
             dates: Dates {
@@ -82,16 +91,39 @@ impl ScheduledStart {
 
     /// What a start that runs its command must say. `now` is this machine's date when it got the history.
     pub(crate) fn find_warning(&self, history: &HistoryResponse, now: Timestamp) -> Option<String> {
-        self.find_mismatch(history, now).or_else(|| {
-            let later = self.dates.scheduled + 1..=history.unix_ms;
-            let mut successes = dated_holds(history)
-                .filter(|(hold, _)| HoldState::of(hold) == HoldState::Succeeded);
-            let (_, dates) = successes.find(|(_, dates)| later.contains(&dates.scheduled))?;
-            Some(format!(
-                "The later run of {} has already succeeded",
-                date(dates.scheduled)
-            ))
+        self.find_mismatch(history, now)
+            .or_else(|| self.find_later_success(history))
+            .or_else(|| self.find_hidden_failure(history))
+    }
+
+    fn find_later_success(&self, history: &HistoryResponse) -> Option<String> {
+        let later = self.dates.scheduled + 1..=history.unix_ms;
+        let time = times_of_successes(history).find(|time| later.contains(time))?;
+        Some(format!(
+            "The later run of {} has already succeeded",
+            run_name(time)
+        ))
+    }
+
+    /// A clock that is a little ahead, or a long `--overdue-after`, can begin this run before the alert for the last.
+    fn find_hidden_failure(&self, history: &HistoryResponse) -> Option<String> {
+        let previous = self.previous_run(history)?;
+        let due = previous.scheduled.saturating_add(previous.allowed_ms());
+        let is_hidden = history.unix_ms < due.saturating_add(ALERT_DELAY_MS)
+            && !times_of_successes(history).any(|time| time == previous.scheduled);
+        is_hidden.then(|| {
+            format!(
+                "The previous run, {}, has not succeeded",
+                run_name(previous.scheduled)
+            )
         })
+    }
+
+    fn previous_run(&self, history: &HistoryResponse) -> Option<Dates> {
+        dated_holds(history)
+            .map(|(_, dates)| dates)
+            .filter(|it| it.scheduled < self.dates.scheduled)
+            .max_by_key(|it| it.scheduled)
     }
 
     /// Why a start that runs nothing is not the expected twin.
@@ -137,17 +169,14 @@ impl ScheduledStart {
             return Some("It was started with another schedule or time zone before. If that was another job, \
                  give each its own lock".to_owned());
         }
-        let earlier = dated_holds(history)
-            .map(|(_, dates)| dates)
-            .filter(|it| it.scheduled < own.scheduled);
-        let announced = earlier.max_by_key(|it| it.scheduled)?.next_scheduled;
+        let announced = self.previous_run(history)?.next_scheduled;
         let cause = if announced < own.scheduled {
             "that run was missed, or "
         } else {
             ""
         };
         (announced != own.scheduled).then(|| {
-            format!("The previous run has announced {} as the next: {cause}the schedules or time zones differ", date(announced))
+            format!("The previous run has announced {} as the next: {cause}the schedules or time zones differ", run_name(announced))
         })
     }
 }
@@ -164,7 +193,7 @@ fn find_wrong_clock(own: u64, of_node: u64) -> Option<String> {
 }
 
 /// The dates for `--once` with the name of a missed run. No attempt has announced the run after it, so this assumes
-/// the longest interval in the history.
+/// the shortest times in the history: an alert too many is better than a hidden run.
 pub(crate) fn estimate_dates(run: &RunName, history: &HistoryResponse) -> Option<Dates> {
     let scheduled = unix_ms(ScheduledRun::time_of(run.as_str())?);
     let past = || {
@@ -178,11 +207,11 @@ pub(crate) fn estimate_dates(run: &RunName, history: &HistoryResponse) -> Option
     let next_scheduled = scheduled
         + past()
             .map(|it| it.next_scheduled.saturating_sub(it.scheduled))
-            .max()?;
+            .min()?;
     is_missed.then_some(Dates {
         scheduled,
         next_scheduled,
-        next_due: next_scheduled + last.next_due.saturating_sub(last.next_scheduled),
+        next_due: next_scheduled + past().map(Dates::allowed_ms).min()?,
     })
 }
 
@@ -196,6 +225,18 @@ fn dated_holds(history: &HistoryResponse) -> impl Iterator<Item = (&RecordedHold
         };
         Some((hold, dates))
     })
+}
+
+fn times_of_successes(history: &HistoryResponse) -> impl Iterator<Item = u64> {
+    dated_holds(history)
+        .filter(|(hold, _)| HoldState::of(hold) == HoldState::Succeeded)
+        .map(|(_, dates)| dates.scheduled)
+}
+
+/// Messages show a run as `--once` takes it.
+fn run_name(unix_ms: u64) -> String {
+    let time = Timestamp::from_millisecond(unix_ms.cast_signed());
+    ScheduledRun::name_at(time.unwrap_or(Timestamp::MAX))
 }
 
 fn unix_ms(time: Timestamp) -> u64 {

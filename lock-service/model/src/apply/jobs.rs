@@ -116,21 +116,26 @@ impl Transition<'_> {
     pub(super) fn expect_success(&mut self, job: &Job, lock: &LockName) {
         let Some(schedule) = job.schedule else { return };
         let later = self.table.due_after_later_runs(lock, schedule);
+        let keeps_date = self.table.rules().keeps_announced_due_date();
+        let is_announced = |due| keeps_date && schedule.starts.is_some_and(|it| it.contains(due));
         self.table.change_history(lock, |history| {
-            let before = history.due_unix_ms();
-            history.due = DueDate::At(match later {
-                Some(later) => before.unwrap_or(later),
-                None => before.unwrap_or(u64::MAX).min(schedule.due_unix_ms()),
+            history.due = DueDate::At(match history.due_unix_ms() {
+                Some(due) if later.is_some() || is_announced(due) => due,
+                Some(due) => due.min(schedule.due_unix_ms()),
+                None => later.unwrap_or(schedule.due_unix_ms()),
             });
         });
         self.record_change(Subject::History(lock.clone()));
     }
 
-    /// A request that finds its run done gives that success its dates. The success may have had none, or those of an
+    /// A request that finds its run done sets the due date. The success may have had no dates, or those of an
     /// older schedule. Only scheduled times can show that the request is no late one.
     pub(super) fn date_done_run(&mut self, job: &Job, locks: &[LockRequest], over: RunOver) {
+        let now = self.table.date.at(self.table.clock).unix_ms;
         if let (Some(schedule), [only]) = (job.schedule, locks)
-            && schedule.starts.is_some()
+            && schedule
+                .starts
+                .is_some_and(|it| !it.is_from_wrong_clock(now))
             && over.result == Some(JobResult::Succeeded)
             && self.table.rules().shares_dates_of_runs()
         {

@@ -3,6 +3,7 @@
 mod cluster;
 mod plan;
 mod play;
+mod stories;
 
 use std::ops::Range;
 
@@ -64,7 +65,7 @@ fn each_time_has_one_success_or_somebody_is_told() {
             let is_told = seen.messages.iter().any(|it| it.run == time || interval.contains(&it.at))
                 || overlaps(&seen.alerts, &interval)
                 // An outage has an alert of its own.
-                || overlaps(&plan.outages, &interval);
+                || (count == 0 && overlaps(&plan.outages, &interval));
             // Palisade cannot know of a time that is only in the crontab, unless a machine starts then.
             let is_unknown = || {
                 mistake == Mistake::OldSchedule
@@ -91,26 +92,24 @@ fn alert_fires_for_each_lost_run_and_ends_with_its_success() {
             .successes
             .iter()
             .into_group_map_by(|it| it.process.start.dates.scheduled);
-        // The run after a missed one is only assumed, until a start with --schedule follows. Its user is told that.
-        let mut is_assumed = false;
         for (&time, &next) in plan.times.iter().tuple_windows() {
             let run = date(time);
             let Some(found) = successes.get(&time) else {
                 let is_seen =
                     overlaps(&seen.alerts, &(time..next)) || overlaps(&plan.outages, &(time..next));
-                assert!(is_seen || is_assumed, "no alert for {run}");
+                assert!(is_seen, "no alert for {run}");
                 continue;
             };
             let [success] = found[..] else {
                 panic!("{run} has succeeded twice")
             };
-            is_assumed = seen.assumed.contains(&time);
             let is_in_turn = success.held.start <= next + plan.skew_ms;
             assert!(
                 is_in_turn || success.process.way == Way::RepairByName,
                 "{run} began after the next time"
             );
-            let quiet_until = if is_assumed {
+            // The run after a missed one is only assumed, so its alert can come early.
+            let quiet_until = if seen.assumed.contains(&time) {
                 time + plan.shortest_interval_ms
             } else {
                 next

@@ -7,10 +7,7 @@ use lock_api::{DEFAULT_MAX_ATTEMPTS, FencingToken, JobResult, LeaseId, Once};
 
 use super::cluster::{Answer, Cluster};
 use super::plan::{Plan, Process, Way, timestamp};
-use crate::jobs::start::estimate_dates;
-
-/// The `for` of `PalisadeJobOverdue`, one scrape and one evaluation.
-const ALERT_DELAY_MS: u64 = 90_000;
+use crate::jobs::start::{ALERT_DELAY_MS, estimate_dates};
 
 pub(super) struct Success<'a> {
     pub(super) process: &'a Process,
