@@ -275,26 +275,21 @@ func (c *Client) view(ctx context.Context, name string) (*reply, error) {
 	return c.call(ctx, request{path: "/v1/locks?" + url.Values{"name": {name}}.Encode(), about: subject{lock: name}})
 }
 
-// FenceVerdict is what the cluster knows about a fencing token.
-type FenceVerdict string
-
-// Verdict is the earlier name of FenceVerdict.
-//
-// Deprecated: Use FenceVerdict.
-type Verdict = FenceVerdict
+// Verdict is what the cluster knows about a fencing token.
+type Verdict string
 
 // What Fence returns.
 const (
 	// Current means that the fencing token was the lock's newest a moment ago.
-	Current FenceVerdict = "current"
+	Current Verdict = "current"
 	// Superseded means that a later holder has a larger fencing token. This is final.
-	Superseded FenceVerdict = "superseded"
+	Superseded Verdict = "superseded"
 	// Unknown means that the fencing token was never issued for this lock.
-	Unknown FenceVerdict = "unknown"
+	Unknown Verdict = "unknown"
 )
 
 // Fence compares a fencing token with the newest fencing token of the lock.
-func (c *Client) Fence(ctx context.Context, name string, token int64) (FenceVerdict, error) {
+func (c *Client) Fence(ctx context.Context, name string, token int64) (Verdict, error) {
 	query := url.Values{"lock": {name}, "token": {strconv.FormatInt(token, 10)}}
 	answer, err := c.call(ctx, request{path: "/v1/fence?" + query.Encode(), about: subject{lock: name, token: token}})
 	if err != nil {

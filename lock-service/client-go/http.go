@@ -39,7 +39,7 @@ type reply struct {
 	Lock            string
 	Token           int64
 	Holders         []Holder
-	Verdict         FenceVerdict
+	Verdict         Verdict
 	Attempt         int
 	PreviousAttempt RunState `json:"previous_attempt"`
 

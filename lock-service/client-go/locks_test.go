@@ -53,7 +53,7 @@ func TestALockHasOneHolderAndALaterOneHasALargerToken(t *testing.T) {
 	if second.Token() <= token || first.Token() != -1 || !errors.Is(first.Check(), palisade.ErrLost) || first.Context().Err() == nil {
 		t.Error(first, second)
 	}
-	for token, expected := range map[int64]palisade.FenceVerdict{
+	for token, expected := range map[int64]palisade.Verdict{
 		token: palisade.Superseded, second.Token(): palisade.Current, second.Token() + 1000: palisade.Unknown,
 	} {
 		if verdict, err := c.Fence(background, name, token); verdict != expected {

@@ -228,7 +228,7 @@ func TestHoldersAndFenceFollowTheGrants(t *testing.T) {
 		if err != nil || len(holders) != 1 || holders[0].Value != "here" || holders[0].Token != token {
 			t.Error(holders, err)
 		}
-		verdicts := map[int64]palisade.FenceVerdict{
+		verdicts := map[int64]palisade.Verdict{
 			old: palisade.Superseded, token: palisade.Current, token + 1e9: palisade.Unknown,
 		}
 		for token, want := range verdicts {
