@@ -18,11 +18,11 @@ import threading
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Callable, TypeVar
 
 import aiohttp
-import httpx
 
 import palisade
 from palisade import _attempt, _lease, _renewal
@@ -252,7 +252,7 @@ class User:
         return await count_cycles(work_in_thread if IS_BLOCKING else work, request["workers"])
 
     async def plain_cycles(self, request: dict[str, Any]) -> dict[str, int]:
-        """Like `cycles`, with nothing but aiohttp, or httpx for threads."""
+        """Like `cycles`, with nothing but aiohttp, or `http.client` for threads."""
         url, until = self.endpoints.split(",")[0], now() + request["ms"] / 1000
 
         async def work(worker: int) -> int:
@@ -268,19 +268,24 @@ class User:
 
         def work_in_thread(worker: int) -> int:
             count, name = 0, f"plain-cycles/{worker}"
-            while now() < until:
-                grant = blocking.post("/v1/acquire", json={"lock": name, "ttl_ms": 15000}).raise_for_status().json()
-                hold = {"lease": grant["lease"], "token": grant["locks"][0]["token"]}
-                blocking.post("/v1/release", json=hold).raise_for_status()
-                count += 1
+            with contextlib.closing(HTTPConnection(url.removeprefix("http://"))) as connection:
+                while now() < until:
+                    grant = post(connection, "/v1/acquire", {"lock": name, "ttl_ms": 15000})
+                    post(connection, "/v1/release", {"lease": grant["lease"], "token": grant["locks"][0]["token"]})
+                    count += 1
             return count
 
         if IS_BLOCKING:
-            # Without `verify=False`, loading the CAs would count as a part of the cycles.
-            with httpx.Client(base_url=url, trust_env=False, verify=False) as blocking:
-                return await count_cycles(work_in_thread, request["workers"])
+            return await count_cycles(work_in_thread, request["workers"])
         async with aiohttp.ClientSession(url, raise_for_status=True) as http:
             return await count_cycles(work, request["workers"])
+
+
+def post(connection: HTTPConnection, path: str, body: dict[str, Any]) -> Any:
+    connection.request("POST", path, json.dumps(body), {"content-type": "application/json"})
+    response = connection.getresponse()
+    assert response.status == 200, response.read()
+    return json.load(response)
 
 
 async def count_cycles(work: Callable[[int], Any], workers: int) -> dict[str, int]:

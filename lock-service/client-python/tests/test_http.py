@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import http.client
+import importlib.util
 import json
 import logging
 import os
@@ -257,6 +259,30 @@ class Both:
         self.call(getattr(events, "__anext__", None) or events.__next__)
         self.assertRegex(server.heads[0], r"(?si)^GET /locks/v1/events.*\nx-tenant: shop\r")
 
+    def test_https_goes_through_a_tunnel(self):
+        url, proxy = self.serve_https(), RawServer(self, tunnel)
+        self.assertEqual(self.holders(url, ca=folder / "node.crt", proxy=proxy.url), [])
+        self.assertEqual(proxy.heads[0].split()[:2], ["CONNECT", url.removeprefix("https://")])
+
+    def count_connections_of_waits(self, longest_idle):
+        def answer(head, body, connection):
+            if body.get("wait_ms") == 0:
+                return response(b'{"code": "lock_held", "detail": "taken"}')
+            if body.get("wait_ms"):
+                used.add(connection)
+            return response(json.dumps(complete(head.split()[1], body, {**GRANT, **LONG})).encode())
+
+        used, client = set(), self.client(RawServer(self, answer).url)
+        locks = [client.lock("a", ttl=600) for _ in range(3)]
+        with mock.patch(f"{self.module}.LONGEST_IDLE_BEFORE_WAIT", longest_idle):
+            with mock.patch.object(_call, "ATTEMPT", PATIENCE):
+                self.call(*(step for lock in locks for step in (lock.acquire, lock.release)))
+        return len(used)
+
+    def test_wait_uses_a_connection_again_unless_it_was_idle_for_long(self):
+        self.assertEqual(self.count_connections_of_waits(longest_idle=PATIENCE), 1)
+        self.assertEqual(self.count_connections_of_waits(longest_idle=1e-9), 3)
+
     def test_client_ignores_the_proxy_of_the_environment(self):
         proxy, node = (RawServer(self, lambda *_: response(VIEW)) for _ in range(2))
         with mock.patch.dict(os.environ, HTTP_PROXY=proxy.url, http_proxy=proxy.url, NO_PROXY="", no_proxy=""):
@@ -337,7 +363,7 @@ class Both:
 
 
 class Threads(Both, unittest.TestCase):
-    client_type = palisade.Client
+    client_type, module = palisade.Client, "palisade._connections"
 
     def resetting_transport(self):
         return httpx.HTTPTransport(socket_options=RESET_AT_CLOSE)
@@ -354,22 +380,40 @@ class Threads(Both, unittest.TestCase):
         return Recording()
 
     def test_request_runs_in_the_thread_of_its_caller(self):
-        def handle_request(transport, request):
+        def begin(answer):
             threads.add(threading.get_ident())
-            return send(transport, request)
+            return read_head(answer)
 
-        threads, send = set(), httpx.HTTPTransport.handle_request
-        with mock.patch.object(httpx.HTTPTransport, "handle_request", handle_request):
+        threads, read_head = set(), http.client.HTTPResponse.begin
+        with mock.patch.object(http.client.HTTPResponse, "begin", begin):
             self.holders(RawServer(self, lambda *_: response(VIEW)).url)
         self.assertEqual(threads, {threading.get_ident()})
 
     def test_httpcore_logs_only_the_requests_of_the_program(self):
         url = RawServer(self, lambda *_: response(VIEW)).url
         with self.assertLogs("httpcore", logging.DEBUG) as logs, httpx.Client(trust_env=False, timeout=None) as own:
-            self.holders(url)
-            self.holders(self.serve_https(), ca=folder / "node.crt", proxy=RawServer(self, tunnel).url)
+            self.holders(url, transport=httpx.HTTPTransport())
             own.get(url)
         self.assertEqual({record.thread for record in logs.records}, {threading.get_ident()})
+
+    def test_client_imports_no_http_library_of_others(self):
+        url = RawServer(self, lambda *_: response(VIEW)).url
+        program = f"import palisade, sys; palisade.Client({url!r}, timeout=60).holders('a'); print(*sys.modules)"
+        modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+        self.assertEqual({"palisade", "httpx", "aiohttp"} & set(modules), {"palisade"})
+
+    @unittest.skipUnless(importlib.util.find_spec("gevent"), "only the environment of the tools has gevent")
+    def test_https_works_if_gevent_patches_after_the_client_was_created(self):
+        self.assertEqual(run_program("gevent_after_fork.py", self.serve_https(), folder), "[]\n")
+
+    def test_connection_that_the_node_has_closed_costs_no_attempt(self):
+        server = RawServer(self, lambda *_: response(VIEW))
+        client = self.client(server.url)
+        with mock.patch.object(_call, "ATTEMPT", PATIENCE):
+            client.holders("a")
+            server.opened[0].connection.shutdown(socket.SHUT_RDWR)
+            client.holders("a")
+        self.assertEqual((len(server.opened), client._cluster.nodes.all[0].generation), (2, 0))
 
     def test_hanging_renewal_delays_only_one_fork_and_no_other_renewal(self):
         self.assertEqual(run_program("fork_while_hanging.py"), "renewed during the first fork\nno wait in the second\n")
@@ -392,7 +436,7 @@ class Threads(Both, unittest.TestCase):
 
 
 class Tasks(Both, unittest.TestCase):
-    client_type = palisade.AsyncClient
+    client_type, module = palisade.AsyncClient, "palisade._aiohttp"
 
     def resetting_transport(self):
         return httpx.AsyncHTTPTransport(socket_options=RESET_AT_CLOSE)

@@ -111,6 +111,7 @@ class Servers(unittest.TestCase):
             "preload": "--workers 2 --preload",
             "gthread": "--threads 2",
             "gevent": "--worker-class gevent",
+            "preload-gevent": "--worker-class gevent --preload",
         }
         gunicorn = "gunicorn shop --bind fd://{} --timeout 120 --no-control-socket"
         self.check_holds(ask_web_server, {name: f"{gunicorn} {options}" for name, options in workers.items()})

@@ -19,11 +19,11 @@ Rare cases:
 - While Python 3.12 exits, it starts no threads. A lock that an `atexit` function acquires may then not be renewed, and
   the client logs a warning. The releasing thread then calls the observer.
 - `Client` ignores the frozen time of freezegun and time-machine.
-- The client drops httpcore's debug records in its own threads, so that a stuck log handler cannot stop renewals.
+- With `transport`, the client's threads drop httpcore's debug records, so that a stuck log handler stops no renewal.
 
 To understand the source, read `_client.py` first, then `_lock.py`. Decisions need no IO, and are shared by threads and
 asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.py` and `_attempt.py` for requests.
-`_threads.py` sends the requests with httpx, and `_tasks.py` with aiohttp. `_keeper.py` has the loop that renews.
+`_threads.py` sends the requests with `http.client`, and `_tasks.py` with aiohttp. `_keeper.py` renews the locks.
 """
 
 from ._client import AsyncClient, Client, Holder

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import base64
 import contextlib
 import functools
 import os
@@ -32,7 +31,7 @@ from ._attempt import (
     stream_response,
 )
 from ._nodes import NoAnswer, Node
-from ._route import LONGEST_IDLE
+from ._route import LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT
 from ._sockets import count_forks, reset_at_close
 
 ERRORS = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, asyncio.TimeoutError)
@@ -47,14 +46,14 @@ class _Pool:
     """The connections for quick requests to one node. aiohttp can close them only together."""
 
     def __init__(self, generation: int) -> None:
-        self.session, self.generation = _open_session(), generation
+        self.session, self.generation = _open_session(LONGEST_IDLE), generation
         self.users = 0
 
 
 class Sessions:
     def __init__(self) -> None:
         self._pools: dict[Node, _Pool] = {}
-        # For long requests, each of which has its own connection.
+        # For long requests, whose connections may be idle only for a moment.
         self._long: list[aiohttp.ClientSession] = []
         self._closer: AsyncGenerator[None, None] | None = None
 
@@ -65,7 +64,7 @@ class Sessions:
             await self._closer.__anext__()
         if attempt.is_long:
             if not self._long or self._long[0].closed:
-                self._long[:] = [_open_session()]
+                self._long[:] = [_open_session(LONGEST_IDLE_BEFORE_WAIT)]
             return await _send(self._long[0], attempt, target, aiohttp.ClientTimeout(connect=target.connect))
         node = attempt.node
         while (pool := self._pools.get(node)) and (pool.generation != node.generation or pool.session.closed):
@@ -134,24 +133,23 @@ def _abort(connection: asyncio.Transport) -> None:
 async def _exchange(
     session: aiohttp.ClientSession, attempt: Attempt, target: Target, timeout: aiohttp.ClientTimeout
 ) -> Response:
-    proxy, is_tunnel, login = attempt.route.proxy, attempt.scheme == "https", {}
-    if proxy and proxy.auth:
-        login = {"proxy-authorization": f"Basic {base64.b64encode(':'.join(proxy.auth).encode()).decode()}"}
+    proxy, is_https = attempt.route.proxy, attempt.scheme == "https"
+    name, (ip, port) = attempt.node.endpoint.host, target.address
     try:
         response = await session.request(
             attempt.method,
-            _url(attempt.scheme, *target.address, attempt.path),
-            headers={**attempt.headers, **login} if login and not is_tunnel else attempt.headers,
+            _url(attempt.scheme, name if proxy else ip, port, attempt.path),
+            headers={**attempt.headers, **proxy.login} if proxy and not is_https else attempt.headers,
             data=attempt.content,
             allow_redirects=False,
-            proxy=str(proxy.url) if proxy else None,
-            proxy_headers=login if login and is_tunnel else None,
-            ssl=attempt.route.tls or True,
-            server_hostname=attempt.tls_name,
+            proxy=_url("http", ip, proxy.port, "") if proxy else None,
+            proxy_headers=proxy.login if proxy and is_https else None,
+            ssl=attempt.route.tls() if is_https else True,
+            server_hostname=name if is_https and not proxy else None,
             timeout=timeout,
         )
         try:
-            attempt.record_headers(response.headers)
+            attempt.record_headers(response.headers.get)
             if attempt.is_stream:
                 return stream_response(_read_events(attempt, response))
             reading = _read_body(response)
@@ -229,11 +227,11 @@ class _Connector(aiohttp.TCPConnector):
         """Closes nothing. A forked child shares its parent's selector, and would remove the connections from it."""
 
 
-def _open_session() -> aiohttp.ClientSession:
+def _open_session(longest_idle: float) -> aiohttp.ClientSession:
     _forget_sessions(lambda loop: loop.is_closed())
     session = aiohttp.ClientSession(
         # With a limit, requests that wait for a lock could keep others from getting a connection.
-        connector=_Connector(limit=0, keepalive_timeout=LONGEST_IDLE),
+        connector=_Connector(limit=0, keepalive_timeout=longest_idle),
         cookie_jar=aiohttp.DummyCookieJar(),
         skip_auto_headers=["accept-encoding"],
     )

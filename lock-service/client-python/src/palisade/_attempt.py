@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
+import socket
 import ssl
-from collections.abc import Mapping
 from typing import Any, Callable, NamedTuple, TypeVar
 
 from ._background import CHECK_INTERVAL, Mailbox, now
@@ -45,7 +45,7 @@ class Response(NamedTuple):
 
 
 class Target(NamedTuple):
-    """An address of the node, and how long connecting to it may take."""
+    """Where to connect, and how long that may take. With a proxy, `address` has the proxy's IP and the node's port."""
 
     address: Address
     connect: float
@@ -56,7 +56,7 @@ class Attempt:
 
     def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:
         self.node, self.request, self.route, self.limit = node, request, nodes.route, limit
-        self.is_long, self.began, self.names = request.is_long, now(), nodes.names
+        self.is_long, self.began = request.is_long, now()
         self.method = "GET" if request.body is None else "POST"
         self.scheme = "https" if node.endpoint.is_https else "http"
         self.path = self.route.path_prefix + request.path
@@ -71,21 +71,17 @@ class Attempt:
         }
         if self.content is not None:
             self.headers["content-type"] = "application/json"
-        if self.is_long:
-            # On a connection that died while it was idle, a long request would get no answer.
+        # Some proxies close a plain connection without saying so. And waits must not fill the program's own pool.
+        if (self.route.proxy and self.scheme == "http") or (self.route.transport is not None and self.is_long):
             self.headers["connection"] = "close"
         # What the response says about the leader: `self`, the id of another node, or nothing.
         self.leader: str | None = None
         # Whether the response is the stream of events that the request asks for.
         self.is_stream = False
         self._connect = min(limit, LONGEST_CONNECT)
-        # A proxy, or the program's own transport, resolves names itself.
-        self._lookup = nodes.names.look_up(node.endpoint.host, self._connect) if self.route.is_direct else None
-
-    @property
-    def tls_name(self) -> str | None:
-        """The name that the node's certificate must have, if the request goes to an IP address."""
-        return self.node.endpoint.host if self._lookup and self.node.endpoint.is_https else None
+        host = self.route.proxy.host if self.route.proxy else node.endpoint.host
+        # The program's own transport resolves names itself.
+        self._lookup = nodes.names.look_up(host, self._connect) if self.route.transport is None else None
 
     @property
     def body_limit(self) -> float:
@@ -100,11 +96,15 @@ class Attempt:
         try:
             hosts = self._lookup.addresses() if self._lookup else [self.node.endpoint.host]
         except LookupError as error:
-            raise NoAnswer(f"cannot connect ({error})", False) from None
+            raise self.not_connected(error) from None
         last = self.node.address
         addresses = [(host, port) for port in (last[1:] if last else self.node.endpoint.ports) for host in hosts]
         addresses.sort(key=lambda address: address != last)
         return [Target(address, max(self._connect / len(addresses), 0.001)) for address in addresses]
+
+    def authority(self, target: Target) -> str:
+        host, port = self.node.endpoint.host, target.address[1]
+        return f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
 
     def check(self) -> None:
         """Raises an exception if a long request should end. Call it regularly until the response has begun."""
@@ -114,9 +114,9 @@ class Attempt:
                 raise no_answer("the node gives no sign of life")
             self.request.check_stop()
 
-    def record_headers(self, headers: Mapping[str, str]) -> None:
-        self.leader = headers.get(LEADER_HEADER)
-        self.is_stream = headers.get("content-type", "").lower().startswith("text/event-stream")
+    def record_headers(self, header: Callable[[str], str | None]) -> None:
+        self.leader = header(LEADER_HEADER)
+        self.is_stream = (header("content-type") or "").lower().startswith("text/event-stream")
         if self.is_stream and not self.request.is_stream:
             raise no_answer(FOREIGN)
 
@@ -184,20 +184,15 @@ def describe_error(error: BaseException) -> str:
         return f"{cause}; check the client's certificate=... and key=..." if wants_certificate else str(cause)
     if isinstance(cause, OSError) and (cause.errno or 0) > 0:
         return os.strerror(cause.errno or 0).lower()
-    return str(error) or type(error).__name__
-
-
-def causes_of(error: BaseException) -> list[BaseException]:
-    """Returns the error and those that it wraps, but none that the program was handling when it called the client."""
-    causes = [error]
-    # The pool of httpcore hides the cause with `from None`.
-    while (cause := error.__cause__ or (error.__context__ if error.__suppress_context__ else None)) is not None:
-        if cause in causes:
-            break
-        causes.append(error := cause)
-    return causes
+    return TIMED_OUT if isinstance(cause, socket.timeout) else str(error) or type(error).__name__
 
 
 def _root_cause(error: BaseException) -> BaseException:
     """Returns the error of TLS or of the operating system that the HTTP library has wrapped, or else `error`."""
-    return next((cause for cause in reversed(causes_of(error)) if isinstance(cause, OSError) and cause.errno), error)
+    causes = [error]
+    # The pool of httpcore hides the cause with `from None`. Any other context is an error of the calling program.
+    while (cause := error.__cause__ or (error.__context__ if error.__suppress_context__ else None)) is not None:
+        if cause in causes:
+            break
+        causes.append(error := cause)
+    return next((cause for cause in reversed(causes) if isinstance(cause, OSError) and cause.errno), causes[0])

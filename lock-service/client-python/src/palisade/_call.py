@@ -31,7 +31,7 @@ LONGEST_RETRY_AFTER = 5.0
 # it knows no leader.
 SHORT_BACKOFF = 0.25
 # How many quick requests the program's calls send at the same time. Further quick requests wait for their turn, so that
-# hundreds of threads or tasks need few connections. Long requests have their own connections.
+# hundreds of threads or tasks need few connections. Long requests need no turn.
 PARALLEL_REQUESTS = 32
 # The temporary errors that are about the whole cluster, and not about one node.
 REJECTIONS = ("quota_exceeded", "limit_reached", "disk_full")

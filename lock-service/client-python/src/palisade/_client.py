@@ -29,8 +29,6 @@ from typing import (
 )
 from urllib.parse import urlencode
 
-import httpx
-
 from ._background import call_in_thread_and_wait, now
 from ._cluster import Cluster
 from ._election import Follower, view_request
@@ -50,6 +48,7 @@ from ._watch import AsyncEvents, Events, Stream
 from ._work import check_is_blocking, refuse_coroutine
 
 if TYPE_CHECKING:
+    import httpx
     from typing_extensions import Unpack
 
     from ._types import AsyncDecorator, Decorator, JobOptions, LockOptions
@@ -82,7 +81,6 @@ class BaseClient(Generic[L]):
     """What `Client` and `AsyncClient` have in common."""
 
     _lock_type: type[L]
-    _transport_type: type
 
     def __init__(
         self,
@@ -131,9 +129,6 @@ class BaseClient(Generic[L]):
         if observer is not None and (not callable(observer) or inspect.iscoroutinefunction(observer)):
             raise TypeError("observer must be a plain function that takes an Observation")
         if transport is not None:
-            if not isinstance(transport, self._transport_type):
-                expected = self._transport_type.__name__
-                raise TypeError(f"transport must be an httpx.{expected}, not {type(transport).__name__}")
             for name, value in {"proxy": proxy, "ca": ca, "certificate": certificate, "key": key}.items():
                 if value:
                     raise ValueError(f"{name} has no effect together with transport: set it on the transport")
@@ -152,7 +147,7 @@ class BaseClient(Generic[L]):
             path_prefix=parse_path_prefix(path_prefix),
             transport=transport,
         )
-        self._cluster = Cluster(Nodes(endpoints, credentials, route, timeout))
+        self._cluster = Cluster(Nodes(endpoints, credentials, route, timeout), is_async=isinstance(self, AsyncClient))
         self._owner, self._observer = owner, observer
 
     def lock(
@@ -266,7 +261,6 @@ class Client(BaseClient[Lock]):
     too."""
 
     _lock_type = Lock
-    _transport_type = httpx.BaseTransport
 
     @overload
     def with_lock(
@@ -469,7 +463,6 @@ class AsyncClient(BaseClient[AsyncLock]):
     """
 
     _lock_type = AsyncLock
-    _transport_type = httpx.AsyncBaseTransport
 
     @overload
     def with_lock(

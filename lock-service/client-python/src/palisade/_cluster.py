@@ -6,13 +6,10 @@ import asyncio
 import functools
 import os
 
-import httpx
-
 from ._background import Workers, call_in_thread_or_here, is_background
 from ._connections import Connections
 from ._keeper import Keeper
 from ._nodes import Nodes
-from ._own_transport import OwnAsyncTransport, OwnTransport
 from ._tasks import Tasks
 from ._threads import Http, Threads, Turns
 
@@ -34,11 +31,14 @@ class Local:
 
 
 class Cluster:
-    def __init__(self, nodes: Nodes) -> None:
-        self.nodes, transport = nodes, nodes.route.transport
-        self._own_async = OwnAsyncTransport(transport) if isinstance(transport, httpx.AsyncBaseTransport) else None
+    def __init__(self, nodes: Nodes, is_async: bool) -> None:
+        self.nodes, blocking, own_async = nodes, None, None
+        if nodes.route.transport is not None:
+            from ._own_transport import wrap_transport  # Other programs need not wait for the import of httpx.
+
+            blocking, own_async = wrap_transport(nodes.route.transport, is_async)
         # With a transport of both kinds, background jobs do not depend on an asyncio loop.
-        self._own = OwnTransport(transport) if isinstance(transport, httpx.BaseTransport) else self._own_async
+        self._own, self._own_async = blocking or own_async, own_async
         self._local = Local(nodes, self._own)
         self._tasks: dict[asyncio.AbstractEventLoop, Tasks] = {}
 

@@ -1,41 +1,32 @@
-"""Sends requests with httpx, in the caller's thread.
+"""Sends requests with `http.client`, in the caller's thread.
 
-The pool of httpx is not used. An exception from a signal handler could leave its mutex locked, and it tests all its
-connections for each request. Instead, a request takes one connection for itself, and gives it back only after a
-complete answer. So nothing that was interrupted is ever used again.
+A request takes one connection for itself, and gives it back only after a complete answer. So no connection is used
+again after an exception from a signal handler has interrupted it.
 """
 
 from __future__ import annotations
 
 import contextlib
-import math
-import re
+import http.client
+import socket
 import ssl
-import sys
-import time
-import traceback
-import warnings
 import weakref
+import zlib
 from collections import deque
-from typing import Any, Callable
+from collections.abc import Iterator
 
-import httpcore
-import httpx
-
-from ._attempt import Attempt, Response, Target, append_piece, causes_of, stream_response
-from ._background import CHECK_INTERVAL, now
+from ._attempt import MAX_SILENCE, Attempt, Response, Target, append_piece, describe_error, no_answer, stream_response
+from ._background import now
+from ._call import PARALLEL_REQUESTS
 from ._event_body import EventBody
-from ._httpx import build_request, failure_of
-from ._names import HostNames
+from ._exchange import Exchange, raise_if_interrupted
 from ._nodes import Address, Node
-from ._route import LONGEST_IDLE
-from ._sockets import count_forks, reset_at_close
+from ._route import LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT
+from ._sockets import open_socket
 
-# For how long after its time limit a request still reads what has already arrived. If other threads compute, this
-# thread waits for the interpreter at each step, which is not the node's fault.
-LONGEST_OVERTIME = 2.0
-ERRORS = (httpx.RequestError, httpx.InvalidURL)
-SOCKET_TIMEOUT = re.compile(r"(The (read|write|handshake) operation )?timed out")
+ERRORS = (OSError, http.client.HTTPException, zlib.error, UnicodeError)
+# Connections, each with the generation of its node and the time of its last use.
+Idle = deque[tuple[socket.socket, int, float]]
 
 # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
 _all: list[weakref.ref[Connections]] = []
@@ -45,29 +36,37 @@ class Connections:
     """The idle connections to all nodes. Each change is a single atomic operation, so threads need no mutex."""
 
     def __init__(self) -> None:
-        self._idle: dict[tuple[Node, Address], deque[_Connection]] = {}
+        self._idle: dict[tuple[Node, Address], Idle] = {}
         _all[:] = [*(each for each in _all if each() is not None), weakref.ref(self)]
 
     def send(self, attempt: Attempt, target: Target) -> Response:
-        if sys.is_finalizing():
-            # A finalizer may release a lock after Python has emptied `sys.modules`. httpx imports these on each use.
-            sys.modules.update(httpcore=httpcore, ssl=ssl, warnings=warnings)
-        pools = self._idle
+        pools, generation, connection = self._idle, attempt.node.generation, None
         idle = pools.setdefault((attempt.node, target.address), deque())
-        connection = None
         try:
-            request = build_request(attempt, target)
-            connection = (None if attempt.is_long else _take(idle, attempt.node)) or _Connection(attempt, request.url)
-            response = connection.send(attempt, request)
+            connection = _take(idle, attempt) or _connect(attempt, target)
+            path, headers, proxy = attempt.path, attempt.headers, attempt.route.proxy
+            if proxy and attempt.scheme == "http":
+                path, headers = f"http://{attempt.authority(target)}{path}", {**headers, **proxy.login}
+            exchange = Exchange(connection, attempt, attempt.method, path, headers)
+            attempt.record_headers(exchange.response.headers.get)
+            if attempt.is_stream:
+                return stream_response(EventBody(attempt, _read_events(connection, exchange), connection))
+            exchange.allow(attempt.body_limit)
+            body = bytearray()
+            for piece in exchange.read_body():
+                append_piece(body, piece)
+            response = attempt.parse(exchange.response.status, body)
         except BaseException as error:
             if connection is not None:
                 connection.close()
-            if isinstance(error, ERRORS):
-                raise _interruption_in(error) or failure_of(attempt, error) from None
-            raise
-        if response.is_own and connection.is_idle() and pools is self._idle:
-            idle.append(connection)
-        elif not (response.is_own and "events" in response.reply):
+            if not isinstance(error, ERRORS):
+                raise
+            raise_if_interrupted(error)
+            raise (no_answer(describe_error(error)) if connection else attempt.not_connected(error)) from None
+        is_reusable = response.is_own and "connection" not in headers and not exchange.response.will_close
+        if is_reusable and pools is self._idle and len(idle) < PARALLEL_REQUESTS:
+            idle.append((connection, generation, now()))
+        else:
             connection.close()
         return response
 
@@ -77,7 +76,7 @@ class Connections:
         for idle in list(pools.values()):
             with contextlib.suppress(IndexError):
                 while True:
-                    idle.pop().close()
+                    idle.pop()[0].close()
 
 
 def close_idle_connections() -> None:
@@ -87,140 +86,48 @@ def close_idle_connections() -> None:
             connections.close()
 
 
-def _take(idle: deque[_Connection], node: Node) -> _Connection | None:
+def _take(idle: Idle, attempt: Attempt) -> socket.socket | None:
     """Returns the connection that was used last, unless it is useless."""
+    longest = LONGEST_IDLE_BEFORE_WAIT if attempt.is_long else LONGEST_IDLE
     with contextlib.suppress(IndexError):
-        while (connection := idle.pop()).generation != node.generation or connection.has_expired():
+        while True:
+            connection, generation, since = idle.pop()
+            if generation == attempt.node.generation and now() - since < longest and _is_silent(connection):
+                return connection
             connection.close()
+    return None
+
+
+def _is_silent(connection: socket.socket) -> bool:
+    """Whether the other side has neither closed an idle connection, nor sent anything."""
+    try:
+        connection.settimeout(0)
+        connection.recv(1)
+    except (BlockingIOError, ssl.SSLWantReadError):
+        return True
+    except OSError as error:
+        raise_if_interrupted(error)
+    return False
+
+
+def _connect(attempt: Attempt, target: Target) -> socket.socket:
+    proxy, name, (ip, port) = attempt.route.proxy, attempt.node.endpoint.host, target.address
+    connection = open_socket((ip, proxy.port if proxy else port), target.connect)
+    if attempt.scheme == "http":
         return connection
-    return None
+    with connection:  # `wrap_socket` takes the connection over, so this closes it only after a failure.
+        if proxy:
+            node = attempt.authority(target)
+            with Exchange(connection, attempt, "CONNECT", node, {"host": node, **proxy.login}).response as response:
+                if response.status >= 300:
+                    raise attempt.refused_by_proxy(f"{response.status} {response.reason}")
+            connection.settimeout(target.connect)
+        return attempt.route.tls().wrap_socket(connection, server_hostname=name)
 
 
-class _Connection(httpx.HTTPTransport):
-    """A transport with one connection. It inherits `handle_request`, which instrumentations of httpx wrap."""
-
-    def __init__(self, attempt: Attempt, url: httpx.URL) -> None:
-        tls, proxy = attempt.route.tls, attempt.route.proxy
-        self.generation = attempt.node.generation
-        self._backend = _Backend() if proxy is None else _ProxyBackend(attempt.names)
-        options: dict[str, Any] = {
-            "ssl_context": tls,
-            "keepalive_expiry": LONGEST_IDLE,
-            "network_backend": self._backend,
-        }
-        if proxy is None:
-            factory = httpcore.ConnectionPool(**options)
-        else:
-            factory = httpcore.HTTPProxy(str(proxy.url), proxy_auth=proxy.raw_auth, **options)
-        connection = factory.create_connection(httpcore.URL(str(url)).origin)
-        self.is_idle, self.has_expired = connection.is_idle, connection.has_expired
-        # `HTTPTransport` passes requests to this attribute, and has no public way to set it.
-        self._pool: Any = connection
-
-    def send(self, attempt: Attempt, request: httpx.Request) -> Response:
-        backend = self._backend
-        backend.limit, backend.check = attempt.limit, attempt.check
-        response = self.handle_request(request)
-        attempt.record_headers(response.headers)
-        if attempt.is_stream:
-            backend.until = math.inf
-            return stream_response(EventBody(attempt, response))
-        backend.until, body = now() + attempt.body_limit, bytearray()
-        for piece in response.iter_bytes():
-            append_piece(body, piece)
-        backend.check = _do_nothing  # An idle connection must not keep the request's lease alive.
-        return attempt.parse(response.status_code, body)
-
-
-class _Backend(httpcore.SyncBackend):
-    """Opens a connection whose reads end at `until`, and call `check` regularly. httpx limits only each single read."""
-
-    def __init__(self) -> None:
-        # Each write sets `until` to `limit` seconds later.
-        self.limit, self.until = 0.0, math.inf
-        self.check: Callable[[], object] = _do_nothing
-
-    def connect_tcp(self, *arguments: Any, **options: Any) -> httpcore.NetworkStream:
-        forks, stream = count_forks(), super().connect_tcp(*arguments, **options)
-        reset_at_close(stream.get_extra_info("socket"))
-        if count_forks() != forks:  # Only once, so that a program that forks all the time still connects.
-            stream.close()
-            stream = super().connect_tcp(*arguments, **options)
-            reset_at_close(stream.get_extra_info("socket"))
-        return _Stream(stream, self)
-
-
-class _ProxyBackend(_Backend):
-    """Resolves the proxy's name within the time for connecting. A socket would wait for DNS without a limit."""
-
-    def __init__(self, names: HostNames) -> None:
-        super().__init__()
-        self._names = names
-
-    def connect_tcp(self, *_: Any, **options: Any) -> httpcore.NetworkStream:
-        lookup = self._names.look_up(options["host"], options["timeout"])
-        while pause := lookup.pause():
-            time.sleep(pause)
-        try:
-            *hosts, last = lookup.addresses()
-        except LookupError as error:
-            raise httpcore.ConnectError(str(error)) from None
-        options["timeout"] /= len(hosts) + 1
-        for host in hosts:
-            try:
-                return super().connect_tcp(**{**options, "host": host})
-            except (httpcore.ConnectError, httpcore.ConnectTimeout) as error:
-                if _interruption_in(error):
-                    raise
-        return super().connect_tcp(**{**options, "host": last})
-
-
-class _Stream(httpcore.NetworkStream):
-    def __init__(self, stream: httpcore.NetworkStream, backend: _Backend) -> None:
-        self._stream, self._backend = stream, backend
-
-    def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        if self._backend.until == math.inf:
-            return self._stream.read(max_bytes, timeout)
-        while (left := self._backend.until - now()) > -LONGEST_OVERTIME:
-            self._backend.check()
-            try:
-                return self._stream.read(max_bytes, max(min(left, CHECK_INTERVAL), 0.001))
-            except httpcore.ReadTimeout as error:
-                if left <= CHECK_INTERVAL or _interruption_in(error):
-                    raise
-        raise httpcore.ReadTimeout("timed out")
-
-    def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        self._stream.write(buffer, timeout)
-        self._backend.until = now() + self._backend.limit
-
-    def start_tls(self, *arguments: Any, **options: Any) -> httpcore.NetworkStream:
-        return _Stream(self._stream.start_tls(*arguments, **options), self._backend)
-
-    def get_extra_info(self, info: str) -> Any:
-        return self._stream.get_extra_info(info)
-
-    def close(self) -> None:
-        self._stream.close()
-
-
-def _interruption_in(error: BaseException) -> BaseException | None:
-    """Returns the exception of a signal handler or of another greenlet that httpcore has taken for the socket's."""
-    causes = causes_of(error)
-    cause = next((each for each in causes if isinstance(each, OSError)), causes[-1])
-    frames = [frame for frame, _ in traceback.walk_tb(cause.__traceback__)]
-    # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
-    is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)
-    if is_thrown and not SOCKET_TIMEOUT.fullmatch(str(cause)):
-        return cause
-    # Only a signal handler gets the frame that calls it as an argument.
-    for caller, called in zip(frames, frames[1:]):
-        for value in list(called.f_locals.values()):
-            if any(each is caller for each in (value if type(value) is tuple else [value])):
-                return cause
-    return None
-
-
-def _do_nothing() -> None:
-    pass
+def _read_events(connection: socket.socket, exchange: Exchange) -> Iterator[bytes]:
+    with connection:
+        exchange.allow(MAX_SILENCE)
+        for piece in exchange.read_body():
+            yield piece
+            exchange.allow(MAX_SILENCE)

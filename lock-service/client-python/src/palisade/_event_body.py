@@ -1,22 +1,21 @@
 """The body of a stream of events, for a blocking caller.
 
-A thread reads it for as long as the stream is open. The caller cannot do that itself: if it drops the stream, httpx
-would close the connection in a finalizer, which swallows the exceptions of signal handlers.
+A thread reads it for as long as the stream is open. The caller cannot do that itself: if it drops the stream, a
+finalizer would close the connection, and finalizers swallow the exceptions of signal handlers.
 """
 
 from __future__ import annotations
 
 import functools
+import socket
 import time
 import weakref
 from collections.abc import Iterator
 from typing import Callable
 
-import httpx
-
-from ._attempt import MAX_SILENCE, Attempt, wait_for_result
+from ._attempt import MAX_SILENCE, Attempt, describe_error, no_answer, wait_for_result
 from ._background import Mailbox, start
-from ._httpx import failure_of, shut_down
+from ._sockets import shut_down
 
 # The thread stops receiving while the caller has not taken this many pieces.
 MAX_UNREAD = 4
@@ -26,11 +25,11 @@ READER_PAUSE = 0.02
 class EventBody:
     """If this object is deleted, its connection ends with the next piece."""
 
-    def __init__(self, attempt: Attempt, response: httpx.Response) -> None:
-        self._check_stop, self._stream = attempt.request.check_stop, response.extensions.get("network_stream")
+    def __init__(self, attempt: Attempt, body: Iterator[bytes], connection: socket.socket | None) -> None:
+        self._check_stop, self._connection = attempt.request.check_stop, connection
         self._received: Mailbox[bytes | Exception] = Mailbox()
         self.is_closed = False
-        is_wanted, pieces = functools.partial(_is_wanted, weakref.ref(self)), _read(attempt, response)
+        is_wanted, pieces = functools.partial(_is_wanted, weakref.ref(self)), _read(body)
         has_thread = start(functools.partial(_pass_on, pieces, self._received, is_wanted), is_long=is_wanted)
         self._own_pieces = None if has_thread else pieces
 
@@ -43,7 +42,7 @@ class EventBody:
     def close(self) -> None:
         """Any thread may call this."""
         self.is_closed = True
-        shut_down(self._stream)
+        shut_down(self._connection)
 
 
 def _is_wanted(reference: weakref.ref[EventBody]) -> bool:
@@ -51,14 +50,12 @@ def _is_wanted(reference: weakref.ref[EventBody]) -> bool:
     return body is not None and not body.is_closed
 
 
-def _read(attempt: Attempt, response: httpx.Response) -> Iterator[bytes | Exception]:
+def _read(body: Iterator[bytes]) -> Iterator[bytes | Exception]:
     try:
-        yield from filter(None, response.iter_bytes())
+        yield from filter(None, body)
         yield b""
     except Exception as error:
-        yield failure_of(attempt, error)
-    finally:
-        response.close()
+        yield no_answer(describe_error(error))
 
 
 def _pass_on(

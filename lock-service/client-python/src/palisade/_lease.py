@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Any, Callable, NamedTuple, Protocol
 
 from ._background import CHECK_INTERVAL, Workers, call_in_thread, now, warn
-from ._connections import LONGEST_OVERTIME
 from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable
+from ._exchange import LONGEST_OVERTIME
 from ._observer import Observer, Reporter
 from ._request import LEASE_IS_GONE, NOT_HELD, Json, Position, Request, position_of
 from ._statement import WithStatement

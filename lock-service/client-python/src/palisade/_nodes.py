@@ -93,7 +93,7 @@ class Nodes:
     def __init__(self, endpoints: list[Endpoint], credentials: Credentials, route: Route, timeout: float) -> None:
         self.credentials, self.route, self.timeout = credentials, route, timeout
         # The hosts to which the client connects.
-        self.names = HostNames([route.proxy.url.raw_host.decode()] if route.proxy else [it.host for it in endpoints])
+        self.names = HostNames([route.proxy.host] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]
         # Clients begin with different nodes. Each uses its node until that node fails, or another says that it leads.
         self._preferred = random.randrange(len(self.all))

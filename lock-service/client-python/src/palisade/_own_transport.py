@@ -7,16 +7,43 @@ handler must not hit. So each request runs in a thread or task of its own, for w
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
-from collections.abc import AsyncGenerator
+import logging
+from collections.abc import AsyncGenerator, Iterator
 from typing import Any
 
 import httpx
 
-from ._attempt import Attempt, Response, Target, append_piece, stream_response, wait_for_result
-from ._background import Mailbox, now, start
+from ._attempt import (
+    MAX_SILENCE,
+    TIMED_OUT,
+    Attempt,
+    Response,
+    Target,
+    append_piece,
+    describe_error,
+    no_answer,
+    stream_response,
+    wait_for_result,
+)
+from ._background import Mailbox, is_background, now, start
 from ._event_body import EventBody
-from ._httpx import build_request, failure_of, shut_down
+from ._nodes import NoAnswer
+from ._sockets import shut_down
+
+# httpcore logs each step of a request. In the client's threads, a log handler that is stuck would stop the renewals.
+for _part in ("connection", "http11", "http2", "proxy", "socks"):
+    logging.getLogger(f"httpcore.{_part}").addFilter(lambda _: not is_background())
+
+
+def wrap_transport(transport: object, is_async: bool) -> tuple[OwnTransport | None, OwnAsyncTransport | None]:
+    """Checks the option `transport`, which can be of both kinds."""
+    expected = httpx.AsyncBaseTransport if is_async else httpx.BaseTransport
+    if not isinstance(transport, expected):
+        raise TypeError(f"transport must be an httpx.{expected.__name__}, not {type(transport).__name__}")
+    blocking = OwnTransport(transport) if isinstance(transport, httpx.BaseTransport) else None
+    return blocking, OwnAsyncTransport(transport) if isinstance(transport, httpx.AsyncBaseTransport) else None
 
 
 class OwnTransport:
@@ -45,29 +72,30 @@ class _Exchange:
     def __init__(self, transport: httpx.BaseTransport, attempt: Attempt, target: Target) -> None:
         self._transport, self._attempt, self._target = transport, attempt, target
         self.results: Mailbox[Response | Exception] = Mailbox()
-        # The connection while the request uses it, as httpcore's extension `network_stream`, if the transport tells it.
-        self._stream: Any = None
+        # The connection while the request uses it, if the transport tells it.
+        self._connection: Any = None
         self.is_given_up = False
 
     def run(self) -> None:
         try:
             self.results.put(self._send())
         except Exception as error:
-            self.results.put(failure_of(self._attempt, error))
+            self.results.put(_failure_of(self._attempt, error))
 
     def give_up(self) -> None:
         self.is_given_up = True
-        shut_down(self._stream)
+        shut_down(self._connection)
 
     def _send(self) -> Response:
-        attempt, request = self._attempt, build_request(self._attempt, self._target)
+        attempt, request = self._attempt, _build_request(self._attempt, self._target)
         request.extensions = {**request.extensions, "trace": self._note_step}
         response, body = self._transport.handle_request(request), bytearray()
-        self._stream = stream = response.extensions.get("network_stream")
+        stream = response.extensions.get("network_stream")
+        self._connection = connection = stream.get_extra_info("socket") if stream else None
         try:
-            attempt.record_headers(response.headers)
+            attempt.record_headers(response.headers.get)
             if attempt.is_stream:
-                return stream_response(EventBody(attempt, response))
+                return stream_response(EventBody(attempt, _read_events(response), connection))
             for piece in response.iter_bytes():
                 if self.is_given_up:
                     raise httpx.ReadError("the caller has given up")
@@ -75,17 +103,22 @@ class _Exchange:
         except Exception:
             response.close()
             raise
-        self._stream, parsed = None, attempt.parse(response.status_code, body)
+        self._connection, parsed = None, attempt.parse(response.status_code, body)
         if not parsed.is_own:
-            shut_down(stream)
+            shut_down(connection)
         return parsed
 
     def _note_step(self, event: str, details: dict[str, Any]) -> None:
         if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
             # Remember a new connection, so that a request can be ended before its response has begun.
-            self._stream = details["return_value"]
+            self._connection = details["return_value"].get_extra_info("socket")
             if self.is_given_up:
-                shut_down(self._stream)
+                shut_down(self._connection)
+
+
+def _read_events(response: httpx.Response) -> Iterator[bytes]:
+    with contextlib.closing(response):
+        yield from response.iter_bytes()
 
 
 class OwnAsyncTransport:
@@ -101,10 +134,10 @@ class OwnAsyncTransport:
 
     async def send_in_task(self, attempt: Attempt, target: Target) -> Response:
         try:
-            response = await self._transport.handle_async_request(build_request(attempt, target))
+            response = await self._transport.handle_async_request(_build_request(attempt, target))
             pieces, body = _read_pieces(attempt, response), bytearray()
             try:
-                attempt.record_headers(response.headers)
+                attempt.record_headers(response.headers.get)
                 if attempt.is_stream:
                     return stream_response(pieces)
                 async for piece in pieces:
@@ -117,7 +150,7 @@ class OwnAsyncTransport:
                 await stream.aclose()
             return parsed
         except Exception as error:
-            raise failure_of(attempt, error) from None
+            raise _failure_of(attempt, error) from None
 
     def send(self, attempt: Attempt, target: Target) -> Response:
         """For a background thread."""
@@ -152,6 +185,27 @@ async def _read_pieces(attempt: Attempt, response: httpx.Response) -> AsyncGener
         async for piece in response.aiter_bytes():
             yield piece
     except Exception as error:
-        raise failure_of(attempt, error) from None
+        raise _failure_of(attempt, error) from None
     finally:
         await response.aclose()
+
+
+def _build_request(attempt: Attempt, target: Target) -> httpx.Request:
+    limit = max(attempt.limit, MAX_SILENCE) if attempt.is_long else attempt.limit
+    return httpx.Request(
+        attempt.method,
+        f"{attempt.scheme}://{attempt.authority(target)}{attempt.path}",
+        headers=[(header.encode(), value.encode()) for header, value in attempt.headers.items()],
+        content=attempt.content,
+        extensions={"timeout": {"connect": target.connect, "read": limit, "write": limit, "pool": limit}},
+    )
+
+
+def _failure_of(attempt: Attempt, error: Exception) -> NoAnswer:
+    if isinstance(error, NoAnswer):
+        return error
+    if isinstance(error, httpx.ProxyError):
+        return attempt.refused_by_proxy(str(error))
+    reason = TIMED_OUT if isinstance(error, httpx.TimeoutException) else describe_error(error)
+    is_unconnected = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.InvalidURL))
+    return attempt.not_connected(error, reason) if is_unconnected else no_answer(reason)

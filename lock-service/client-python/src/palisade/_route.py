@@ -5,54 +5,64 @@ No error here shows a password or the value of a header.
 
 from __future__ import annotations
 
+import base64
+import functools
 import re
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Callable, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
-import httpx
+from ._settings import PADDING, load_client_certificate, read_bytes, tls_context
 
-from ._settings import PADDING, load_client_certificate, tls_context
-
-# How long an idle connection is kept.
-LONGEST_IDLE = 60.0
+# How long an idle connection is kept. If it has died in silence, a long request would notice that only at its end.
+LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT = 60.0, 1.0
 OWN_HEADERS = ("host", "content-length", "content-type", "transfer-encoding", "connection", "palisade-timeout-ms")
+
+
+class Proxy(NamedTuple):
+    host: str
+    port: int
+    login: dict[str, str]  # The header with the user and the password, if there are any.
 
 
 @dataclass(repr=False)
 class Route:
     """The checked options of a client, which `BaseClient` explains."""
 
-    tls: ssl.SSLContext | None
+    tls: Callable[[], ssl.SSLContext]
     ca: str | Path | None
-    proxy: httpx.Proxy | None
+    proxy: Proxy | None
     headers: dict[str, str]
     path_prefix: str
-    transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None
-
-    @property
-    def is_direct(self) -> bool:
-        """Whether the client itself connects to the nodes."""
-        return self.proxy is None and self.transport is None
+    transport: object
 
 
 def client_tls(
     is_needed: bool, ca: str | Path | None, pem: bytes | None, certificate: str | Path | None, key: str | Path | None
-) -> ssl.SSLContext | None:
-    """Returns the context for https. `pem` is the content of `ca`, if it is known."""
+) -> Callable[[], ssl.SSLContext]:
+    """Returns a function that gives the context for https. `pem` is the content of `ca`, if it is known."""
     if key and not certificate:
         raise ValueError("key needs a certificate: name its file with certificate=...")
-    if not is_needed and not certificate:
-        return None
-    context = tls_context(ca, pem)
-    if certificate:
-        load_client_certificate(context, certificate, key)
-    return context
+    # Read each file only once. It may be a pipe, or a forked worker may not be allowed to read it.
+    read = functools.cache(read_bytes)
+
+    # When gevent patches, it replaces the class, and contexts of the old class stop working.
+    @functools.cache
+    def make_context(_class: type) -> ssl.SSLContext:
+        context = tls_context(ca, read(Path(ca)) if ca and pem is None else pem)
+        if certificate:
+            load_client_certificate(context, Path(certificate), Path(key or certificate), read)
+        return context
+
+    if is_needed or certificate:
+        make_context(ssl.SSLContext)
+    return lambda: make_context(ssl.SSLContext)
 
 
-def parse_proxy(url: str | None) -> httpx.Proxy | None:
+def parse_proxy(url: str | None) -> Proxy | None:
     if url is not None and not isinstance(url, str):
         raise TypeError(f"proxy must be a string, not {type(url).__name__}")
     url = (url or "").strip(PADDING)
@@ -62,9 +72,10 @@ def parse_proxy(url: str | None) -> httpx.Proxy | None:
         parts = urlsplit(url)
         has_more = parts.path.strip("/") or parts.query or parts.fragment or re.search(r"[\0- \x7f]", url)
         if parts.scheme == "http" and parts.hostname and parts.port != 0 and not has_more:
-            login = None if parts.username is None else (unquote(parts.username), unquote(parts.password or ""))
-            return httpx.Proxy(httpx.URL(scheme="http", host=parts.hostname, port=parts.port), auth=login)
-    except (ValueError, httpx.InvalidURL):
+            secret = base64.b64encode(unquote(f"{parts.username}:{parts.password or ''}").encode()).decode()
+            login = {} if parts.username is None else {"proxy-authorization": f"Basic {secret}"}
+            return Proxy(parts.hostname, parts.port or 80, login)
+    except ValueError:
         pass  # Hide this error, because its message could quote the password.
     raise ValueError("proxy: expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
 

@@ -12,7 +12,7 @@ import tempfile
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Callable, NamedTuple
 from urllib.parse import urlsplit
 
 HTTP_PORT = 7101
@@ -162,17 +162,16 @@ def _read_certificates(content: bytes) -> bytes:
     return b"".join(base64.b64decode(body, validate=True) for body in bodies)
 
 
-def load_client_certificate(context: ssl.SSLContext, certificate: str | Path, key: str | Path | None) -> None:
-    """Lets `context` show a certificate. Without `key`, the key must be in the file of the certificate."""
-    certificate_file, key_file = Path(certificate), Path(key or certificate)
-    content = read_bytes(certificate_file)
-    key_content = read_bytes(key_file) if key else content
+def load_client_certificate(
+    context: ssl.SSLContext, certificate_file: Path, key_file: Path, read: Callable[[Path], bytes]
+) -> None:
+    content, key_content = read(certificate_file), read(key_file)
 
     def refuse_password() -> str:
         raise ValueError(f"key: {key_file} is encrypted; expected a key without a password")
 
-    if certificate_file.is_file() and key_file.is_file():
-        with contextlib.suppress(ssl.SSLError):  # Try again below, in the form that OpenSSL expects.
+    with contextlib.suppress(OSError):  # Try again below, in the form that OpenSSL expects.
+        if certificate_file.is_file() and key_file.is_file():
             return context.load_cert_chain(certificate_file, key_file, refuse_password)
     chain, keys = _rewrite_pem(content, "CERTIFICATE"), _rewrite_pem(key_content, "[A-Z ]*PRIVATE KEY")
     if not chain:

@@ -20,6 +20,24 @@ _identities: dict[int, tuple[int, int]] = {}
 _forks = 0
 
 
+def open_socket(address: tuple[str, int], seconds: float) -> socket.socket:
+    """Connects a blocking socket that ends with a reset."""
+    forks, connected = _forks, socket.create_connection(address, seconds)
+    reset_at_close(connected)
+    if _forks != forks:  # Only once, so that a program that forks all the time still connects.
+        connected.close()
+        reset_at_close(connected := socket.create_connection(address, seconds))
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return connected
+
+
+def shut_down(connected: socket.socket | None) -> None:
+    """Ends a connection. Unlike `close`, this wakes the thread that reads."""
+    if connected is not None:
+        with contextlib.suppress(OSError):  # It is already closed.
+            socket.socket.shutdown(connected, socket.SHUT_RDWR)  # The method of `SSLSocket` would turn encryption off.
+
+
 def reset_at_close(connected: Any) -> None:
     """Lets a socket of any library end with a reset, also if the process is killed or has forked children."""
     with contextlib.suppress(OSError):  # It is already closed.

@@ -11,13 +11,13 @@ from ._attempt import TIMED_OUT, Attempt, Response, Target, no_answer
 from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
 from ._nodes import NoAnswer, Nodes, NotConnected
-from ._own_transport import OwnAsyncTransport
 from ._request import Json, Request
 from ._threads import Threads
 from ._trace import continue_trace
 
 if TYPE_CHECKING:
     from ._aiohttp import Sessions
+    from ._own_transport import OwnAsyncTransport
 
 T = TypeVar("T")
 
@@ -70,7 +70,7 @@ class Tasks:
                 else:
                     attempt.node.address = target.address
                     return response
-        raise failures[0]
+        raise max(failures, key=lambda each: each.is_permanent)
 
     async def _send_in_time(self, attempt: Attempt, target: Target) -> Response:
         if self._sessions is not None and not attempt.is_long:

@@ -68,7 +68,7 @@ class Threads:
                 else:
                     attempt.node.address = target.address
                     return response
-        raise failures[0]
+        raise max(failures, key=lambda each: each.is_permanent)
 
     def follow_leader(self, attempt: Attempt) -> None:
         """Takes a call's attempt that has got a response. If a follower gave it, this may look for the leader."""

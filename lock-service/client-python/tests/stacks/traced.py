@@ -6,6 +6,7 @@ import json
 import os
 import time
 
+import httpx
 from opentelemetry import trace
 from opentelemetry.instrumentation.aiohttp_client import AioHttpClientInstrumentor
 from opentelemetry.instrumentation.httpx import HTTPXClientInstrumentor
@@ -20,7 +21,8 @@ provider.add_span_processor(SimpleSpanProcessor(exporter))
 trace.set_tracer_provider(provider)
 HTTPXClientInstrumentor().instrument()
 AioHttpClientInstrumentor().instrument()
-tracer, client, TTL = trace.get_tracer("shop"), palisade.Client(timeout=60), float(os.environ["TTL"])
+tracer, TTL = trace.get_tracer("shop"), float(os.environ["TTL"])
+client = palisade.Client(timeout=60, transport=httpx.HTTPTransport())
 
 
 async def use_asyncio():

@@ -1,0 +1,110 @@
+"""One request on a blocking connection. `http.client` writes and parses HTTP, and this module adds the deadlines."""
+
+from __future__ import annotations
+
+import http.client
+import io
+import re
+import socket
+import ssl
+import traceback
+import zlib
+from collections.abc import Iterator
+from typing import Any, Callable, cast
+
+from ._attempt import CLOSED, MAX_ANSWER, NOT_HTTP, TIMED_OUT, Attempt, no_answer
+from ._background import CHECK_INTERVAL, now
+
+# For how long after its time limit a request still reads what has already arrived. If other threads compute, this
+# thread waits for the interpreter at each step, which is not the node's fault.
+LONGEST_OVERTIME = 2.0
+SOCKET_TIMEOUT = re.compile(r"(The (read|write|handshake) operation )?timed out")
+Headers = dict[str, str]
+
+
+class Exchange:
+    """Sends a request, and reads the head of its `response`."""
+
+    def __init__(self, connection: socket.socket, attempt: Attempt, method: str, path: str, headers: Headers) -> None:
+        request = _Request(attempt.node.endpoint.host, attempt.node.endpoint.ports[0])
+        body = attempt.content if method == "POST" else None
+        request.request(method, path, body, {name: value.encode() for name, value in headers.items()})
+        connection.settimeout(attempt.limit)
+        try:
+            connection.sendall(request.data)
+        except (ConnectionError, ssl.SSLError) as error:
+            raise_if_interrupted(error)  # Otherwise read on, because the other side may have said why it has closed.
+        request.sock = self._reader = _Reader(connection, now() + attempt.limit, attempt.check)
+        try:
+            self.response = request.getresponse()
+            while self.response.status < 200:  # Of the interim responses, `begin` skips only 100.
+                self.response.headers = cast(Any, None)
+                self.response.begin()
+        except http.client.HTTPException as error:
+            raise no_answer(CLOSED if isinstance(error, http.client.RemoteDisconnected) else NOT_HTTP) from None
+
+    def allow(self, seconds: float) -> None:
+        """Sets the time for reading the body, from now."""
+        self._reader.until, self._reader.check = now() + seconds, lambda: None
+
+    def read_body(self) -> Iterator[bytes]:
+        # Some gateways compress although the request has not allowed it.
+        is_packed = self.response.headers.get("content-encoding", "").strip().lower() in ("gzip", "deflate")
+        packed = zlib.decompressobj(zlib.MAX_WBITS | 32) if is_packed else None
+        with self.response:
+            while piece := self.response.read1(1 << 16):
+                yield packed.decompress(piece, MAX_ANSWER + 1) if packed else piece
+        if self.response.length:
+            raise no_answer(CLOSED)
+
+
+class _Request(http.client.HTTPConnection):
+    """Collects the head and the body, so that they go out in one packet."""
+
+    data = b""
+
+    def send(self, data: Any) -> None:
+        self.data += data
+
+    def close(self) -> None:
+        """The connection belongs to the caller, who still reads the body."""
+
+
+class _Reader(io.RawIOBase):
+    """Reads until a deadline, and calls `check` regularly. The timeout of a socket limits only each single read."""
+
+    def __init__(self, connection: socket.socket, until: float, check: Callable[[], object]) -> None:
+        self._connection, self.until, self.check = connection, until, check
+
+    def makefile(self, _mode: str) -> io.BufferedReader[_Reader]:
+        """This is all that an `HTTPResponse` needs of a socket."""
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        while (left := self.until - now()) > -LONGEST_OVERTIME:
+            self.check()
+            self._connection.settimeout(max(min(left, CHECK_INTERVAL), 0.001))
+            try:
+                return self._connection.recv_into(buffer)
+            except socket.timeout as error:
+                raise_if_interrupted(error)
+                if left <= CHECK_INTERVAL:
+                    break
+        raise no_answer(TIMED_OUT)
+
+
+def raise_if_interrupted(error: BaseException) -> None:
+    """Raises the error again if it comes from a signal handler or another greenlet, and only looks like a socket's."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
+    is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)
+    if is_thrown and not SOCKET_TIMEOUT.fullmatch(str(error)):
+        raise error
+    # Only a signal handler gets the frame that calls it as an argument.
+    for caller, called in zip(frames, frames[1:]):
+        for value in list(called.f_locals.values()):
+            if any(each is caller for each in (value if type(value) is tuple else [value])):
+                raise error
