@@ -124,6 +124,9 @@ class Tools(unittest.TestCase):
     def test_lock_is_lost_while_a_call_blocks_gevent(self):
         self.assertEqual(run("blocked_gevent.py"), "False\n")
 
+    def test_lock_is_lost_while_a_call_keeps_the_gil_but_not_in_another_process(self):
+        self.assertEqual(run("kept_gil.py").split(), ["True", "False"])
+
     def test_lock_is_renewed_if_gevent_patches_after_the_first_lock(self):
         self.assertEqual(run("late_gevent.py"), "renewed\n")
 
