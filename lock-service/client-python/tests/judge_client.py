@@ -16,7 +16,7 @@ import os
 import sys
 import threading
 from collections.abc import Awaitable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from http.client import HTTPConnection
 from pathlib import Path
@@ -109,7 +109,7 @@ class User:
             calls |= {"cancel": self.cancel, "cycles": self.cycles, "tasks": self.tasks}
             calls |= {"take": self.take_many, "give_back": self.give_back, "plain_cycles": self.plain_cycles}
             calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
-            calls |= {"count_held": self.count_held, "once": self.once}
+            calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
             result = await calls[request["f"]](request)
         except BaseException as error:
             kind = next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
@@ -150,14 +150,19 @@ class User:
 
     async def once(self, request: dict[str, Any]) -> dict[str, Any]:
         attempt: dict[str, Any] = {}
+        stop, caller = threading.Event(), asyncio.current_task()
+        unended = {"generator": (it for it in "ab"), "iterator": zip("ab"), "futures": [Future[None]()]}
 
-        def work(lock: palisade.Lock | palisade.AsyncLock) -> None:
+        def work(lock: palisade.Lock | palisade.AsyncLock) -> object:
             attempt.update(attempt=lock.attempt, previous=lock.previous_attempt)
             if request.get("fails"):
                 raise WorkFailed("the work has failed")
+            if request.get("stops") and caller:
+                (stop.set if IS_BLOCKING else caller.cancel)()
+            return unended.get(request.get("returns", ""))
 
-        async def work_in_task(lock: palisade.AsyncLock) -> None:
-            work(lock)
+        async def work_in_task(lock: palisade.AsyncLock) -> object:
+            return work(lock)
 
         ttl = request["ttl_ms"] / 1000
         options = {name: request[name] for name in ("max_attempts", "retry_failed") if name in request}
@@ -165,8 +170,12 @@ class User:
         if "next_due_unix_ms" in request:
             not_utc = timezone(timedelta(hours=9))
             options["next_due"] = datetime.fromtimestamp(request["next_due_unix_ms"] / 1000, not_utc)
-        once = functools.partial(self.client.once, request["name"], request["run"], **options)
+        once = functools.partial(self.client.once, request["name"], request["run"], stop=stop, **options)
         return {"ran": await call(once, work if IS_BLOCKING else work_in_task), **attempt}
+
+    async def close(self, _: dict[str, Any]) -> dict[str, int]:
+        await call(self.client.close)
+        return {}
 
     async def check(self, _: dict[str, Any]) -> dict[str, int]:
         if self.lock is None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import itertools
 import pickle
-import sys
+import sqlite3
 import threading
 import time
 import unittest
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import date, datetime
+from multiprocessing.pool import ThreadPool
 from typing import Any, Callable
 
 import anyio
@@ -23,9 +25,6 @@ from palisade.testing import FakeCluster
 from test_retries import Nodes
 
 setUpModule = test_testing.setUpModule
-
-# What completed work of a cancelled caller counts as. An older Python does not tell whether the work was cancelled too.
-AFTER_CANCELLATION = "succeeded" if sys.version_info >= (3, 11) else "unfinished"
 
 
 def fail(_: object) -> None:
@@ -113,14 +112,13 @@ class Agreement:
             (palisade.Stopped, lambda _: stop.set(), {"stop": stop}),
             (palisade.LockLost, lambda lock: eventually("it is lost", lambda: not lock.held), {"maximum_hold": 0.01}),
             (palisade.LockLost, lambda lock: lock.release(), {}),
-            (TypeError, lambda _: (yield), {}),
         ]
         for error, work, options in cases:
             self.assertRaises(error, self.once, work, max_attempts=9, **options)
             eventually("the lock is free", lambda: not self.cluster.is_held(self.name))
             self.assertEqual(self.state(), "unfinished")
 
-    def test_work_that_has_not_ended_is_no_success(self) -> None:
+    def test_work_that_has_not_ended_has_failed(self) -> None:
         async def later() -> Any:
             yield
 
@@ -130,12 +128,8 @@ class Agreement:
 
             await self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work, **again)
 
-        def submit() -> Future[None]:
-            future = self.pool.submit(lambda: time.sleep(0.3) or was_held.append(self.cluster.is_held(self.name)))
-            eventually("it runs", lambda: future.running() or future.done())
-            return future if not future.done() else Future()
-
-        coroutine, timer, was_held = asyncio.sleep(0), threading.Timer(10 * PATIENCE, print), []
+        coroutine, timer, pool = asyncio.sleep(0), threading.Timer(10 * PATIENCE, print), ThreadPool(1)
+        self.addCleanup(pool.close)
         self.addCleanup(coroutine.close)
         self.addCleanup(timer.cancel)
         timer.start()
@@ -147,16 +141,24 @@ class Agreement:
             lambda: [Future()],
             lambda: map(print, "a"),
             lambda: timer,
-            submit,
+            lambda: self.pool.map(int, "1"),
+            lambda: {Future(): "a"},
+            lambda: [("a", Future())],
+            lambda: itertools.starmap(print, "a"),
+            lambda: pool.imap(int, "1"),
+            lambda: pool.apply_async(timer.join),
         ):
             with self.subTest(make):
                 self.assertRaises(TypeError, self.once, lambda _, make=make: make(), **again)
+                self.assertEqual(self.state(), "failed")
                 self.assertRaises(TypeError, asyncio.run, once_in_task(make))
+                self.assertEqual(self.state(), "failed")
         self.assertRaises(TypeError, asyncio.run, once_in_task(lambda: asyncio.ensure_future(asyncio.sleep(PATIENCE))))
-        eventually("the attempt is unfinished", lambda: self.state() == "unfinished")
-        self.assertEqual(was_held, [True, True])
-        self.assertRaises(TypeError, self.once, lambda _: timer, **again)
-        self.assertEqual(self.state(), "failed", "nobody may take over while the thread runs")
+        self.assertEqual(self.state(), "failed")
+
+    def test_cursor_of_a_database_is_a_true_result(self) -> None:
+        with contextlib.closing(sqlite3.connect(":memory:")) as database:
+            self.assertTrue(self.once(lambda _: database.execute("CREATE TABLE bills (customer)")))
 
     def test_future_that_has_ended_gives_the_result(self) -> None:
         good, bad = self.pool.submit(int), self.pool.submit(fail, None)
@@ -165,7 +167,7 @@ class Agreement:
         self.assertEqual(self.state(), "failed")
         self.assertTrue(self.once(lambda _: good, retry_failed=True))
 
-    def test_cancel_scope_leaves_the_lock_to_a_thread_and_its_work_counts(self) -> None:
+    def test_cancel_scope_leaves_the_lock_to_a_thread_whose_work_is_unfinished(self) -> None:
         async def main() -> None:
             client, loop = self.cluster.async_client(timeout=PATIENCE), asyncio.get_running_loop()
 
@@ -190,9 +192,9 @@ class Agreement:
         was_held: list[bool] = []
         asyncio.run(main())
         self.assertEqual(was_held, [True] * 4)
-        eventually("the result is known", lambda: self.state() == AFTER_CANCELLATION)
+        eventually("the result is known", lambda: self.state() == "unfinished")
 
-    def test_cancellation_after_the_end_of_the_work_loses_no_result(self) -> None:
+    def test_work_that_returns_just_before_its_cancellation_is_unfinished(self) -> None:
         async def main() -> None:
             async def work(_: object) -> None:
                 task.cancel()
@@ -201,7 +203,7 @@ class Agreement:
             await task
 
         self.assertRaises(asyncio.CancelledError, asyncio.run, main())
-        eventually("the result is known", lambda: self.state() == AFTER_CANCELLATION)
+        eventually("the result is known", lambda: self.state() == "unfinished")
 
     def test_work_that_hides_its_own_cancellation_is_no_success(self) -> None:
         async def main() -> None:

@@ -14,6 +14,7 @@ import random
 from typing import Callable
 
 from ._background import CHECK_INTERVAL, now, warn
+from ._call import ATTEMPT
 from ._cluster import Cluster
 from ._errors import LockHeld, Refused, RunFailed, Stopped, Unavailable
 from ._lease import Lease
@@ -46,6 +47,9 @@ class Acquisition:
         self._must_queue = False
         # Whether the lease was created by a request of its own, and so outlives a refused acquire request.
         self._has_lease = False
+        # Whether the last request is in the queue, and whether one was given up that may have had an effect.
+        self._is_queued = self._maybe_applied = False
+        self._is_in_outage = False
         # The last request, and when its first attempt began. An acquire request is repeated while it waits.
         self._request: Request | None = None
         self._began = self._sent = self._resume_at = 0.0
@@ -70,6 +74,7 @@ class Acquisition:
         if self._request is None:
             is_lease_first = (self._must_queue or self._options.metadata) and not self._has_lease
             self._request = self._lease_request() if is_lease_first else self._acquire_request()
+            self._request.since, self._request.check_stop = self._lease.since, self._check_stop
         return self._request
 
     def record(self, reply: Json) -> None:
@@ -77,13 +82,15 @@ class Acquisition:
             self._renewal.record(reply)
             self._finish()
         elif self._lease.undecided is None:
-            self._has_lease, self._request = True, None
+            self._has_lease, self._request, self._is_in_outage = True, None, False
             self._lease.extend_wait(self._sent, reply)
         elif reply.get("granted"):
             if ticket := self._lease.record_grant(self._sent, reply):
                 self._renewal = Renewal([ticket])
             else:
                 self._finish()
+        else:
+            self._is_queued = True
 
     def record_error(self, error: Refused | Unavailable) -> None:
         if self._renewal is not None:
@@ -97,7 +104,10 @@ class Acquisition:
     def _lease_request(self) -> Request:
         metadata = {"metadata": self._options.metadata} if self._options.metadata else {}
         body = {**self._lease_fields, **metadata, "lease": self._lease.secret}
-        return Request("/v1/leases", body, traceparent=self._traceparent())
+        request = Request("/v1/leases", body, traceparent=self._traceparent())
+        if self._is_in_outage and self._until < now() + self._nodes.timeout:
+            request.until = max(self._until, now() + ATTEMPT)
+        return request
 
     def _acquire_request(self) -> Request:
         wait = min(max(self._until - now(), 0.001), LONGEST_WAIT) if self._must_queue else 0.0
@@ -108,7 +118,7 @@ class Acquisition:
             "/v1/acquire" if self._options.job is None else "/v1/start", body, traceparent=self._traceparent()
         )
         if wait:
-            request.until, request.check_stop = self._until + self._nodes.timeout, self._check_stop
+            request.until = self._until + self._nodes.timeout
             # Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
             # soon.
             request.wait = min(wait, self._options.ttl / 2, LONGEST_POLL)
@@ -137,17 +147,15 @@ class Acquisition:
     def _begin_again(self, error: Refused | Unavailable) -> None:
         """Prepares another acquire request, if the error allows one."""
         lease, has_queued = self._lease, self._must_queue
-        self._request, self._must_queue = None, True
+        error.maybe_applied |= self._is_queued and isinstance(error, Unavailable)
+        self._request, self._must_queue, self._is_queued = None, True, False
         if not error.maybe_applied:
             lease.undecided = None
             if not has_queued and not self._options.metadata:
                 lease.forget_secret()  # No lease was created.
         if isinstance(error, Unavailable):
-            if not self._options.through_outages:
-                raise error
-            warn("still trying: %s", error)
-            # Pause, because some errors come at once, for example errors about certificates.
-            self._resume_at = max(self._began + self._nodes.timeout, now() + random.random())
+            lease.end_later()  # Waiting for that would take the caller past its timeout.
+            self._wait_through_outage(error)
         elif error.code in IS_TAKEN and not has_queued and now() < self._until:
             self._refuse_to_wait_for_oneself()
             return
@@ -159,6 +167,17 @@ class Acquisition:
         elif lease.secret is not None:
             self._resume_at = now() + random.random()
         self.must_end_lease = True
+
+    def _wait_through_outage(self, error: Unavailable) -> None:
+        """Raises the error unless the wait goes on."""
+        error.maybe_applied = self._maybe_applied = error.maybe_applied or self._maybe_applied
+        is_over = now() >= self._until or self._nodes.closed_at > self._lease.since
+        if is_over or not self._options.through_outages or (error._is_permanent and self._options.job is not None):
+            raise error
+        warn("still trying: %s", error)
+        self._is_in_outage = True
+        # Pause, because some errors come at once, for example errors about certificates.
+        self._resume_at = min(max(self._began + self._nodes.timeout, now() + random.random()), self._until)
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""

@@ -13,7 +13,7 @@ from ._attempt import FOREIGN, PROXY_LOGIN, Attempt, Response, no_answer
 from ._background import now, warn
 from ._errors import Refused, RefusedForNow, Unavailable
 from ._nodes import NoAnswer, Node, Nodes
-from ._request import Json, Request, is_from_palisade
+from ._request import USING_LEASE, Json, Request, is_from_palisade
 from ._trace import header
 
 # How long the client waits for one node before it asks the next node. A round asks each node once. This time doubles
@@ -69,6 +69,8 @@ class Call:
         self._failures: dict[Node, NoAnswer] = {}
         self._asked: list[Node] = []  # in this round
         self._token = ""  # of the last attempt
+        # A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
+        self._keeps_token = request.wait > 0 or request.path in USING_LEASE
         self._rejected_tokens: set[tuple[Node, str]] = set()
         self._maybe_applied = self._is_retry = self._has_warned = False
         self._slow_answers = 0
@@ -110,17 +112,22 @@ class Call:
     def record_response(self, attempt: Attempt, response: Response) -> Json | None:
         """Returns the answer, or None if another attempt is needed. `granted: false` means that the request waits."""
         status, reply, is_own = response
+        if reply.get("code") in ("unauthenticated", "issuer_unavailable"):
+            self._keeps_token = False
         if not is_own and is_from_palisade(reply):
             self.record_failure(attempt, no_answer(FOREIGN))
         elif _is_final(reply):
             self._nodes.record_success(attempt.node)
             if "code" in reply and reply.get("granted") is not False:
                 raise self._refused(reply)
+            if not self._keeps_token:
+                self._nodes.accepted_token = self._token
             return reply
         elif reply.get("code") == "unauthenticated":
             self._rejected_tokens.add((attempt.node, self._token))
             self._asked = [node for node in self._nodes.all if self._has_rejected_all_tokens(node)]
-            if all(node in self._asked or node in self._failures for node in self._nodes.all):
+            has_asked_all = all(node in self._asked or node in self._failures for node in self._nodes.all)
+            if has_asked_all and attempt.node in self._asked:
                 raise self._refused(reply)
         else:
             attempt.node.back_off(SHORT_BACKOFF)
@@ -146,9 +153,11 @@ class Call:
         if attempt.limit >= self._allowed() or node not in failures:
             # Do not overwrite an earlier failure with that of a short attempt, which says less about the node.
             failures[node] = failure
-        self._request.failure = self._unavailable()
-        if len(failures) == count and all(it.is_permanent for it in failures.values()) and not is_wait:
-            raise self._unavailable() from None
+        self._request.failure = error = self._unavailable()
+        error._is_permanent = len(failures) == count and all(it.is_permanent for it in failures.values())
+        is_closed = self._nodes.closed_at > self._request.since and not self._is_renewal
+        if is_closed or (error._is_permanent and not is_wait):
+            raise error from None
         if is_wait and not self._has_warned and now() > self._called + self._nodes.timeout:
             warn("no node has answered for %s s, still trying (%s)", self._nodes.timeout, _describe(failures))
             self._has_warned = True
@@ -176,6 +185,8 @@ class Call:
 
         When an access token is replaced, the client's file and the nodes change one after another, in any order.
         """
+        if self._keeps_token and self._nodes.accepted_token:
+            return self._nodes.accepted_token
         headers = self._nodes.credentials.headers()
         for each in headers:
             if (node, each) not in self._rejected_tokens:

@@ -186,7 +186,7 @@ class BaseClient(Generic[L]):
         metadata: further texts by name, which everybody can read in the lock's lease. They cost one more request.
         stop_time: how long your work needs to stop after the lock is lost. If renewals fail, the lock counts as lost
             earlier by this time.
-        through_outages: keep trying if no node answers, instead of raising `Unavailable`.
+        through_outages: keep trying until `timeout` if no node answers, instead of raising `Unavailable`.
         lost: a function that is called with the `LockLost` error if the lock is lost. `Client` calls it in a new
             thread, and `AsyncClient` calls it in the asyncio loop.
         traceparent: the W3C trace context to send. By default, the client uses OpenTelemetry's current span, if there
@@ -251,9 +251,13 @@ class BaseClient(Generic[L]):
             raise TypeError("work is a coroutine function: use `AsyncClient`")
         if inspect.isasyncgenfunction(work):
             raise TypeError("work is an asynchronous generator, which nobody would run")
-        lock = self.lock(name, **options)
+        lock = self.lock(name, **{"through_outages": True, **options})
         lock._lease.options.job = job | _due_field(next_due)
         return lock
+
+    def _stream(self, name: str | None, prefix: str, after: str | None) -> Stream:
+        nodes, since = self._cluster.nodes, now()
+        return Stream({"prefix": prefix} if name is None else {"lock": name}, after, lambda: nodes.closed_at <= since)
 
 
 class Client(BaseClient[Lock]):
@@ -359,13 +363,14 @@ class Client(BaseClient[Lock]):
         check_is_blocking(work, "use a plain function, or `AsyncClient`")
         tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
+        since = now()
         follower = Follower(self._cluster, name, tell)
         try:
             if on_leader is not None:
                 follower.follow_in_background()
             while True:
                 leadership = self.lock(name, through_outages=True, stop=stop, **options)
-                leadership._lease.on_secret = follower.add_own_lease
+                leadership._lease.on_secret, leadership._lease.since = follower.add_own_lease, since
                 try:
                     with leadership:
                         return refuse_coroutine(work(leadership))
@@ -404,7 +409,7 @@ class Client(BaseClient[Lock]):
         retry_failed: also try again after a failure, and not only after an unfinished attempt.
         next_due: when the job's next success is due, if this call succeeds: the next scheduled start, plus the time
             that the job may take. After this date, the job is shown as overdue. It must have a time zone.
-        options: the same options as for `lock`, for one exclusive lock.
+        options: the same options as for `lock`, for one exclusive lock. `through_outages` is on by default.
         """
         lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
@@ -440,15 +445,17 @@ class Client(BaseClient[Lock]):
         begins after that event instead. It continues through outages without missing an event, until you stop reading
         or any thread calls the iterator's `close`.
         """
-        return Events(self._cluster.threads, Stream({"prefix": prefix} if name is None else {"lock": name}, after))
+        return Events(self._cluster.threads, self._stream(name, prefix, after))
 
     def close(self) -> None:
         """Waits a few seconds for locks that are being freed and for the observer, and closes idle connections.
 
-        The same happens automatically when the process ends. Both wait up to 3 s.
+        The same happens automatically when the process ends. Both wait up to 3 s. Calls that still run are then no
+        longer retried, so a wait in an outage ends with `Unavailable`. Held locks and later calls work as before.
         """
         threads = self._cluster.threads()
         wait_until_finished()
+        self._cluster.nodes.closed_at = now()
         threads.close()
         self._cluster.local.background.close()
 
@@ -458,8 +465,7 @@ class AsyncClient(BaseClient[AsyncLock]):
 
     A cancel scope of anyio, as in FastAPI, also applies to the work of `with_lock`, `lock.run`, `lead`, `once` and
     `record`. Shielded parts, such as `anyio.to_thread.run_sync`, finish before the lock is released, so shield your
-    clean-up. If the work then returns, it has succeeded (before Python 3.11, it is unfinished). So a thread that stops
-    early must raise.
+    clean-up. A job that was cancelled is unfinished, even if its work then returns.
     """
 
     _lock_type = AsyncLock
@@ -515,12 +521,13 @@ class AsyncClient(BaseClient[AsyncLock]):
         on_leader: a function that is called in the caller's asyncio loop.
         """
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
+        since = now()
         follower = Follower(self._cluster, name, on_leader or (lambda _: None))
         following = on_leader and asyncio.ensure_future(follower.follow_in_task())
         try:
             while True:
                 leadership = self.lock(name, through_outages=True, **options)
-                leadership._lease.on_secret = follower.add_own_lease
+                leadership._lease.on_secret, leadership._lease.since = follower.add_own_lease, since
                 try:
                     async with leadership:
                         return await leadership.run(work(leadership))
@@ -542,10 +549,7 @@ class AsyncClient(BaseClient[AsyncLock]):
         next_due: datetime | None = None,
         **options: Unpack[JobOptions],
     ) -> bool:
-        """Like `Client.once`. Cancels the work when the lock is lost.
-
-        A cancelled attempt is unfinished, unless its work was already complete, or was shielded: see `AsyncClient`.
-        """
+        """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
         lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             await lock._do_job(work)
@@ -576,13 +580,14 @@ class AsyncClient(BaseClient[AsyncLock]):
 
     def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> AsyncEvents:
         """Like `Client.watch`. To end the watch, call the iterator's `aclose`."""
-        return AsyncEvents(self._cluster.tasks, Stream({"prefix": prefix} if name is None else {"lock": name}, after))
+        return AsyncEvents(self._cluster.tasks, self._stream(name, prefix, after))
 
     async def close(self) -> None:
         """Like `Client.close`."""
         until = now() + LONGEST_END
         while is_finishing() and now() < until:
             await asyncio.sleep(0.01)
+        self._cluster.nodes.closed_at = now()
         await self._cluster.tasks().close()
         self._cluster.local.background.close()
 

@@ -47,6 +47,9 @@ class RunFailed(Refused):
 class Unavailable(PalisadeError):
     """No node could serve the request."""
 
+    # Whether the client is set up wrongly, for example with another CA, so that waiting does not help.
+    _is_permanent = False
+
     def __init__(self, reason: str = "no reason given", maybe_applied: bool = False) -> None:
         super().__init__(reason, maybe_applied)
         self.reason = reason

@@ -119,6 +119,8 @@ class Lease:
         # False after the caller has finished with the lock, or was interrupted. If the caller does not manage to end
         # the lease itself, the keeper ends it.
         self.is_wanted = True
+        # When the program's call began, or 0 before that. See `Request.since`.
+        self.since = 0.0
         # The thread or task that acquires the lock.
         self.caller: object = None
         # The tasks that are cancelled if the lock is lost, and whether that has happened.
@@ -225,7 +227,7 @@ class Lease:
 
     def begin_wait(self, keeper: Keeping, observations: Workers) -> None:
         """Takes the threads of this process, which may be a child of the one that has created the lock object."""
-        self._process, self._keeper = os.getpid(), keeper
+        self._process, self._keeper, self.since = os.getpid(), keeper, self.since or now()
         self.reporter.begin_wait(observations)
 
     def choose_secret(self) -> None:
@@ -296,7 +298,7 @@ class Lease:
             return end_at
         if self.reporter.is_open:
             call_in_thread("palisade-observer", self.report_end, self.loss_error("it is no longer wanted"))
-        self._end_later()
+        self.end_later()
         return math.inf
 
     def _report_loss(self, loss: LockLost) -> float:
@@ -312,7 +314,7 @@ class Lease:
         if self._reported_at < self._hold_until:
             self._stop_renewals()
         elif now() >= free_at:
-            self._end_later()
+            self.end_later()
         return free_at
 
     # The steps of `Renewal`.
@@ -413,7 +415,7 @@ class Lease:
 
     # The result of a job.
 
-    def begin_finish(self, error: Exception | None) -> Request:
+    def begin_finish(self, error: Exception | None, closed_at: float) -> Request:
         """Ends the hold, and returns the request that records how the work has ended. The caller then ends the lease.
 
         Raises `Stopped` if the work may have returned early.
@@ -426,7 +428,8 @@ class Lease:
             # The text of an error may contain secrets, and everybody can read a history.
             message = type(error).__name__.encode()[:MAX_MESSAGE_BYTES].decode(errors="ignore")
             body |= {"result": "failed", "message": message}
-        self._result, until = body, now() + max(self.options.ttl, SHORTEST_FINISH)
+        limit = self._call_timeout if closed_at > self.since else max(self.options.ttl, SHORTEST_FINISH)
+        self._result, until = body, now() + limit
         # In this order, so that the keeper neither ends the lease nor reports a loss.
         self._caller_ends_until, self.is_wanted, self._loss = until + LONGEST_OVERTIME, False, RELEASED
         return Request("/v1/finish", body, until=until, traceparent=self.options.traceparent)
@@ -461,7 +464,7 @@ class Lease:
         until = now() + min(LONGEST_RELEASE, self._call_timeout)
         self._caller_ends_until = until + LONGEST_OVERTIME
         try:
-            yield self._end_requests(self.secret, until, self.options.traceparent)
+            yield self._end_requests(self.secret, now(), until, self.options.traceparent)
             self.forget_secret()
         except Unavailable:
             pass  # The background continues.
@@ -470,20 +473,20 @@ class Lease:
             if error.code not in LEASE_IS_GONE:
                 warn("%s could not be released and becomes free after its TTL: %s", self.options.names, error)
         finally:
-            self._end_later()
+            self.end_later()
             self._caller_ends_until = 0.0
 
     def forget_secret(self) -> None:
         self._stop_renewals()
         self.secret = None
 
-    def _end_later(self) -> None:
-        """Tries for one TTL, because the lease expires after that anyway."""
+    def end_later(self) -> None:
+        """Ends the lease in the background. Tries for one TTL, because the lease expires after that anyway."""
         if (secret := self.secret) is not None:
-            self._keeper.end_later(secret, self._end_requests(secret, now() + self.options.ttl, None))
+            self._keeper.end_later(secret, self._end_requests(secret, self.since, now() + self.options.ttl, None))
             self.forget_secret()
 
-    def _end_requests(self, secret: str, until: float, traceparent: str | None) -> list[Request]:
+    def _end_requests(self, secret: str, since: float, until: float, traceparent: str | None) -> list[Request]:
         steps: list[tuple[str, Json]] = []
         if (undecided := self.undecided) is not None:
             # That request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
@@ -491,7 +494,7 @@ class Lease:
         if (result := self._result) is not None:
             steps.append(("/v1/finish", result))
         steps.append(("/v1/leases/revoke", {"lease": secret}))
-        return [Request(path, body, until=until, traceparent=traceparent) for path, body in steps]
+        return [Request(path, body, since=since, until=until, traceparent=traceparent) for path, body in steps]
 
     def _stop_renewals(self) -> None:
         self._keeper.remove(self.secret or "")

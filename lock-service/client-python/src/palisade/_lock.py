@@ -23,7 +23,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
-from ._work import Work, cancel_and_wait, find_failure, find_unfinished, not_done, stop_futures, stop_futures_and_tasks
+from ._work import Work, cancel_and_wait, check_ended
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -216,22 +216,17 @@ class Lock(BaseLock):
         with self:
             try:
                 result = work(self)
-                unfinished, failure = find_unfinished(result, is_blocking=True), find_failure(result)
-                stop_futures(unfinished)
-                if failure is not None:
-                    raise failure
+                check_ended(result, is_blocking=True)
             except Exception as error:
                 with self._warn_if_unrecorded():
                     self._finish(error)
                 raise
-            if unfinished:
-                raise not_done(unfinished[0])
             self._finish(None)
             return result
 
     def _finish(self, error: Exception | None) -> None:
         self.check()
-        request = self._lease.begin_finish(error)
+        request = self._lease.begin_finish(error, self._cluster.nodes.closed_at)
         try:
             self._cluster.threads().call(request)
             self._lease.record_finish()
@@ -332,18 +327,16 @@ class AsyncLock(BaseLock):
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
-        return await self._run(Work(work))
-
-    async def _run(self, work: Work[T]) -> T:
-        self._lease.work.add(work.task)
+        running = Work(work)
+        self._lease.work.add(running.task)
         if not self.held:
-            work.task.cancel()
+            running.task.cancel()
         try:
-            await work.wait()
+            await running.wait()
         finally:
-            self._lease.work.discard(work.task)
+            self._lease.work.discard(running.task)
         self.check()
-        return work.task.result()
+        return running.task.result()
 
     async def _run_in_this_task(self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but a decorated function stays in its caller's task, with its context variables."""
@@ -368,39 +361,22 @@ class AsyncLock(BaseLock):
         return result
 
     async def _do_job(self, work: Callable[[AsyncLock], Coroutine[Any, Any, T]]) -> T:
-        """Like `Lock._do_job`. Work that is complete counts, even if the caller was cancelled meanwhile."""
+        """Like `Lock._do_job`. After a cancellation there is no result, because the work may have returned early."""
         async with self:
             try:
-                running = Work(work(self))
-                result = await self._run(running)
+                result = await self.run(work(self))
+                check_ended(result, is_blocking=False)
             except Exception as error:
                 with self._warn_if_unrecorded():
                     await self._finish(error)
                 raise
-            except asyncio.CancelledError:
-                if running.is_complete:
-                    with contextlib.suppress(Exception):  # The caller must get its cancellation.
-                        await self._finish_with(running.task.result())
-                raise
-            await self._finish_with(result)
+            await self._finish(None)
             return result
-
-    async def _finish_with(self, result: object) -> None:
-        unfinished, failure = find_unfinished(result, is_blocking=False), find_failure(result)
-        await stop_futures_and_tasks(unfinished)
-        if failure is not None:
-            if isinstance(failure, Exception):
-                with self._warn_if_unrecorded():
-                    await self._finish(failure)
-            raise failure
-        if unfinished:
-            raise not_done(unfinished[0])
-        await self._finish(None)
 
     async def _finish(self, error: Exception | None) -> None:
         await cancel_and_wait(self._lease.work)
         self.check()
-        request = self._lease.begin_finish(error)
+        request = self._lease.begin_finish(error, self._cluster.nodes.closed_at)
         try:
             await self._cluster.tasks().call(request)
             self._lease.record_finish()

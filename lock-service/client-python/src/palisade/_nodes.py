@@ -92,6 +92,10 @@ class Nodes:
 
     def __init__(self, endpoints: list[Endpoint], credentials: Credentials, route: Route, timeout: float) -> None:
         self.credentials, self.route, self.timeout = credentials, route, timeout
+        # The header with the access token that a node has accepted last.
+        self.accepted_token = ""
+        # When the program has last called `close`. It may use the client again afterwards.
+        self.closed_at = -math.inf
         # The hosts to which the client connects.
         self.names = HostNames([route.proxy.host] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]

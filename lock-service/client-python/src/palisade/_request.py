@@ -7,10 +7,11 @@ such a reply holds a lock that somebody else was granted.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Callable
 from urllib.parse import parse_qsl
 
+from ._background import now
 from ._errors import Unavailable
 
 Json = dict[str, Any]
@@ -20,6 +21,8 @@ LEASE_IS_GONE = ("lease_ended", "lease_not_found")
 NOT_HELD = (*LEASE_IS_GONE, "token_stale")
 # The routes that grant locks.
 GRANTING = ("/v1/acquire", "/v1/start")
+# The routes that use a lease that already exists.
+USING_LEASE = ("/v1/renew", "/v1/update", "/v1/finish", "/v1/cancel", "/v1/leases/revoke")
 # The fields that a successful reply of each route has.
 FIELDS = {
     "/v1/acquire": ("lease_id", "request_id", "granted", "locks"),
@@ -56,6 +59,8 @@ class Request:
     # The lock that the reply to an update must name.
     lock: str | None = None
     traceparent: str | None = None
+    # When the program's call began. A later `close` ends the retries.
+    since: float = field(default_factory=now)
     # Set by the call after each failed attempt: its error if it gave up now.
     failure: Unavailable | None = None
 

@@ -36,8 +36,8 @@ class Event(TypedDict, total=False):
 class Stream:
     """Finds the events in the pieces of a connection, and knows where the next connection must begin."""
 
-    def __init__(self, query: dict[str, str], after: str | None) -> None:
-        self._query = query
+    def __init__(self, query: dict[str, str], after: str | None, may_retry: Callable[[], bool] = lambda: True) -> None:
+        self._query, self._may_retry = query, may_retry
         self.is_over = False
         # The position of the last event that the program got, or of a later heartbeat.
         self.position = after
@@ -82,6 +82,8 @@ class Stream:
 
     def pause_after_failure(self) -> float:
         self.check_stop()
+        if not self._may_retry():
+            raise Unavailable("the watch has lost its connection, and the client was closed")
         self._failures = min(self._failures + 1, 32)
         return random.random() * min(0.05 * 2.0**self._failures, LONGEST_PAUSE)
 

@@ -10,12 +10,14 @@ import math
 import subprocess
 import sys
 import threading
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
 FUTURES = (asyncio.Future, concurrent.futures.Future)
+# How deep the client looks into the collections and futures that a job returns. They may contain themselves.
+MAX_DEPTH = 3
 
 
 class Work(Generic[T]):
@@ -25,18 +27,9 @@ class Work(Generic[T]):
         self._anyio: Any = sys.modules.get("anyio")
         # Stands for the caller's cancel scopes of anyio, which do not reach another task.
         self._scope = self._anyio.CancelScope() if self._anyio and asyncio.iscoroutine(work) else None
-        self._is_interrupted = False
         self.task: asyncio.Future[T] = asyncio.ensure_future(self._run_in_scope(work) if self._scope else work)
         if self._scope:
             self.task.add_done_callback(lambda _: work.close())  # The task may be cancelled before it has begun.
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether the work has returned, and not because it was cancelled. Before Python 3.11, that is unknown."""
-        task = self.task
-        if self._is_interrupted or not task.done() or task.cancelled() or task.exception():
-            return False
-        return sys.version_info >= (3, 11) and isinstance(task, asyncio.Task) and not task.cancelling()
 
     async def wait(self) -> None:
         """Passes a cancellation on to the work, and raises it only after the work has ended."""
@@ -50,16 +43,12 @@ class Work(Generic[T]):
                     await asyncio.wait({self.task})
             raise
         finally:
-            self._is_interrupted |= not self.task.done()
             await cancel_and_wait({self.task})
 
     async def _run_in_scope(self, work: Coroutine[Any, Any, T]) -> T:
         assert self._scope is not None
         with self._scope:
-            result = await work
-            if sys.version_info >= (3, 11) and self._scope.cancel_called and (task := asyncio.current_task()):
-                self._is_interrupted |= task.cancelling() > 0
-            return result
+            return await work
         raise asyncio.CancelledError
 
 
@@ -97,59 +86,39 @@ def refuse_coroutine(result: T) -> T:
     return result
 
 
-def find_unfinished(result: object, is_blocking: bool) -> list[object]:
-    """Returns what a job has returned instead of doing it, or instead of waiting for it."""
-    return [part for part in _parts_of(result) if _is_unfinished(part, is_blocking)]
+def check_ended(result: object, is_blocking: bool, depth: int = MAX_DEPTH) -> None:
+    """Raises `TypeError` if a job has returned its work instead of doing it, and the error of a future that has failed.
 
-
-def find_failure(result: object) -> BaseException | None:
-    """Returns the exception of a future that a job has returned.
-
-    Work that the client cannot stop is a failure too, so that nobody takes over while it goes on.
+    Either is a failure of the job, so nobody takes over while the work may go on.
     """
-    for part in _parts_of(result):
-        may_be_thread = isinstance(part, asyncio.Future) and not isinstance(part, asyncio.Task)
-        if (may_be_thread or isinstance(part, (threading.Thread, subprocess.Popen))) and _is_unfinished(part, False):
-            return not_done(part)
-        if isinstance(part, FUTURES) and not _is_unfinished(part, False) and (error := part.exception()) is not None:
-            return error
-    return None
+    if depth < 0 or result is None or isinstance(result, (str, bytes, int, float)):
+        return
+    if isinstance(result, (list, tuple, set, dict)):
+        for part in (*result, *result.values()) if isinstance(result, dict) else result:
+            check_ended(part, is_blocking, depth - 1)
+    elif isinstance(result, FUTURES) and result.done() and not result.cancelled():
+        check_ended(result.result(), is_blocking, depth - 1)
+    elif _is_running(result) or _is_lazy(result, is_blocking):
+        raise TypeError(f"the work has returned {result!r} instead of waiting for it")
 
 
-def not_done(part: object) -> TypeError:
-    return TypeError(f"the work has returned {part!r} instead of waiting for it")
+def _is_running(result: Any) -> bool:
+    # Only a program that has imported these modules can return their objects.
+    processes, pools = sys.modules.get("multiprocessing.process"), sys.modules.get("multiprocessing.pool")
+    if isinstance(result, threading.Thread) or (processes and isinstance(result, processes.BaseProcess)):
+        return bool(result.is_alive())
+    if pools and isinstance(result, pools.AsyncResult):
+        return not result.ready()
+    if isinstance(result, subprocess.Popen):
+        return result.poll() is None
+    if isinstance(result, asyncio.subprocess.Process):
+        return result.returncode is None
+    return isinstance(result, FUTURES)
 
 
-def stop_futures(unfinished: list[object]) -> None:
-    """Cancels the futures of pools, and waits for those that already run."""
-    for part in [each for each in unfinished if isinstance(each, concurrent.futures.Future) and not each.cancel()]:
-        part.exception()
-
-
-async def stop_futures_and_tasks(unfinished: list[object]) -> None:
-    """Like `stop_futures`, and also for those of the running loop."""
-    loop = asyncio.get_running_loop()
-    tasks = {each for each in unfinished if isinstance(each, asyncio.Future) and each.get_loop() is loop}
-    running = [each for each in unfinished if isinstance(each, concurrent.futures.Future) and not each.cancel()]
-    await cancel_and_wait(tasks)
-    if running:
-        await asyncio.wait([asyncio.wrap_future(each) for each in running])
-
-
-def _parts_of(result: object) -> list[object]:
-    parts = list(result) if isinstance(result, (list, tuple, set)) else [result]
-    # A future may have ended with a coroutine or a generator as its result.
-    ended = [part for part in parts if isinstance(part, FUTURES) and part.done() and not part.cancelled()]
-    return parts + [future.result() for future in ended if future.exception() is None]
-
-
-def _is_unfinished(part: object, is_blocking: bool) -> bool:
-    if isinstance(part, FUTURES):
-        return not part.done() or part.cancelled()
-    if isinstance(part, threading.Thread):
-        return part.is_alive()
-    if isinstance(part, subprocess.Popen):
-        return part.poll() is None
-    is_lazy = isinstance(part, (Coroutine, map, filter)) or inspect.isgenerator(part) or inspect.isasyncgen(part)
+def _is_lazy(result: object, is_blocking: bool) -> bool:
+    # Files and the cursors of databases are iterators too, but they are true results.
+    if inspect.isgenerator(result) or (isinstance(result, (Iterator, AsyncIterator)) and not hasattr(result, "close")):
+        return True
     # Asynchronous libraries have awaitable objects that are true results, such as connections and rows.
-    return is_lazy or (is_blocking and inspect.isawaitable(part))
+    return isinstance(result, Coroutine) or (is_blocking and inspect.isawaitable(result))
