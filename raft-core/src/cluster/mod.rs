@@ -5,7 +5,7 @@
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
 //!   `duplicate_node` looks for a second process with the same identity.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
-//!   `free_space` watches the disk. `peer_requests` serves the other members.
+//!   `free_space` watches the disk. `peer_requests` serves the other members, and `questions` the program on top.
 //!   `moved_members` finds members that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
 //!   `divergence` stops a node whose data contradicts the data of the others. `checkpoints` gets the hashes of their states.
@@ -29,6 +29,7 @@ pub(crate) mod membership_coordinator;
 mod membership_rules;
 pub(crate) mod moved_members;
 pub(crate) mod peer_requests;
+pub(crate) mod questions;
 pub(crate) mod rolled_back_follower;
 pub(crate) mod self_membership;
 pub(crate) mod survivor;

@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
+use super::questions::Questions;
 use crate::consensus::reads::confirm_read_index;
 use crate::error::ProposeError;
 use crate::liveness::votes::{answer_pre_vote, answer_vote, take_over};
@@ -34,6 +35,7 @@ pub(crate) struct PeerRequests {
     pub tracer: Option<Arc<dyn Tracer>>,
     pub log: LogStore,
     pub divergence: Arc<Divergence>,
+    pub questions: Arc<Questions>,
 }
 
 struct Connection {
@@ -138,6 +140,10 @@ impl PeerRequests {
                 let version = self.coordinator.machine.command_version();
                 Ok(Reply::CommandVersion(version))
             }
+            Request::Question(question) => Ok(match self.questions.answer(question).await {
+                Some(answer) => Reply::Answer(answer),
+                None => Reply::Failed("the program has no answer".to_owned()),
+            }),
             _ => Ok(Reply::Failed("unexpected request type".to_owned())),
         };
         reply.unwrap_or_else(|error| Reply::Failed(error.to_string()))

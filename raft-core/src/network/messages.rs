@@ -129,6 +129,8 @@ pub(crate) enum Request {
         cluster: ClusterId,
         peer_address: String,
     },
+    /// A question of the program that uses this crate, to the same program on another member.
+    Question(Bytes),
 }
 
 /// The answer to [`Request::Entry`].
@@ -182,6 +184,7 @@ pub(crate) enum Reply {
     },
     Noted,
     CommandVersion(u32),
+    Answer(Bytes),
 }
 
 #[cfg(test)]

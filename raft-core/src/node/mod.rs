@@ -31,6 +31,7 @@ use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::checkpoints::StateComparison;
 use crate::cluster::divergence::{Divergence, Finding};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
+use crate::cluster::questions::{Question, Questions};
 use crate::cluster::self_membership::State;
 use crate::config::Config;
 use crate::consensus::apply::Applier;
@@ -54,6 +55,7 @@ use crate::runtime::blocking;
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::log::LogStore;
+use crate::storage::presence::Presence;
 use crate::timing::Delay;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
@@ -99,6 +101,8 @@ pub struct RaftNode {
     news: News,
     divergence: Arc<Divergence>,
     bootstrap: Arc<BootstrapState>,
+    questions: Arc<Questions>,
+    presence: Arc<Presence>,
     stops: DropGuard,
     /// Aborted when dropped.
     tasks: tokio::sync::Mutex<JoinSet<()>>,
@@ -320,6 +324,39 @@ impl RaftNode {
     /// The members to which this node cannot open connections because of TLS, and why.
     pub fn tls_errors(&self) -> BTreeMap<NodeId, String> {
         self.coordinator.dialer.spares.tls_errors()
+    }
+
+    /// Whether the data directory, or a part of it, was deleted or replaced since the start. Takes 200 ms at most.
+    #[doc(hidden)]
+    pub fn has_lost_data(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.presence.is_lost())
+    }
+
+    /// Asks the program on another member. `None` if it gives no answer within `limit`. Cancellation safe.
+    #[doc(hidden)]
+    pub fn ask_member(
+        &self,
+        member: NodeId,
+        question: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'_, Option<Bytes>> {
+        let (peers, membership) = (&self.router.peers, self.membership());
+        Box::pin(
+            self.questions
+                .ask(peers, membership, member, question, limit),
+        )
+    }
+
+    /// Returns what other members [ask](Self::ask_member) from now on. Each connection has a limit of open questions.
+    #[doc(hidden)]
+    pub fn receive_questions(&self) -> mpsc::Receiver<Question> {
+        self.questions.subscribe()
+    }
+
+    /// Leaves [`SPARE_VOTERS`](crate::metrics::SPARE_VOTERS) to a program that knows more about its members.
+    #[doc(hidden)]
+    pub fn stop_counting_spare_voters(&self) {
+        self.coordinator.health.stop_counting_spare_voters();
     }
 
     /// Why this node has failed, if it has: see [`wait_for_failure`](Self::wait_for_failure).

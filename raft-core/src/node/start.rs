@@ -25,6 +25,7 @@ use crate::cluster::free_space::watch_free_space;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
+use crate::cluster::questions::Questions;
 use crate::cluster::rolled_back_follower::watch_for_rollbacks;
 use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
@@ -51,6 +52,7 @@ use crate::simulated_host::random;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::diverged_builds;
 use crate::storage::log::{LogStore, with_remedy};
+use crate::storage::presence::Presence;
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
 use crate::timing::{SharedTiming, Timing};
 use crate::types::{Member, NodeId, NodeIdentity, StoredMembership, TypeConfig};
@@ -159,6 +161,8 @@ async fn start_parts(
     let pending = Arc::new(Pending::new(node, random(RngExt::random)));
     let storage = open_storage(&config, directory_lock, machine.clone(), pending.clone()).await?;
     let (log, snapshots, mut applier) = storage;
+    let path = config.data_directory.clone();
+    let presence = Arc::new(run_blocking(move || Ok(Presence::new(path)?)).await?);
     let timing = SharedTiming::new(Timing::new(
         config.heartbeat_interval,
         config.election_timeout,
@@ -274,12 +278,14 @@ async fn start_parts(
         config.snapshot_after_bytes,
         config.keep_entries,
     ));
+    let questions = Arc::<Questions>::default();
     let requests = Arc::new(PeerRequests {
         coordinator: coordinator.clone(),
         snapshots,
         tracer: config.tracer.clone(),
         log: log.clone(),
         divergence: divergence.clone(),
+        questions: questions.clone(),
     });
     let serve = move |member| requests.clone().serve(member);
     let spares = dialer.spares.clone();
@@ -355,6 +361,8 @@ async fn start_parts(
         news,
         divergence,
         bootstrap,
+        questions,
+        presence,
         stops,
         tasks: tasks.into(),
     })

@@ -19,7 +19,7 @@ use crate::storage::durable_fs;
 use crate::storage::log::with_remedy;
 use crate::types::{ClusterId, Member, NodeId};
 
-const IDENTITY: &str = "identity.json";
+pub(super) const IDENTITY: &str = "identity.json";
 const LOCK: &str = "lock";
 pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOTS: &str = "snapshots";

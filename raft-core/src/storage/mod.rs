@@ -9,6 +9,7 @@ pub(crate) mod data_directory;
 pub(crate) mod diverged_builds;
 pub(crate) mod durable_fs;
 pub(crate) mod log;
+pub(crate) mod presence;
 pub(crate) mod snapshots;
 pub(crate) mod unfinished_writes;
 

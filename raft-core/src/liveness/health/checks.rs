@@ -1,6 +1,7 @@
 //! Checks four times a second whether this node's disk, its apply task and its replication make progress.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ::metrics::gauge;
@@ -63,7 +64,11 @@ impl<'a> Checks<'a> {
         };
         log_changes(&status.progress.health, &health, status);
         self.watch.findings.lock().health = health;
-        set_voter_gauges(&self.watch.view(self.watch.status()));
+        let view = self.watch.view(self.watch.status());
+        set_voter_gauges(&view);
+        if self.watch.counts_spare_voters.load(Ordering::Relaxed) {
+            set_spare_voters(&view);
+        }
     }
 
     /// Returns a longer election timeout, if this node's syncs, or its round trips to the nearest majority, are slower than
@@ -202,7 +207,7 @@ fn log_changes(before: &Health, now: &Health, status: &Status) {
     }
 }
 
-fn set_voter_gauges(view: &ClusterView) {
+fn set_spare_voters(view: &ClusterView) {
     let status = &view.status;
     let spare = status.membership.spare_voters(&view.working()).unwrap_or(0);
     if status.progress.leader == Some(status.node) {
@@ -210,7 +215,10 @@ fn set_voter_gauges(view: &ClusterView) {
     } else {
         gauge!(names::SPARE_VOTERS).set(f64::NAN);
     }
+}
+
+fn set_voter_gauges(view: &ClusterView) {
     let needed_ms = view.needed_election_timeout_ms().unwrap_or(0);
     gauge!(names::NEEDED_ELECTION_TIMEOUT_SECONDS).set(Duration::from_millis(needed_ms));
-    set(names::VOTERS, status.membership.goal().len() as u64);
+    set(names::VOTERS, view.status.membership.goal().len() as u64);
 }

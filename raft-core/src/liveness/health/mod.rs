@@ -14,6 +14,7 @@ mod stall;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -41,6 +42,7 @@ pub(crate) struct HealthWatch {
     timing: SharedTiming,
     liveness: Arc<Liveness>,
     findings: Mutex<Findings>,
+    counts_spare_voters: AtomicBool,
 }
 
 #[derive(Default)]
@@ -67,7 +69,12 @@ impl HealthWatch {
             timing: liveness.timing.clone(),
             liveness,
             findings: Mutex::default(),
+            counts_spare_voters: AtomicBool::new(true),
         }
+    }
+
+    pub fn stop_counting_spare_voters(&self) {
+        self.counts_spare_voters.store(false, Ordering::Relaxed);
     }
 
     /// The result of the last check, with the newest time for a sync.

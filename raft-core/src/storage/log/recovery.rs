@@ -22,7 +22,7 @@ use crate::storage::durable_fs::{create_durable, sync};
 use crate::types::format::{HasFormat, Record};
 use crate::types::{Entry, LogId, NodeId, StoredMembership, Vote};
 
-pub(super) const DATABASE: &str = "rocksdb";
+pub(crate) const DATABASE: &str = "rocksdb";
 const MARK: &str = "synced-mark";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
