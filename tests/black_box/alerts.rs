@@ -25,6 +25,8 @@ const DASHBOARD: &str = include_str!("../../lock-service/deploy/grafana/palisade
 const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
 /// Only `/metrics/jobs` has this metric. Its alert needs days of samples, which `job_alert.yaml` has.
 const JOBS_ONLY: &str = "palisade_job_due_timestamp_seconds";
+/// A healthy cluster has no series of this metric.
+const FINDINGS: &str = "palisade_verdict_findings";
 const DAY: f64 = 86_400.0;
 
 #[derive(Clone)]
@@ -86,6 +88,14 @@ impl Recording {
                 *value = change(*value);
             }
         }
+        changed
+    }
+
+    /// Returns a copy in which the first node has one more series.
+    fn plus(&self, metric: &str, labels: &str) -> Self {
+        let mut changed = self.clone();
+        let name = format!(r#"{metric}{{job="palisade",instance="n1",{labels}}}"#);
+        changed.series.insert(name, 1.0);
         changed
     }
 
@@ -214,12 +224,22 @@ async fn alerts_fire_only_for_their_outage() {
     let is_known = async || Scrape::of(&http).await.get(backup, &[]) > Some(0.0);
     until("the node knows of the backup", is_known).await;
 
-    let has_spare = |it: &Recording| it.values("raft_spare_voters").eq([1.0]);
+    let is_settled = |it: &Recording| {
+        let mut informed = it
+            .values("palisade_verdict_from_leader")
+            .chain(it.values("raft_has_quorum"));
+        informed.all(|value| value == 1.0) && it.values(FINDINGS).count() == 0
+    };
+    let has_spare = |it: &Recording| {
+        is_settled(it)
+            && it.values("raft_spare_voters").eq([1.0])
+            && it.values("palisade_verdict_may_fail").eq([1.0; 3])
+    };
     let healthy = Recording::when("one node may fail", &cluster, has_spare).await;
     let rules = std::fs::read_to_string(RULES).unwrap();
     for metric in metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD)) {
         let exists = healthy.values(metric).next().is_some();
-        let is_elsewhere = [HTTPS_ONLY, JOBS_ONLY].contains(&metric);
+        let is_elsewhere = [HTTPS_ONLY, JOBS_ONLY, FINDINGS].contains(&metric);
         assert!(exists || is_elsewhere, "no node exports {metric}");
     }
     let aged = |metric, days: f64| healthy.with(metric, |value| value + days * DAY);
@@ -252,16 +272,25 @@ async fn alerts_fire_only_for_their_outage() {
         all("palisade_quota_used_ratio", 1.0)
             .test("one access token leaks", "MemoryFull QuotaNearlyUsed"),
         all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),
-        all("raft_oldest_write_seconds", 20.0).test("a disk hangs", "DiskHangs"),
-        all("raft_commit_stall_seconds", 20.0).test("no commits", "NothingCommitted"),
-        all("raft_apply_stall_seconds", 20.0).test("nothing is applied", "NodeStuck"),
-        all("raft_small_packet_links", 1.0).test("a small MTU", "LargePacketsDropped"),
+        all("palisade_verdict_can_grant", 0.0).test("no commits", "NoGrants"),
         all("raft_diverged_members", 1.0).test("a node differs", "NodeDiverged"),
-        all("raft_spare_voters", 0.0).test("an unhealthy node", "NoSpareNode"),
-        all("raft_spare_voters", 0.0)
+        all("palisade_verdict_may_fail", 0.0).test("an unhealthy node", "NoSpareNode"),
+        all("palisade_verdict_may_fail", 0.0)
             .with("raft_voters", |_| 1.0)
             .test("a cluster of one node", ""),
-        all("raft_needed_election_timeout_seconds", 0.6).test("far", "ElectionTimeoutTooShort"),
+        healthy
+            .plus("palisade_verdict_member", r#"peer="n2",state="disk_hangs""#)
+            .test("a disk hangs", "NodeSick"),
+        healthy
+            .plus(FINDINGS, r#"topic="clock""#)
+            .test("a wrong date", "StatusWarning"),
+        healthy
+            .plus(FINDINGS, r#"topic="upgrade""#)
+            .test("an upgrade", ""),
+        healthy
+            .plus(FINDINGS, r#"topic="network""#)
+            .with_first("palisade_verdict_from_leader", 0.0)
+            .test("a node that judges alone", ""),
     ];
 
     waiting.abort();
@@ -274,12 +303,9 @@ async fn alerts_fire_only_for_their_outage() {
     tests.push(held_back.test("a hold-back", "LocksHeldBack"));
 
     cluster.kill9(cluster.leader().await);
-    let is_silent = |recording: &Recording| {
-        recording
-            .values("raft_peer_acknowledged_seconds")
-            .any(|silence| silence > 10.0)
-    };
-    let one_lost = Recording::when("the old leader is long silent", &cluster, is_silent).await;
+    let is_silent =
+        |it: &Recording| is_settled(it) && it.values("palisade_verdict_may_fail").eq([0.0; 2]);
+    let one_lost = Recording::when("the old leader is silent", &cluster, is_silent).await;
     tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
 
     // Kill all nodes except the leader. For a moment, the leader believes that it still leads.
@@ -291,10 +317,7 @@ async fn alerts_fire_only_for_their_outage() {
             && is_zero(it, "raft_is_leader")
             && it.values("raft_spare_voters").next().is_none()
     };
-    let mut no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
-    // The old leader exports `raft_peer_` metrics until it gives up its term, so remove them from the recording.
-    let series = &mut no_quorum.series;
-    series.retain(|name, _| !name.starts_with("raft_peer_"));
+    let no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
     let expected = "LocksHeldBack NoQuorum";
     tests.push(no_quorum.test("no quorum", expected));
     for label in ["cluster", "namespace", "service"] {
@@ -308,7 +331,9 @@ async fn alerts_fire_only_for_their_outage() {
     cluster.restart_all_and_wait().await;
     let follower = cluster.follower().await;
     cluster.kill9_others(follower);
-    let is_lost = |recording: &Recording| is_zero(recording, "raft_has_quorum");
+    let is_lost = |it: &Recording| {
+        is_zero(it, "raft_has_quorum") && is_zero(it, "palisade_verdict_can_grant")
+    };
     let follower_is_left = Recording::when("a follower has no quorum", &cluster, is_lost).await;
     tests.push(follower_is_left.test("only a follower is left", expected));
 

@@ -34,4 +34,5 @@ mod test_your_code;
 mod tokens;
 mod traces;
 mod upgrade;
+mod verdict;
 mod workloads;

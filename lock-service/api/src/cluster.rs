@@ -101,6 +101,10 @@ open_enum! {
         Behind = "behind",
         /// It does not apply committed entries.
         Stuck = "stuck",
+        /// Its data directory was deleted or replaced while it runs.
+        DataLost = "data_lost",
+        /// It has crashed several times, and last within a minute.
+        KeepsCrashing = "keeps_crashing",
     }
 }
 
@@ -127,7 +131,7 @@ pub struct MemberView {
     pub http_address: String,
     /// Address at which the other nodes reach the member, as `host:port`.
     pub peer_address: String,
-    /// Whether the member replied when the answering node last asked for its report.
+    /// Whether the member replied when the node that made the verdict last asked for its report.
     pub reachable: bool,
     /// Age of the member's report, in milliseconds; `null` if the member is not reachable.
     pub reported_ms_ago: Option<u64>,
@@ -186,8 +190,7 @@ pub const fn majority_of(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node answers with what it knows, even without
-/// a majority.
+/// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node answers, even without a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterResponse {
     /// Made when the cluster begins. A cluster that is restored from a backup has a new id.

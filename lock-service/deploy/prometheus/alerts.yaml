@@ -6,6 +6,13 @@
 groups:
   - name: palisade
     rules:
+      # The alerts on the cluster's health stand on the verdict that `palisade status` shows. This rule selects the nodes
+      # that have it from the leader. If none has, it selects those with a majority, or else all.
+      - record: palisade:best_informed
+        expr: >
+          (2 * palisade_verdict_from_leader + raft_has_quorum) == on (cluster, namespace, service) group_left ()
+          max by (cluster, namespace, service) (2 * palisade_verdict_from_leader + raft_has_quorum)
+
       # Locks cannot be taken, or will soon be lost.
 
       # In Kubernetes, the targets vanish with their pods. So a cluster that was removed counts as down for an hour.
@@ -21,22 +28,33 @@ groups:
           summary: No node answers. Holders are about to lose their locks.
           description: Start the nodes; a majority is enough. If the nodes run, check whether Prometheus can log in.
 
+      # Nodes before 0.5.0 export no verdict.
       - alert: PalisadeNoQuorum
         expr: >
           max by (cluster, namespace, service) (up{job="palisade"}) == 1
-          unless max by (cluster, namespace, service) (raft_has_quorum) == 1
+          unless on (cluster, namespace, service) (
+            (palisade:best_informed unless ignoring (topic) palisade_verdict_findings{topic=~"quorum|election"})
+            or (raft_has_quorum == 1 unless palisade_verdict_can_grant)
+          )
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: The cluster has no majority. Nobody can acquire, renew or release a lock.
-          description: Start the other nodes, or fix the network between them.
+          summary: The cluster has no majority that works. Nobody can acquire, renew or release a lock.
+          description: >-
+            Start the other nodes, or fix the network between them. If they are lost for good, see "The last node" in
+            docs/operating/backup.md.
 
-      - alert: PalisadeNothingCommitted
-        expr: max by (cluster, namespace, service) (raft_commit_stall_seconds) > 10
+      - alert: PalisadeNoGrants
+        expr: >
+          max by (cluster, namespace, service) (
+            palisade_verdict_can_grant and palisade:best_informed
+            unless ignoring (topic) palisade_verdict_findings{topic=~"quorum|election"}
+          ) == 0
+        for: 15s
         labels: {severity: critical}
         annotations:
-          summary: The leader commits nothing, and no other node can take over. Nobody can acquire or renew a lock.
-          description: Run `palisade status`. Start the missing nodes, and look for a network that drops large packets.
+          summary: The cluster has a majority, but it commits nothing, or refuses all new locks.
+          description: "`palisade status` names the cause."
 
       - alert: PalisadeRenewalsRefused
         expr: sum by (cluster, namespace, service) (rate(raft_admission_refusals_total{priority="critical"}[5m])) > 0
@@ -97,60 +115,53 @@ groups:
 
       # One more failure could stop the cluster.
 
-      # A replaced leader whose disk hangs still reports on its old followers.
       - alert: PalisadeNodeLost
         expr: >
-          max by (cluster, namespace, service, peer) (
-            raft_peer_acknowledged_seconds unless ignoring (peer, peer_id) raft_is_leader == 0
-          ) > 10
+          group by (cluster, namespace, service, peer) (
+            palisade_verdict_member{state="unreachable"} and ignoring (peer, state) palisade:best_informed > 0
+          )
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.peer }} has not answered the leader for {{ $value | humanizeDuration }}.
+          summary: Node {{ $labels.peer }} does not answer the leader.
           description: Start the node, or replace it, before another one fails.
+
+      - alert: PalisadeNodeSick
+        expr: >
+          group by (cluster, namespace, service, peer, state) (
+            palisade_verdict_member{state!~"working|unreachable|diverged"} and ignoring (peer, state) palisade:best_informed
+          )
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} answers, but the cluster cannot rely on it: {{ $labels.state }}."
+          description: Stop no other node. `palisade status` says what to do.
 
       # A node that does not answer at all is reported as PalisadeNodeLost.
       - alert: PalisadeNoSpareNode
         expr: >
-          min by (cluster, namespace, service) (raft_spare_voters == 0 and raft_voters > 2)
-          unless max by (cluster, namespace, service) (
-            raft_peer_acknowledged_seconds and ignoring (peer, peer_id) raft_is_leader == 1
-          ) > 10
+          group by (cluster, namespace, service) (
+            palisade_verdict_may_fail == 0 and raft_voters > 2 and palisade:best_informed > 0
+            unless ignoring (peer, state) palisade_verdict_member{state="unreachable"}
+          )
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: A node answers but does not work, so no further node may fail.
-          description: Stop no node. `palisade status` names the sick node and the cause.
+          summary: The failure of one more node can stop the cluster.
+          description: Stop no node. `palisade status` names the node or the link that does not work.
 
-      - alert: PalisadeDiskHangs
-        expr: raft_oldest_write_seconds > 10
-        labels: {severity: warning}
-        annotations:
-          summary: A write to the disk of {{ $labels.instance }} has not ended for {{ $value | humanizeDuration }}.
-          description: Repair the disk, or replace the node. Stop no other node until then.
-
-      - alert: PalisadeNodeStuck
-        expr: raft_apply_stall_seconds > 10
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} has applied none of the committed entries for {{ $value | humanizeDuration }}."
-          description: See the node's log. Look for a network that drops large packets, and at the node's disk.
-
-      - alert: PalisadeLargePacketsDropped
-        expr: max by (cluster, namespace, service) (raft_small_packet_links) > 0
+      # The topics that are left out have their own alerts, except `upgrade`, which is no fault.
+      - alert: PalisadeStatusWarning
+        expr: >
+          group by (cluster, namespace, service, topic) (
+            palisade_verdict_findings{topic!~"quorum|election|commits|locks|sick|grants|upgrade"}
+            and ignoring (topic) palisade:best_informed
+          )
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The network between the nodes drops large packets. Entries can get stuck.
-          description: "`palisade status` names the node. Correct the MTU of its link."
-
-      - alert: PalisadeElectionTimeoutTooShort
-        expr: max by (cluster, namespace, service) (raft_needed_election_timeout_seconds) > 0
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: A majority of the nodes is too slow for the election timeout. Elections and requests can fail.
-          description: Raise `election_timeout_ms` on all nodes to {{ $value | humanizeDuration }}, until they are fast again.
+          summary: "`palisade status` has a warning with the topic `{{ $labels.topic }}`."
+          description: Run `palisade status`, which names the nodes. docs/operating/problems.md says what to do.
 
       - alert: PalisadeDiskNearlyFull
         expr: raft_free_space_bytes < 2 * raft_free_space_floor_bytes
@@ -220,17 +231,6 @@ groups:
         annotations:
           summary: The leader changed {{ $value | humanize }} times within 10 minutes.
           description: Look for overloaded machines, a bad network, or stopped processes.
-
-      - alert: PalisadeNodeLags
-        expr: >
-          max by (cluster, namespace, service, peer) (
-            raft_peer_lag_entries unless ignoring (peer, peer_id) raft_is_leader == 0
-          ) > 10000
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: Node {{ $labels.peer }} is {{ $value | humanize }} log entries behind.
-          description: Look at the node's disk and network.
 
       - alert: PalisadeSlowDisk
         expr: histogram_quantile(0.99, rate(raft_log_sync_seconds_bucket[5m])) > 0.1

@@ -129,10 +129,27 @@ logs() { grep --quiet --fixed-strings -- "$2" "$1.log"; }
 # status_says WORDS
 status_says() { [[ $(palisade status 2>&1) == *"$1"* ]]; }
 
-# fires ALERT
-fires() {
+# Prints the alerts that fire, one in each line: the name, and then the node, state or topic that it is about.
+firing() {
     curl --silent http://127.0.0.1:9090/api/v1/alerts |
-        jq --exit-status --arg name "$1" 'any(.data.alerts[]; .labels.alertname == $name and .state == "firing")' >/dev/null
+        jq --raw-output '.data.alerts[] | select(.state == "firing") | .labels | [.alertname, .peer, .state, .topic | values] | join(" ")'
+}
+
+# fires ALERT [WHAT IT IS ABOUT...]
+fires() { [[ $(firing) == *"$*"* ]]; }
+
+# verdict_is_shared NODE...: at each of these nodes, `status`, the console's data and the metrics have the same verdict,
+# and exactly its alerts fire.
+verdict_is_shared() { eventually "status, console, metrics and alerts agree at $*" have_one_verdict "$@"; }
+have_one_verdict() {
+    local node
+    for node; do
+        palisade status --json --endpoints "https://${ADDRESS[$node]}:7101" >"$node.status" 2>/dev/null
+        api "$node" /v1/cluster >"$node.console"
+        api "$node" /metrics >"$node.metrics"
+    done
+    firing >alerts.firing
+    python3 "$REPOSITORY/tests/campaigns/operations/nights/compare_verdicts.py" "$@" 2>verdicts.log
 }
 
 # has_scraped NODE

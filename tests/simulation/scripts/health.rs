@@ -152,3 +152,29 @@ fn link_that_drops_large_packets_is_found_while_idle() {
         until_healthy(&client).await;
     });
 }
+
+#[test]
+fn all_nodes_give_the_leaders_verdict_if_one_link_is_cut() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let [first, second] = others(leader);
+        for link in [[first, second], [leader, second]] {
+            until_healthy(&cluster.at(leader)).await;
+            let _cut = cluster.disturb_between(link, Disturbance::HoldsBack);
+            sleep(seconds(15)).await;
+            let verdict = cluster
+                .at(leader)
+                .until_finding("network", "each other")
+                .await;
+            for client in [leader, first, second].map(|node| cluster.at(node)) {
+                assert_eq!(client.view().await["verdict"], verdict);
+                assert_eq!(health(&client).await["verdict"], verdict);
+                assert_eq!(client.metric("palisade_verdict_may_fail").await, Some(0.0));
+            }
+            assert_eq!(
+                cluster.at(leader).metric("raft_spare_voters").await,
+                Some(0.0)
+            );
+        }
+    });
+}

@@ -2,31 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::facts::{CRASH_WINDOW_MS, MemberFacts, NodeFacts};
 use super::{Finding, StopVerdict, Verdict};
-use crate::{ClusterResponse, END_EARLIER, MemberSickness, MemberView, NodeId, majority_of};
+use crate::{ClusterResponse, END_EARLIER, MemberSickness, MemberView, majority_of};
 
-/// What the answering node knows, besides its view of the members.
-#[derive(Debug, Clone, Default)]
-pub struct NodeFacts {
-    /// Why it would refuse an ordinary new lock before a proposal, or the lock table after it.
-    pub refusal: Option<String>,
-    /// Whether it has so many proposals in flight that it refuses new locks.
-    pub is_overloaded: bool,
-    /// The quotas that an access token has used up.
-    pub used_up_quotas: Vec<&'static str>,
-    /// Whether histories have used up their share of its memory, or those of one access token have.
-    pub are_histories_full: bool,
-    /// Why TLS keeps it from opening connections to a member.
-    pub tls_errors: BTreeMap<NodeId, String>,
-    /// The members that are slower than the time limits follow, with the milliseconds that their syncs take.
-    pub slow_members: BTreeMap<NodeId, u64>,
-    /// The cluster's model version and the node's, if the node's is newer.
-    pub unfinished_upgrade: Option<(u32, u32)>,
-    /// The TTL that survives the stop of a member, where the default TTL does not.
-    pub needed_ttl_ms: BTreeMap<NodeId, u64>,
-    /// The shortest TTL of a live lease. Only needed with `needed_ttl_ms`.
-    pub shortest_ttl_ms: Option<u64>,
-}
+/// Clocks that differ by more than this make jobs look overdue, and let access tokens expire at the wrong time.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 impl Verdict {
     #[doc(hidden)]
@@ -49,9 +30,15 @@ impl Verdict {
         findings.extend(refusal.map(|why| outage("locks", format!("refused: {why}"))));
         let can_grant = findings.is_empty();
         findings.extend(judge.find_troubled_members());
+        findings.extend(judge.find_crashes());
+        findings.extend(judge.find_wrong_clocks());
+        findings.extend(judge.find_tls_errors());
         findings.extend(judge.find_blocked_connections());
+        findings.extend(judge.find_open_members());
+        findings.extend(judge.find_failing_issuers());
         findings.extend(judge.find_other_warnings());
         Self {
+            made_by: Some(cluster.answered_by),
             can_grant,
             may_fail: judge.count_spare_voters() as u32,
             voters: judge.voters.len() as u32,
@@ -83,6 +70,20 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
+    /// What a member has said about itself, if it still answers.
+    fn facts_of(&self, member: &MemberView) -> Option<&MemberFacts> {
+        self.facts
+            .members
+            .get(&member.node_id)
+            .filter(|_| member.reachable)
+    }
+
+    fn select_by_facts(&self, is_wanted: impl Fn(&MemberFacts) -> bool) -> Vec<&MemberView> {
+        select(&self.members, |it| {
+            self.facts_of(it).is_some_and(&is_wanted)
+        })
+    }
+
     /// Returns why the cluster commits no grants.
     fn find_outages(&self) -> Vec<Finding> {
         let (cluster, all, majority) = (self.cluster, self.voters.len(), self.majority);
@@ -94,14 +95,21 @@ impl Judge<'_> {
             .any(|it| it.reachable && Some(it.node_id) == leader);
         let lost = |count: usize, verb: &str| {
             let text = format!(
-                "lost: {count} of {all} voters {verb}, {majority} are needed to grant or renew locks"
+                "lost: {count} of {all} voters {verb}, {majority} are needed to grant or renew locks. If the others \
+                 are lost for good, see \"The last node\" in docs/operating/backup.md"
             );
             outage("quorum", text)
+        };
+        let replicating = select(&self.voters, |it| {
+            it.is_working() || self.facts.replicating.contains(&it.node_id)
+        });
+        let has_stalled = |it: &&MemberView| {
+            Some(it.node_id) == leader && it.sickness == Some(MemberSickness::CommitsNothing)
         };
         let mut outages = Vec::new();
         if answering < majority {
             outages.push(lost(answering, "answer"));
-        } else if self.working.len() < majority && cluster.commits != Some(true) {
+        } else if replicating.len() < majority && cluster.commits != Some(true) {
             outages.push(lost(self.working.len(), "work"));
         } else if !has_leader {
             outages.push(outage(
@@ -112,8 +120,14 @@ impl Judge<'_> {
         if cluster.commits == Some(false) {
             let text = "NO: a test found that the cluster commits nothing, so no lock is granted or renewed";
             outages.push(outage("commits", text));
+        } else if cluster.commits.is_none() && self.members.iter().any(has_stalled) {
+            outages.push(outage(
+                "commits",
+                "NO: the leader commits nothing, so no lock is granted or renewed",
+            ));
         }
-        if outages.is_empty() && self.working.iter().all(|voter| voter.low_on_space) {
+        let has_space = replicating.iter().any(|voter| !voter.low_on_space);
+        if outages.is_empty() && !replicating.is_empty() && !has_space {
             outages.push(outage(
                 "locks",
                 "refused: no voter that works has enough disk space",
@@ -124,8 +138,11 @@ impl Judge<'_> {
 
     fn find_troubled_members(&self) -> Vec<Finding> {
         let mut found = Vec::new();
-        // The list of members shows those that do not answer.
-        for member in select(&self.members, |it| it.reachable || it.diverged) {
+        // The list of members shows those that do not answer, and crashes have a finding of their own.
+        let listed = select(&self.members, |it| it.reachable || it.diverged);
+        for member in select(&listed, |it| {
+            it.sickness != Some(MemberSickness::KeepsCrashing)
+        }) {
             found.extend(describe_trouble(member).map(|text| warning("sick", text, &[member])));
         }
         for member in &self.members {
@@ -165,26 +182,124 @@ impl Judge<'_> {
         found
     }
 
-    fn find_blocked_connections(&self) -> Vec<Finding> {
-        let mut found = Vec::new();
-        let asked = select(&self.members, |it| it.node_id == self.cluster.answered_by);
-        for to in &self.members {
-            if let Some(why) = self.facts.tls_errors.get(&to.node_id) {
-                let text = format!(
-                    "{} cannot open connections to {}: {why}. `palisade status --details` shows the certificates",
-                    names(&asked, ""),
-                    to.name
-                );
-                found.push(warning("tls", text, &[&asked[..], &[to]].concat()));
-            }
+    /// Also names a member that is down now, so that the finding lasts from one crash to the next.
+    fn find_crashes(&self) -> impl Iterator<Item = Finding> {
+        self.members.iter().filter_map(|member| {
+            let facts = self.facts.members.get(&member.node_id).filter(|it| it.keeps_crashing())?;
+            let text = format!(
+                "{} keeps crashing: it has restarted {} times within {}. See its log, and whether it runs out of memory",
+                member.name, facts.count_recent_crashes(), roughly(CRASH_WINDOW_MS)
+            );
+            Some(warning("crashes", text, &[member]))
+        })
+    }
+
+    /// The date of most members counts as right, whichever of them leads.
+    fn find_wrong_clocks(&self) -> Vec<Finding> {
+        let dates = self
+            .members
+            .iter()
+            .filter_map(|it| Some((*it, self.facts_of(it)?.unix_ms)));
+        let mut dates = Vec::from_iter(dates);
+        dates.sort_by_key(|(_, date)| *date);
+        let [(first, earliest), .., (last, latest)] = dates[..] else {
+            return Vec::new();
+        };
+        let (all, (_, middle)) = (dates.len(), dates[dates.len() / 2]);
+        dates.retain(|(_, date)| date.abs_diff(middle) > CLOCK_TOLERANCE_MS);
+        if all - dates.len() < majority_of(all) {
+            let text = format!(
+                "{} is {} ahead of {}. Check the date on all nodes",
+                last.name,
+                roughly(latest - earliest),
+                first.name
+            );
+            return vec![warning("clock", text, &[first, last])];
         }
-        let members = select(&self.members, |it| {
-            it.reachable && !self.facts.tls_errors.contains_key(&it.node_id)
-        });
+        let describe = |(member, date): (&MemberView, u64)| {
+            let text = format!(
+                "{} is {} {} most nodes. Set its clock: fencing tokens, jobs and certificates depend on the date",
+                member.name,
+                roughly(date.abs_diff(middle)),
+                if date > middle { "ahead of" } else { "behind" }
+            );
+            warning("clock", text, &[member])
+        };
+        dates.into_iter().map(describe).collect()
+    }
+
+    fn find_open_members(&self) -> Option<Finding> {
+        let [open, closed] = [false, true]
+            .map(|wanted| self.select_by_facts(|it| it.requires_token == Some(wanted)));
+        (!open.is_empty() && !closed.is_empty()).then(|| {
+            let text = format!(
+                "open: anyone is admitted at {}, but not at {}. Give all nodes the same auth_file",
+                names(&open, " and "),
+                names(&closed, " and ")
+            );
+            warning("access", text, &open)
+        })
+    }
+
+    fn find_failing_issuers(&self) -> impl Iterator<Item = Finding> {
+        let facts = self.members.iter().filter_map(|it| self.facts_of(it));
+        let causes = BTreeMap::from_iter(facts.flat_map(|it| &it.failing_issuers));
+        causes.into_iter().map(|(issuer, cause)| {
+            let members = self.select_by_facts(|it| it.failing_issuers.contains_key(issuer));
+            let text = format!(
+                "{} cannot fetch the keys of {issuer}: {cause}. Tokens that are signed with a new key are refused",
+                names(&members, " and ")
+            );
+            warning("issuer", text, &members)
+        })
+    }
+
+    fn tls_error(&self, from: &MemberView, to: &MemberView) -> Option<&str> {
+        self.facts_of(from)?.blocked.get(&to.node_id)?.as_deref()
+    }
+
+    fn find_tls_errors(&self) -> impl Iterator<Item = Finding> {
+        self.members.iter().filter_map(|to| {
+            let from = select(&self.members, |from| self.tls_error(from, to).is_some());
+            let why = self.tls_error(from.first()?, to)?;
+            let text = format!(
+                "{} cannot open connections to {}: {why}. `palisade status --details` shows the certificates",
+                names(&from, " and "), to.name
+            );
+            Some(warning("tls", text, &[&from[..], &[to]].concat()))
+        })
+    }
+
+    /// Whether `from` cannot connect, and TLS is not the reason. The reason can arrive later than the failure.
+    fn is_network_at_fault(&self, from: &MemberView, to: &MemberView) -> bool {
+        cannot_connect(from, to)
+            && match self.facts_of(from) {
+                Some(facts) => facts.blocked.get(&to.node_id) == Some(&None),
+                None => self.members.iter().all(|it| {
+                    self.tls_error(it, to)
+                        .or(self.tls_error(it, from))
+                        .is_none()
+                }),
+            }
+    }
+
+    /// Whether `to` runs, and the network lets neither member open connections to the other.
+    fn is_link_cut(&self, from: &MemberView, to: &MemberView) -> bool {
+        let is_silent = if to.reachable {
+            self.is_network_at_fault(to, from)
+        } else {
+            let hearing = self.select_by_facts(|it| it.hears.contains(&to.node_id));
+            !hearing.is_empty() && !hearing.contains(&from)
+        };
+        is_silent && self.is_network_at_fault(from, to)
+    }
+
+    fn find_blocked_connections(&self) -> Vec<Finding> {
+        let (mut found, members) = (Vec::new(), &self.members);
         for (place, to) in members.iter().enumerate() {
             let (name, address) = (&to.name, &to.peer_address);
-            let one_way = select(&members, |from| {
-                cannot_connect(from, to) && !cannot_connect(to, from)
+            let one_way = select(members, |from| {
+                to.reachable && self.is_network_at_fault(from, to) && !cannot_connect(to, from)
             });
             if !one_way.is_empty() {
                 let text = format!(
@@ -194,7 +309,9 @@ impl Judge<'_> {
                 );
                 found.push(warning("network", text, &[&one_way[..], &[to]].concat()));
             }
-            for other in select(&members[..place], |other| !can_talk(to, other)) {
+            for other in select(&members[..place], |other| {
+                self.is_link_cut(to, other) || self.is_link_cut(other, to)
+            }) {
                 let text = format!(
                     "{} ({}) and {name} ({address}) cannot reach each other",
                     other.name, other.peer_address
@@ -216,7 +333,7 @@ impl Judge<'_> {
                 rounded_up(ms)
             )
         });
-        let overloaded = self.facts.is_overloaded.then(|| {
+        let overloaded = (!self.select_by_facts(|it| it.is_overloaded).is_empty()).then(|| {
             "too high: too many requests are in flight, so some new locks are refused".to_owned()
         });
         let quotas = &self.facts.used_up_quotas;
@@ -231,11 +348,19 @@ impl Judge<'_> {
         });
         let upgrade = self.facts.unfinished_upgrade.map(|(used, known)| {
             format!(
-                "not finished: the cluster uses model version {used}, and this node knows {known}. When all nodes are \
+                "not finished: the cluster uses model version {used}, and a node knows {known}. When all nodes are \
                  upgraded, run `palisade members finish-upgrade`"
             )
         });
+        let tokens = self.facts.expiring_tokens.as_ref().map(|(count, date)| {
+            let which = match count {
+                1 => "an access token is".to_owned(),
+                _ => format!("the first of {count} access tokens is"),
+            };
+            format!("expire: {which} valid only until {date}. Find it with `palisade token list`, and rotate or remove it")
+        });
         [
+            ("tokens", tokens),
             ("voters", joint),
             ("grants", restored),
             ("load", overloaded),
@@ -388,6 +513,18 @@ fn rounded_up(ms: u64) -> String {
     }
 }
 
+/// Rounds to the largest unit of which there are at least two.
+fn roughly(ms: u64) -> String {
+    let units = [
+        (86_400_000, "days"),
+        (3_600_000, "hours"),
+        (60_000, "minutes"),
+    ];
+    let fitting = units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms);
+    let (unit_ms, unit) = fitting.unwrap_or((1_000, "seconds"));
+    format!("{} {unit}", ms.saturating_add(unit_ms / 2) / unit_ms)
+}
+
 fn cannot_connect(from: &MemberView, to: &MemberView) -> bool {
     from.cannot_connect_to.contains(&to.node_id)
 }
@@ -421,6 +558,10 @@ fn describe_trouble(member: &MemberView) -> Option<String> {
             "has not stored the newest entries: unless it is catching up, check its disk and network"
         }
         Some(MemberSickness::Stuck) => "does not apply committed entries: see its log",
+        Some(MemberSickness::DataLost) => {
+            "has lost its data directory, and cannot start again: make a backup now, and then replace the node"
+        }
+        Some(MemberSickness::KeepsCrashing) => "keeps crashing",
         Some(other) => return Some(format!("{} is sick: {other}", member.name)),
     };
     Some(format!("{} {trouble}", member.name))

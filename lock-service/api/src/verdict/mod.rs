@@ -1,6 +1,7 @@
 //! The one verdict on a cluster: whether it grants locks, how many more nodes may fail, what is wrong, and which member
-//! may stop. A node makes it, and `palisade status`, `palisade members may-stop` and the console show it.
+//! may stop. The leader makes it. `palisade status`, `palisade members may-stop`, the console and the metrics show it.
 
+mod facts;
 mod judge;
 #[cfg(test)]
 mod tests;
@@ -9,13 +10,16 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 #[doc(hidden)]
-pub use self::judge::NodeFacts;
+pub use self::facts::{MemberFacts, NodeFacts};
 use crate::NodeId;
 
-/// How the cluster is, as the answering node sees it.
+/// How the cluster is, as the leader sees it. If no leader answers, the asked node judges by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Verdict {
+    /// The node that has judged. Absent before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_by: Option<NodeId>,
     /// Whether a new lock can be granted. The wait after a restore does not count.
     pub can_grant: bool,
     /// How many more voters may fail, whichever they are, so that the others still elect a leader and commit.

@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use super::{NodeFacts, Verdict};
+use super::{MemberFacts, NodeFacts, Verdict};
 use crate::{ClusterResponse, NodeId};
 
 type Change = fn(&mut ClusterResponse, &mut NodeFacts);
@@ -33,6 +33,16 @@ fn judge(members: &str, change: Change) -> Verdict {
     Verdict::new(&cluster, &facts)
 }
 
+fn of(facts: &mut NodeFacts, member: u64) -> &mut MemberFacts {
+    facts.members.entry(NodeId(member)).or_default()
+}
+
+fn set_dates(facts: &mut NodeFacts, seconds: &[u64]) {
+    for (member, date) in (0xa..).zip(seconds) {
+        of(facts, member).unix_ms = date * 1_000;
+    }
+}
+
 const NOTHING: Change = |_, _| {};
 const NO_COMMITS: Change = |cluster, _| cluster.commits = Some(false);
 const NO_MEMORY: Change = |_, facts| facts.refusal = Some("no memory".to_owned());
@@ -43,9 +53,10 @@ const JOINT: Change = |cluster, _| cluster.joint = true;
 #[test]
 #[rustfmt::skip]
 fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
-    let expired: Change = |_, facts| facts.tls_errors = [0xb, 0xc].map(|id| (NodeId(id), "expired".to_owned())).into();
+    let expired: Change = |_, facts| of(facts, 0xa).blocked = [0xb, 0xc].map(|id| (NodeId(id), Some("expired".to_owned()))).into();
+    let both_replicate: Change = |_, facts| facts.replicating = [NodeId(0xb), NodeId(0xc)].into();
     // The members, what else is the case, `can_grant`, `may_fail`, and how each finding begins.
-    let table: [(&str, Change, bool, u32, &[&str]); 25] = [
+    let table: [(&str, Change, bool, u32, &[&str]); _] = [
         ("ok ok ok", NOTHING, true, 1, &[]),
         ("ok ok down", NOTHING, true, 0, &[]),
         ("ok down down", NOTHING, false, 0, &["quorum lost: 1 of 3 voters answer"]),
@@ -65,12 +76,32 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("ok ok ok", |it, _| it.members[0].needed_election_timeout_ms = Some(600), true, 1, &["timing"]),
         ("ok ok ok", JOINT, true, 1, &["voters changing"]),
         ("ok ok ok", |it, _| it.held_back_ms = Some(3_599_000), true, 1, &["grants none for another 60m"]),
-        ("ok ok ok", |_, it| it.is_overloaded = true, true, 1, &["load too high"]),
+        ("ok ok ok", |_, it| of(it, 0xb).is_overloaded = true, true, 1, &["load too high"]),
         ("ok ok ok", |_, it| it.unfinished_upgrade = Some((8, 9)), true, 1, &["upgrade not finished"]),
         ("ok ok ok", |_, it| it.used_up_quotas = vec!["memory"], true, 1, &["quota used up"]),
         ("ok ok ok", |_, it| it.are_histories_full = true, true, 1, &["histories full"]),
         ("ok ok ok", |_, it| it.slow_members = [(A, 1)].into(), true, 1, &["slow a measures very slow round trips"]),
         ("ok learner", NOTHING, true, 0, &[]),
+        ("commits_nothing ok ok", NOTHING, false, 0, &["commits NO", "sick a leads"]),
+        ("-c ok down", NOTHING, true, 0, &[]),
+        ("-c ok down", |_, it| of(it, 0xb).hears = [NodeId(0xc)].into(), true, 0, &["network a (a:1) and c (c:1) cannot"]),
+        ("ok -c ok", |_, it| of(it, 0xb).blocked.clear(), true, 1, &[]),
+        ("ok -c ok", |_, it| of(it, 0xb).blocked = [(NodeId(0xc), None)].into(), true, 1, &["network b cannot open"]),
+        ("ok -c ok", |_, it| of(it, 0xb).blocked = [(NodeId(0xc), Some("expired".into()))].into(), true, 1, &["tls b cannot open"]),
+        ("ok data_lost data_lost", both_replicate, true, 0, &["sick b has lost its data", "sick c"]),
+        ("ok ok keeps_crashing", |_, it| of(it, 0xc).crashes_ms_ago = vec![3, 2, 1], true, 0, &["crashes c keeps crashing"]),
+        ("ok ok down", |_, it| of(it, 0xc).crashes_ms_ago = vec![3, 2, 1], true, 0, &["crashes c"]),
+        ("ok ok ok", |_, it| of(it, 0xc).crashes_ms_ago = vec![600_000, 2, 1], true, 1, &[]),
+        ("ok ok ok", |_, it| set_dates(it, &[0, 30, 60]), true, 1, &[]),
+        ("ok ok ok", |_, it| set_dates(it, &[0, 1, 8_640_000]), true, 1, &["clock c is 100 days ahead of most"]),
+        ("ok ok ok", |_, it| set_dates(it, &[0, 300, 300]), true, 1, &["clock a is 5 minutes behind most"]),
+        ("ok ok down", |_, it| set_dates(it, &[0, 90, 0]), true, 0, &["clock b is 90 seconds ahead of a"]),
+        ("ok ok ok ok ok", |_, it| set_dates(it, &[900, 900, 0, 0, 0]), true, 2, &["clock a", "clock b"]),
+        ("ok", |_, it| set_dates(it, &[900]), true, 0, &[]),
+        ("ok", |_, it| it.expiring_tokens = Some((2, "noon".into())), true, 0, &["tokens expire: the first of 2"]),
+        ("ok ok ok", |_, it| of(it, 0xa).requires_token = Some(false), true, 1, &[]),
+        ("ok ok ok", |_, it| (0xa..=0xc).for_each(|id| of(it, id).requires_token = Some(id != 0xa)), true, 1, &["access open: anyone is admitted at a,"]),
+        ("ok ok ok", |_, it| of(it, 0xb).failing_issuers = [("x".into(), "404".into())].into(), true, 1, &["issuer b cannot fetch the keys of x: 404"]),
     ];
     for (members, change, can_grant, may_fail, beginnings) in table {
         let verdict = judge(members, change);
@@ -87,12 +118,15 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
 fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
     let long_lease: Change = |_, it| (it.needed_ttl_ms, it.shortest_ttl_ms) = ([(A, 20_000)].into(), Some(20_000));
     // The answer is for the first member.
-    let table: [(&str, Change, bool, &str); 17] = [
+    let table: [(&str, Change, bool, &str); _] = [
         ("ok ok ok", NOTHING, true, "2 of 3 voters work"),
         ("disk_hangs ok ok", NOTHING, true, "2 of 3 voters work"),
         ("learner ok down", NOTHING, true, "learner"),
         ("ok ok down", NOTHING, false, "c does not answer"),
         ("ok disk_hangs ok", NOTHING, false, "b has a disk that hangs"),
+        ("ok data_lost ok", NOTHING, false, "b has lost its data"),
+        ("data_lost ok ok", NOTHING, true, "2 of 3 voters work"),
+        ("ok ok keeps_crashing", NOTHING, false, "c keeps crashing"),
         ("ok ok learner", NOTHING, false, "two voters"),
         ("ok learner learner", NOTHING, false, "only voter"),
         ("ok full full", NOTHING, false, "nearly full"),
@@ -109,5 +143,20 @@ fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
     for (members, change, may_stop, words) in table {
         let stop = &judge(members, change).stops[0];
         assert!(stop.may_stop == may_stop && stop.reason.contains(words), "{members}: {stop:?}");
+    }
+}
+
+#[test]
+fn member_that_keeps_crashing_works_again_after_a_minute() {
+    for (crashes_ms_ago, is_sick) in [
+        (vec![2, 1], false),
+        (vec![90_000, 80_000, 59_000], true),
+        (vec![90_000, 80_000, 60_000], false),
+    ] {
+        let facts = MemberFacts {
+            crashes_ms_ago,
+            ..MemberFacts::default()
+        };
+        assert_eq!(facts.sickness().is_some(), is_sick, "{facts:?}");
     }
 }

@@ -30,7 +30,9 @@ pub(crate) async fn check(
 ) -> Result<ClusterResponse, Error> {
     let first = check_with(client).await?;
     if commits(&first) {
-        return Ok(first);
+        return Ok(ask_leader_directly(&first, connection)
+            .await
+            .unwrap_or(first));
     }
     sleep(RETRY_DELAY).await;
     let members = first.members.iter();
@@ -40,12 +42,7 @@ pub(crate) async fn check(
         // The addresses of the members may only work inside their own network.
         .chain(endpoints.map(|endpoint| connection.client_of(slice::from_ref(endpoint))))
         .flatten()
-        .map(async |client| {
-            // A node that is down must not delay the answer.
-            let seen = timeout(RETRY_DELAY, client.cluster()).await.ok()?.ok()?;
-            let checked = timeout(SECOND_OPINION_TIMEOUT, check_after(&client, seen));
-            checked.await.ok()?.ok()
-        })
+        .map(ask_second_opinion)
         .collect();
     let mut best = None;
     while let Some(answer) = answers.next().await {
@@ -60,6 +57,30 @@ pub(crate) async fn check(
     }
     drop(answers);
     Ok(best.unwrap_or(first))
+}
+
+/// Nodes of older builds neither ask for the leader's verdict nor send theirs. So a follower that has judged by itself may
+/// blame a member that only it cannot reach.
+async fn ask_leader_directly(
+    seen: &ClusterResponse,
+    connection: &Connection,
+) -> Option<ClusterResponse> {
+    let (leader, verdict) = (find_leader(seen)?, verdict(seen));
+    let is_from_leader = verdict.made_by.unwrap_or(seen.answered_by) == leader.node_id;
+    // An older leader must not hide what only a newer follower finds.
+    let knows_more = verdict.made_by.is_some() && seen.members.iter().all(|it| it.reachable);
+    if is_from_leader || knows_more || !verdict.can_grant {
+        return None;
+    }
+    let answer = ask_second_opinion(connection.client_of_member(leader).ok()?).await;
+    answer.filter(|it| it.cluster_id == seen.cluster_id && commits(it))
+}
+
+async fn ask_second_opinion(client: Client) -> Option<ClusterResponse> {
+    // A node that is down must not delay the answer.
+    let seen = timeout(RETRY_DELAY, client.cluster()).await.ok()?.ok()?;
+    let checked = timeout(SECOND_OPINION_TIMEOUT, check_after(&client, seen));
+    checked.await.ok()?.ok()
 }
 
 /// A node that only refuses new locks is not cut off. Another one, with more memory or an older build, must not hide that.

@@ -1,4 +1,4 @@
-//! Finds members whose clocks are wrong. No node can tell that alone, so this machine's clock takes part.
+//! Finds members whose clocks are so wrong that they cannot tell the leader their date. This machine's clock takes part.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,13 @@ const DAY_SECONDS: i64 = 86_400;
 /// By how many days the clock of a member is ahead, by its name. Such a member can reject valid certificates.
 pub(crate) type WrongClocks = BTreeMap<String, i64>;
 
-/// Asks the members for their clocks, but only if some connections fail.
+/// Asks the members for their clocks, but only if some connections fail, and the verdict names no clock.
 pub(crate) async fn find_wrong_clocks(
     cluster: &ClusterResponse,
     connection: &Connection,
 ) -> WrongClocks {
-    if !verdict(cluster).findings.iter().any(is_about_connections) {
+    let findings = verdict(cluster).findings;
+    if !findings.iter().any(is_about_connections) || findings.iter().any(|it| it.topic == "clock") {
         return WrongClocks::new();
     }
     // The clocks are only a hint, so members that do not tell them are left out.

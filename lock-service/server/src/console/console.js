@@ -890,6 +890,7 @@ function health() {
     const spare = verdict.may_fail === 0 ? last : `${count(verdict.may_fail, 'more node', 'more nodes')} may fail.`;
     return ['warn', [...sentences, spare, ...findings]];
   }
+  if (!leader) return ['quiet', 'This node is looking for the leader.'];
   if (verdict.voters === 1) return ['good', `${leader.name} works. It is alone: if it fails, locks stop.`];
   return ['good', `All ${cluster.members.length} nodes work. ${leader.name} leads.`];
 }

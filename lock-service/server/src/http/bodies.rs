@@ -1,11 +1,19 @@
 //! Makes response bodies from the answers of the lock model. The API and the model use the same types for names, ids,
 //! fencing tokens and positions. Only the structures around these types differ.
 
-use lock_api::{EndReason, EventType, LeaseHold, LockEvent, TokenView, TokensResponse, Workload};
+use lock_api::{
+    EndReason, EventType, LeaseHold, LockEvent, MembershipVersion, TokenView, TokensResponse,
+    Workload,
+};
 use lock_model::{
     Event, EventKind, Grant, JobResult, LeaseEnd, LockTable, Mode, ReleasedBy, Settings,
     TokenTerms, WaitEnd,
 };
+
+pub fn membership_version(version: raft_core::MembershipVersion) -> MembershipVersion {
+    let raft_core::MembershipVersion { term, index } = version;
+    MembershipVersion { term, index }
+}
 
 pub fn holds(grants: &[Grant]) -> Vec<LeaseHold> {
     grants.iter().map(hold).collect()

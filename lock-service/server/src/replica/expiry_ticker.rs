@@ -25,7 +25,7 @@ const MAX_BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Works only while this node leads.
+/// Proposes ticks only while this node leads.
 pub struct Ticker {
     pub node: Arc<Node<LockMachine>>,
     pub clock: AppliedClock,
@@ -49,13 +49,44 @@ impl Ticker {
         // These outlast a leadership, because a node that was paused may lose it for a moment without an election.
         let (mut wall_clock, mut must_raise) = (WallClockWatch::default(), false);
         loop {
-            let mut leadership = self.node.wait_for_leadership().await;
+            let mut leadership = tokio::select! {
+                biased;
+                leadership = self.node.wait_for_leadership() => leadership,
+                () = self.store_initial_admin() => self.node.wait_for_leadership().await,
+            };
             tokio::select! {
                 biased;
                 () = leadership.lost() => {}
                 () = self.propose_ticks(&mut wall_clock, &mut must_raise) => {}
             }
         }
+    }
+
+    /// A follower proposes the first access token too, because a leader without the setting would admit anyone.
+    async fn store_initial_admin(&self) {
+        while self.auth.initial_admin_change().is_some() {
+            // A node that still replays its log does not know whether the cluster has access tokens.
+            let deadline = Instant::now() + self.node.time_limit(PROPOSE_TIMEOUT);
+            if self.initial_admin_command().is_some()
+                && self.node.read_barrier(deadline).await.is_ok()
+                && let Some(command) = self.initial_admin_command()
+                && let Err(error) = self.node.propose(&command, deadline).await
+            {
+                tracing::debug!(%error, "cannot store the first access token");
+            }
+            tokio::time::sleep(FAILED_PAUSE).await;
+        }
+    }
+
+    /// Returns the command that stores --initial-admin, if the lock table exists and has no access tokens.
+    fn initial_admin_command(&self) -> Option<Command> {
+        let moment = self.node.read(|machine| {
+            let table = &machine.table;
+            (table.model_version().is_some() && table.rules().has_access_tokens())
+                .then(|| table.moment())
+        })?;
+        let (change, terms) = (self.auth.initial_admin_change()?, None);
+        Some(Command::from(Operation::ChangeTokens { change, terms }).if_unchanged_since(moment))
     }
 
     async fn propose_ticks(&self, wall_clock: &mut WallClockWatch, must_raise: &mut bool) {
@@ -115,15 +146,9 @@ impl Ticker {
     fn next_action(&self) -> Action {
         // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
-        let (version, rules, moment, next_deadline) = self.node.read(|machine| {
-            let table = &machine.table;
-            (
-                table.model_version(),
-                table.rules(),
-                table.moment(),
-                table.next_deadline(),
-            )
-        });
+        let (version, next_deadline) = self
+            .node
+            .read(|machine| (machine.table.model_version(), machine.table.next_deadline()));
         if version.is_none() {
             return Action::propose(Operation::Bootstrap {
                 cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
@@ -132,14 +157,8 @@ impl Ticker {
                 model_version: ModelVersion::LATEST,
             });
         }
-        if rules.has_access_tokens()
-            && let Some(change) = self.auth.initial_admin_change()
-        {
-            let command = Command::from(Operation::ChangeTokens {
-                change,
-                terms: None,
-            });
-            return Action::propose(command.if_unchanged_since(moment));
+        if let Some(command) = self.initial_admin_command() {
+            return Action::propose(command);
         }
         let Some(next_deadline) = next_deadline else {
             return Action::Wait(IDLE_INTERVAL);

@@ -11,17 +11,13 @@ use raft_core::{MemberField, Membership, MembershipChange, MembershipError};
 use super::Reply;
 use super::audit::log_outcome;
 use super::extract::Call;
+use crate::http::bodies::membership_version;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid, invalid_field, unavailable};
 use crate::settings::setting_values::host_port;
 
 fn node(id: NodeId) -> raft_core::NodeId {
     raft_core::NodeId(id.0)
-}
-
-pub(super) fn version(version: raft_core::MembershipVersion) -> MembershipVersion {
-    let raft_core::MembershipVersion { term, index } = version;
-    MembershipVersion { term, index }
 }
 
 pub async fn promote(call: Call<MemberRequest>) -> Reply<MembershipResponse> {
@@ -78,7 +74,9 @@ pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
     member.peer_address = peer_address.unwrap_or(member.peer_address);
     member.service_address = http_address.unwrap_or(member.service_address);
     // Omitted fields were copied from `known`. Require its version, so that they cannot overwrite newer values.
-    let based_on = request.if_membership.or(known.version.map(version));
+    let based_on = request
+        .if_membership
+        .or(known.version.map(membership_version));
     let what = format!(
         "change of {} to the name {}, peer address {} and HTTP address {}",
         describe(&call, node),
@@ -159,7 +157,7 @@ fn membership_response(membership: &Membership) -> MembershipResponse {
         http_address: member.service_address.clone(),
     };
     MembershipResponse {
-        membership_version: membership.version.map(version),
+        membership_version: membership.version.map(membership_version),
         joint: membership.is_joint(),
         members: membership.members.iter().map(entry).collect(),
     }

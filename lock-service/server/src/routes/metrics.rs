@@ -1,5 +1,7 @@
 //! Serves the metrics for Prometheus.
 
+use std::time::Duration;
+
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
@@ -7,17 +9,27 @@ use axum::response::IntoResponse;
 use super::App;
 use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
-use crate::telemetry::metrics::{set_memory_gauges, set_request_gauges, set_table_gauges};
+use crate::status::facts::token_expiries_ms;
+use crate::telemetry::metrics::{
+    render_verdict, set_memory_gauges, set_request_gauges, set_table_gauges,
+};
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Even a scrape with a timeout of one second must succeed if the leader hangs.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `GET /metrics`. Also answers before this node is a member of a cluster.
 pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl IntoResponse, Failure> {
     caller.check_somewhere(Role::Read)?;
+    let mut of_verdict = String::new();
     if let Ok(service) = app.service() {
+        let cluster = app.verdicts.describe(service, LEADER_TIMEOUT).await?;
         let node = service.node();
         let oldest_lock_ms = app.oldest_lock.held_ms(node).await;
         let table = service.table();
+        if let Some(verdict) = &cluster.verdict {
+            of_verdict = render_verdict(&cluster, verdict, token_expiries_ms(&table).min());
+        }
         set_table_gauges(&table, oldest_lock_ms);
         let limit = &service.memory_limit;
         set_memory_gauges(
@@ -29,5 +41,5 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         set_request_gauges(service.waiters.len(), service.events.watches());
     }
     let headers = [(header::CONTENT_TYPE, CONTENT_TYPE)];
-    Ok((headers, app.exposition.render()))
+    Ok((headers, app.exposition.render() + &of_verdict))
 }

@@ -50,10 +50,10 @@ use crate::auth::{Auth, Caller};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
-use crate::status::commit_check::CommitCheck;
 use crate::status::last_hour::LastHour;
 use crate::status::node_details::NodeDetails;
 use crate::status::oldest_lock::OldestLock;
+use crate::status::verdicts::Verdicts;
 use crate::telemetry::metrics::{Exposition, measure_response};
 use crate::telemetry::traces::{Sampling, record_response, request_span};
 
@@ -64,7 +64,7 @@ pub struct Shared {
     service: OnceLock<Arc<Service>>,
     /// Measurements of this node from the last hour, for the console.
     pub last_hour: LastHour,
-    commit_check: CommitCheck,
+    pub verdicts: Arc<Verdicts>,
     exposition: Exposition,
     oldest_lock: OldestLock,
     auth: Arc<Auth>,
@@ -75,7 +75,7 @@ impl Shared {
     pub fn new(exposition: Exposition, auth: Arc<Auth>, details: NodeDetails) -> Self {
         Self {
             service: OnceLock::new(),
-            commit_check: CommitCheck::default(),
+            verdicts: Arc::new(Verdicts::new(auth.clone())),
             exposition,
             oldest_lock: OldestLock::default(),
             last_hour: LastHour::default(),

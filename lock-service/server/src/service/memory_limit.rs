@@ -35,10 +35,14 @@ pub struct MemoryLimit {
 impl MemoryLimit {
     /// The limit of a node that may use `node_bytes` in all. 0 means no limit.
     pub fn new(node_bytes: u64) -> Self {
-        let table_bytes = match node_bytes {
+        Self::of_table(match node_bytes {
             0 => u64::MAX,
             bytes => bytes / TABLE_SHARE,
-        };
+        })
+    }
+
+    /// The limit of a node whose lock table may take `table_bytes`.
+    pub fn of_table(table_bytes: u64) -> Self {
         let in_flight_kib = kib(table_bytes / IN_FLIGHT_SHARE);
         Self {
             table_bytes,

@@ -33,6 +33,7 @@ use crate::service::{MemoryLimit, Service};
 use crate::settings::config::ServeConfig;
 use crate::settings::machine_memory;
 use crate::start::signals::end_process_in_time;
+use crate::status::crashes;
 use crate::status::node_details::NodeDetails;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::traces::{Exporter, SpanRecorder};
@@ -219,6 +220,8 @@ pub(crate) async fn serve<P: Ports>(
     };
     let mut failure = None;
     if let Some((node, context)) = started {
+        let crash_dates_ms = crashes::record_start(&config.node.data_directory).await;
+        *app.verdicts.members.crash_dates_ms.lock() = crash_dates_ms;
         let (access, folder) = (
             config.issuer_access.clone(),
             config.node.data_directory.clone(),
@@ -272,6 +275,9 @@ pub(crate) async fn serve<P: Ports>(
         }
         ports.limit_stop();
         serving.stop(clients, failure.is_some()).await?;
+        if failure.is_none() {
+            crashes::record_clean_stop(&config.node.data_directory).await;
+        }
     } else {
         ports.limit_stop();
         stopping.cancel();
@@ -327,6 +333,8 @@ impl Serving {
         ));
         background.spawn(events.run(node.clone()));
         background.spawn(app.last_hour.clone().record(node.clone(), exposition));
+        node.stop_counting_spare_voters();
+        background.spawn(app.verdicts.clone().run(service.clone()));
         background.spawn(service.clone().renew_waiting_leases());
         background.spawn(service.clone().report_ended_attempts());
         background.spawn(service.clone().report_lost_nodes());
@@ -478,6 +486,16 @@ pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
         )));
     }
     let (data_dir, member) = (&config.node.data_directory, config.node.member.clone());
+    let others = config.node.remembered_peers().unwrap_or_default();
+    if !others.is_empty() {
+        return Err(ServeError::Settings(anyhow!(
+            "`init` would make a second cluster, which grants the same locks: this node has been in a cluster with {}. \
+             Start `palisaded serve` without `init`, and it joins them. If all their data is lost, restore a backup. \
+             To use this machine for another cluster, delete the folder {}.cluster",
+            others.join(", "),
+            data_dir.components().as_path().display()
+        )));
+    }
     let founded = raft_core::bootstrap_alone(data_dir, member).await?;
     tracing::info!(
         node = %founded.node,

@@ -84,6 +84,15 @@ impl Checked {
         self.view.sickness(node).or_else(|| self.lateness(node))
     }
 
+    /// Whether `node` stores and applies entries now, whatever else is wrong with it.
+    pub fn is_replicating(&self, node: NodeId) -> bool {
+        let seen = self.view.leaders_health().and_then(|it| it.member(node));
+        let report = self.view.reports.get(&node);
+        report.is_some_and(|it| it.progress.health.can_serve())
+            && seen.is_none_or(|it| !it.is_behind)
+            && self.lateness(node).is_none()
+    }
+
     /// What `node` has failed to do with the entry.
     fn lateness(&self, node: NodeId) -> Option<Sickness> {
         let progress = &self.view.reports.get(&node)?.progress;

@@ -1,9 +1,11 @@
 //! Collects what this node adds to the verdict on the cluster.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use lock_api::{LeaseId, LockName, LockValue, Mode, NodeFacts, NodeId, Owner, RequestId};
+use lock_api::{
+    LeaseId, LockName, LockValue, MemberFacts, Mode, NodeFacts, NodeId, Owner, RequestId,
+};
 use lock_model::{
     Acquire, AcquireKind, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion,
     Operation, Refusal, Response, Settings,
@@ -11,33 +13,44 @@ use lock_model::{
 use raft_core::simulated_host::spawn_blocking;
 use raft_core::{ClusterView, Delay, RaftNode};
 
-use crate::cluster_clock::whole_ms;
+use super::commit_check::Checked;
+use crate::cluster_clock::{unix_ms, whole_ms};
 use crate::http::problem::Failure;
 use crate::service::{MemoryLimit, Service};
 use crate::telemetry::metrics::quota_ratios;
 
 /// Most locks have an owner, metadata or a value. The trial has a value of this size instead.
 const TRIAL_VALUE_BYTES: u64 = 2_048;
+/// The verdict warns of an access token for a week before it expires, and for a week afterwards.
+const EXPIRY_WARNING_MS: u64 = 7 * 86_400_000;
 
-pub async fn gather(service: &Service, view: &ClusterView) -> Result<NodeFacts, Failure> {
-    let (node, table) = (service.node(), service.table());
+pub async fn gather(
+    service: &Service,
+    checked: &Checked,
+    members: BTreeMap<NodeId, MemberFacts>,
+) -> Result<NodeFacts, Failure> {
+    let (node, table, view) = (service.node(), service.table(), &checked.view);
     let reports = || {
         view.reports
             .iter()
             .map(|(id, report)| (NodeId(id.0), &report.progress.health))
     };
     let slow = reports().filter(|(_, health)| health.needed_election_timeout_ms.is_some());
+    // All members have the same table, so the one with the least memory is the first to refuse.
+    let limits = reports().filter_map(|(id, _)| members.get(&id)?.table_limit_bytes);
+    let memory_limit = MemoryLimit::of_table(limits.min().unwrap_or(u64::MAX));
+    let replicating = view
+        .reports
+        .keys()
+        .filter(|id| checked.is_replicating(**id));
     let mut facts = NodeFacts {
-        refusal: try_acquire(&table, &service.memory_limit),
-        is_overloaded: node.is_overloaded(),
-        used_up_quotas: find_used_up_quotas(&table, &service.memory_limit),
+        refusal: try_acquire(&table, &memory_limit),
+        used_up_quotas: find_used_up_quotas(&table, &memory_limit),
         are_histories_full: table.rules().forgets_many_histories()
-            && service.memory_limit.history_ratio(&table) >= 1.0,
-        tls_errors: node
-            .tls_errors()
-            .into_iter()
-            .map(|(id, why)| (NodeId(id.0), why))
-            .collect(),
+            && memory_limit.history_ratio(&table) >= 1.0,
+        members,
+        replicating: replicating.map(|id| NodeId(id.0)).collect(),
+        expiring_tokens: find_expiring_tokens(&table),
         slow_members: slow.map(|(id, health)| (id, health.sync_ms)).collect(),
         unfinished_upgrade: table
             .model_version()
@@ -53,6 +66,26 @@ pub async fn gather(service: &Service, view: &ClusterView) -> Result<NodeFacts, 
         facts.shortest_ttl_ms = shortest.await.map_err(|error| Failure::internal(&error))?;
     }
     Ok(facts)
+}
+
+/// Returns when access tokens expire, in Unix time. Secrets that were replaced, or that expired long ago, are left out.
+pub fn token_expiries_ms(table: &LockTable) -> impl Iterator<Item = u64> {
+    let oldest = unix_ms().saturating_sub(EXPIRY_WARNING_MS);
+    let tokens = table.access_tokens().iter();
+    tokens
+        .filter_map(|(_, token)| token.expiry_of(token.hash))
+        .filter(move |date| *date > oldest)
+}
+
+/// Names no access token, because only administrators may list them.
+fn find_expiring_tokens(table: &LockTable) -> Option<(usize, String)> {
+    let soon = unix_ms() + EXPIRY_WARNING_MS;
+    let dates = Vec::from_iter(token_expiries_ms(table).filter(|date| *date < soon));
+    let first = UNIX_EPOCH + Duration::from_millis(*dates.iter().min()?);
+    Some((
+        dates.len(),
+        humantime::format_rfc3339_seconds(first).to_string(),
+    ))
 }
 
 /// Returns the TTL that survives the stop of a member, where the default does not.

@@ -1,7 +1,12 @@
 //! Collects what `palisade status` and the console show of this node and of the other members.
 
-pub mod commit_check;
+mod commit_check;
+pub mod crashes;
+mod description;
 pub mod facts;
 pub mod last_hour;
+pub mod member_facts;
 pub mod node_details;
 pub mod oldest_lock;
+mod questions;
+pub mod verdicts;

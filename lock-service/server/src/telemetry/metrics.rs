@@ -1,16 +1,17 @@
 //! Defines the metrics of the lock service, and renders them for Prometheus together with the metrics of `raft_core`.
 //!
-//! Labels are routes, statuses and error codes, never lock names, owners or secrets.
+//! Labels are routes, statuses, error codes, topics and members, never lock names, owners or secrets.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::metrics::{
     Counter, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+    with_local_recorder,
 };
 use axum::extract::MatchedPath;
 use axum::response::Response;
-use lock_api::ErrorCode;
+use lock_api::{ClusterResponse, ErrorCode, MemberView, Verdict};
 use lock_model::{EventKind, LockTable, Usage};
 use metrics_exporter_prometheus::{
     BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
@@ -47,6 +48,18 @@ macro_rules! declare {
 }
 
 declare! {
+    describe_gauge VERDICT_CAN_GRANT = "palisade_verdict_can_grant", Count:
+        "1 if the cluster grants new locks, else 0. The wait after a restore does not count.";
+    describe_gauge VERDICT_MAY_FAIL = "palisade_verdict_may_fail", Count:
+        "How many more voters may fail, as `palisade status` says.";
+    describe_gauge VERDICT_FINDINGS = "palisade_verdict_findings", Count:
+        "The lines of `palisade status` that say what is wrong, by topic; absent for a topic without such a line.";
+    describe_gauge VERDICT_MEMBER = "palisade_verdict_member", Count:
+        "1 for each member, by its state: working, unreachable, diverged, or its sickness.";
+    describe_gauge VERDICT_FROM_LEADER = "palisade_verdict_from_leader", Count:
+        "1 if this node shows the leader's verdict, and 0 if it had to judge by itself.";
+    describe_gauge TOKEN_EXPIRY = "palisade_access_token_expiry_timestamp_seconds", Seconds:
+        "When the first access token expires, in Unix time; absent if none does. An expired one counts for a week.";
     describe_counter HTTP_REQUESTS = "palisade_http_requests_total", Count:
         "HTTP requests, by route and status.";
     describe_histogram HTTP_REQUEST_SECONDS = "palisade_http_request_seconds", Seconds:
@@ -152,6 +165,53 @@ impl Exposition {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             self.recorder.run_upkeep();
         }
+    }
+}
+
+/// Sets `raft_spare_voters`, and returns the other metrics of the verdict as text. They get a new recorder each time,
+/// because a recorder never forgets a series, and findings come and go.
+pub(crate) fn render_verdict(
+    cluster: &ClusterResponse,
+    verdict: &Verdict,
+    token_expiry_ms: Option<u64>,
+) -> String {
+    let leads = cluster
+        .leader
+        .as_ref()
+        .is_some_and(|it| it.node_id == cluster.answered_by);
+    let spare_voters = if leads {
+        verdict.may_fail.into()
+    } else {
+        f64::NAN
+    };
+    gauge!(raft_core::metrics::SPARE_VOTERS).set(spare_voters);
+    let is_from_leader = leads || verdict.made_by != Some(cluster.answered_by);
+    let recorder = PrometheusBuilder::new().build_recorder();
+    with_local_recorder(&recorder, || {
+        describe();
+        gauge!(VERDICT_CAN_GRANT).set(u8::from(verdict.can_grant));
+        gauge!(VERDICT_MAY_FAIL).set(verdict.may_fail);
+        gauge!(VERDICT_FROM_LEADER).set(u8::from(is_from_leader));
+        for finding in &verdict.findings {
+            gauge!(VERDICT_FINDINGS, "topic" => finding.topic.clone()).increment(1);
+        }
+        for member in &cluster.members {
+            let (name, state) = (member.name.clone(), state_of(member).to_owned());
+            gauge!(VERDICT_MEMBER, "peer" => name, "state" => state).set(1);
+        }
+        if let Some(date_ms) = token_expiry_ms {
+            gauge!(TOKEN_EXPIRY).set(Duration::from_millis(date_ms));
+        }
+    });
+    recorder.handle().render()
+}
+
+fn state_of(member: &MemberView) -> &str {
+    match &member.sickness {
+        _ if member.diverged => "diverged",
+        _ if !member.reachable => "unreachable",
+        Some(sickness) => sickness.as_str(),
+        None => "working",
     }
 }
 

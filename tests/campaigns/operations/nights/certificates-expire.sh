@@ -7,11 +7,15 @@ for node in a b c; do
         FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1
 done
 ready a b c
+start_prometheus
 within 10 "one node may fail" status_says "may fail 1 more node"
 echo +20y >offset
-within 20 "status names the certificates" status_says "tls      "
-within 10 "no node may fail" status_says "may fail 0 more nodes"
-# A node learns of each peer's certificate only at its next attempt to connect there.
-blames_only_certificates() { status_says "tls      " && ! status_says "network  "; }
-within 10 "status does not blame the network" blames_only_certificates
+blames_certificates() {
+    local status
+    status=$(palisade status)
+    [[ $status != *"network  "* ]] || fail "status blames the network: $status"
+    [[ $status == *"tls      "* && $status == *"may fail 0 more nodes"* ]]
+}
+within 30 "status names the certificates, and no node may fail" blames_certificates
+verdict_is_shared a b c
 if palisade members may-stop a >/dev/null; then fail "a node may stop"; fi

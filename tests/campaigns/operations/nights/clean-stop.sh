@@ -4,11 +4,14 @@ cluster
 stop a
 within 10 "locks are granted" grants
 eventually "an alert says that a node is lost" fires PalisadeNodeLost
+verdict_is_shared b c
 has_logged_an_election() { (($(grep --count "a leader was elected" b.log) > 1)); }
 eventually "the election is logged" has_logged_an_election
 stop b
 eventually "the log says that the majority is lost" logs c "is not part of a majority"
 eventually "an alert says so" fires PalisadeNoQuorum
+eventually "status points to the recovery" status_says "The last node"
+verdict_is_shared c
 start b
 eventually "the log says that it is back" logs c "is part of a majority again"
 # b answers heartbeats a moment before it has the newest entries.

@@ -16,3 +16,5 @@ first=$(fencing_token)
 echo +1d >offset
 within 10 "the fencing tokens follow the clock" has_jumped
 eventually "an alert says that they are ahead" fires PalisadeFencingTokensAhead
+eventually "status blames the leader's clock" status_says "a is 24 hours ahead of most nodes"
+verdict_is_shared a b c

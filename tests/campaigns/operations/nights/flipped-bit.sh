@@ -19,3 +19,4 @@ logs c "its state at log index" || fail "its log does not say why"
 within 10 "locks are granted" grants
 eventually "status names the cause" status_says "contradicts"
 eventually "an alert fires" fires PalisadeNodeDiverged
+verdict_is_shared a b

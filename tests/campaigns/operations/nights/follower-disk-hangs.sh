@@ -13,7 +13,8 @@ within 10 "locks are granted" grants
 within 10 "status names the disk" status_says "c has a disk that hangs"
 within 5 "the log names the disk" logs c "the disk hangs"
 within 5 "c is not ready" not is_ready c
-eventually "an alert names the disk" fires PalisadeDiskHangs
+eventually "an alert names the disk" fires PalisadeNodeSick c disk_hangs
+verdict_is_shared a b c
 is_leader a || fail "the leader has changed"
 rm c.hangs
 palisade members may-stop b --wait 20s >/dev/null || fail "b may not be stopped although c works again"

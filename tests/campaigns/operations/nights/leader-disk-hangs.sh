@@ -12,7 +12,8 @@ within 5 "a is not ready" not is_ready a
 within 5 "status names the disk" status_says "a has a disk that hangs"
 within 5 "b may not be stopped" may_not_stop b
 within 5 "a may be stopped" may_stop a
-eventually "an alert names the disk" fires PalisadeDiskHangs
+eventually "an alert names the disk" fires PalisadeNodeSick a disk_hangs
+verdict_is_shared a b c
 ! fires PalisadeNoQuorum || fail "an alert says that there is no majority"
 stop b
 within 5 "status fails" status_fails

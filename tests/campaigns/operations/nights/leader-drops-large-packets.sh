@@ -11,7 +11,8 @@ within 5 "the log names the cause" logs a "large packets"
 within 15 "b may not be stopped" may_not_stop b
 term() { api b /v1/cluster | jq .term; }
 elected_in=$(term)
-eventually "an alert names the cause" fires PalisadeLargePacketsDropped
+eventually "an alert names the cause" fires PalisadeNodeSick a drops_large_packets
+verdict_is_shared a b c
 within 5 "status names the cause" status_says "a has a network link that drops large packets"
 within 5 "locks are still granted" grants
 [[ $(term) == "$elected_in" ]] || fail "the leader has changed again"

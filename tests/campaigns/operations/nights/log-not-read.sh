@@ -14,6 +14,7 @@ start_prometheus
 eventually "an alert says that lines are dropped" fires PalisadeLogNotRead
 stop b
 within 10 "locks are granted" grants
+verdict_is_shared a c
 tells_of_the_gap() { timeout 1 cat <&3 >>a.log || true; logs a "log lines were dropped"; }
 eventually "when the log is read again, it says that it has a gap" tells_of_the_gap
 within 10 "the pipe is full again" not timeout 1 dd if=/dev/zero of=a.pipe bs=4096 count=1 status=none

@@ -18,6 +18,7 @@ eventually "a client holds a lock" test -e holds
 stop a -KILL
 within 10 "names do not resolve and the leader is dead: locks are granted" grants
 eventually "b logs that it uses an old address" logs b "does not resolve, so its last address is used"
+verdict_is_shared b c
 echo "$names" >hosts
 eventually "b logs that names resolve again" logs b "resolves again"
 start a

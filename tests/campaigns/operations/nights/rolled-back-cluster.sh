@@ -14,6 +14,7 @@ ready a b c
 second=$(acquire | jq --exit-status .token)
 ((second > first)) || fail "the fencing token has fallen"
 step "the next holder has a higher fencing token"
+verdict_is_shared a b c
 
 go_back
 (cd palisade-cluster/a && palisaded backup --config palisaded.toml ../../snapshot.backup) >backup.log 2>&1

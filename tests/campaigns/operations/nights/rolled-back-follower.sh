@@ -13,3 +13,4 @@ ready c
 eventually "all lock tables are equal" quietly palisade members compare
 stop b
 within 10 "locks are granted with the rolled-back node" grants
+verdict_is_shared a c

@@ -21,6 +21,7 @@ logs a "contradicts the cluster's" || fail "its log does not say why"
 within 10 "locks are granted" grants
 eventually "status names the cause" status_says "contradicts"
 eventually "an alert fires" fires PalisadeNodeDiverged
+verdict_is_shared b c
 
 mv palisade-cluster/a/data a.diverged
 palisade members remove a --yes >/dev/null

@@ -16,8 +16,9 @@ sleep 3
 # An acquire, a renewal and a release each take several round trips.
 timeout 20 palisade lock night -- true || fail "no lock is granted after an idle time"
 within 10 "one node may fail" status_says "may fail 1 more node"
+verdict_is_shared a b c
 timeout 20 palisade members transfer >/dev/null || fail "the leadership cannot be transferred"
 round_trip_ms 1300
 within 15 "the log names the setting" logs a "Raise election_timeout_ms"
 within 15 "status names the setting" status_says "raise election_timeout_ms"
-eventually "an alert names the setting" fires PalisadeElectionTimeoutTooShort
+eventually "an alert names the setting" fires PalisadeStatusWarning timing

@@ -10,4 +10,5 @@ within 15 "the log names the disk" logs a "a write of a snapshot does not end"
 within 10 "another node leads" is_replaced
 within 10 "locks are still granted" grants
 within 5 "status names the disk" status_says "a has a disk that hangs"
-eventually "an alert names the disk" fires PalisadeDiskHangs
+eventually "an alert names the disk" fires PalisadeNodeSick a disk_hangs
+verdict_is_shared a b c
