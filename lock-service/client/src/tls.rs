@@ -2,15 +2,11 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
+use user_input::CertificateVerifier;
 
 use crate::error::{Error, NO_CA_CERTIFICATES};
 
@@ -26,65 +22,6 @@ pub(crate) fn read_authorities(content: &[u8]) -> Result<Vec<CertificateDer<'sta
     user_input::certificates(content).map_err(|error| Error::SetUp(format!("the CA file {error}")))
 }
 
-/// Accepts what [`WebPkiServerVerifier`] accepts. Also accepts a node whose own certificate is in `trusted`, for
-/// example a self-signed certificate.
-#[derive(Debug)]
-struct Verifier {
-    trusted: Vec<CertificateDer<'static>>,
-    chains: Arc<WebPkiServerVerifier>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.chains.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
-        match verified {
-            // `chains` checks the validity dates first, so after these errors the dates are known to be valid.
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::UnknownIssuer | CertificateError::Other(_),
-            )) if self.trusted.contains(end_entity) => {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
-    }
-}
-
 /// Builds TLS settings that trust only these CAs, or the machine's CAs if `authorities` is `None`. `own` has the
 /// contents of the files with the client's certificate and its key.
 pub(crate) fn config(
@@ -93,22 +30,14 @@ pub(crate) fn config(
 ) -> Result<ClientConfig, Error> {
     let set_up = |error: rustls::Error| Error::SetUp(format!("TLS: {error}"));
     let provider = user_input::crypto_provider();
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(set_up)?;
     let builder = match authorities {
         Some([]) => builder.with_root_certificates(RootCertStore::empty()),
         Some(authorities) => {
-            let mut roots = RootCertStore::empty();
-            for authority in authorities {
-                roots.add(authority.clone()).map_err(set_up)?;
-            }
-            let chains =
-                WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
-            let verifier = Verifier {
-                trusted: authorities.to_vec(),
-                chains: chains.map_err(|error| Error::SetUp(format!("TLS: {error}")))?,
-            };
+            let verifier = CertificateVerifier::new(authorities.to_vec())
+                .map_err(|error| Error::SetUp(format!("TLS: {error}")))?;
             let builder = builder.dangerous();
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         }

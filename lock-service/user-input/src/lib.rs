@@ -16,6 +16,7 @@ pub use files::read_file;
 pub use number::{AmbiguousNumber, check_unambiguous};
 pub use pem::to_pem;
 pub use printable::{is_hidden, printable, printable_except};
+pub use raft_core_shared::certificate_verifier::CertificateVerifier;
 pub use raft_core_shared::certificates::{
     InvalidCertificates, certificates, crypto_provider, is_der, tidy_pem,
 };

@@ -4,6 +4,7 @@
 //! The name of this crate begins with that of `raft-core`, so a log filter for `raft_core` covers both.
 #![forbid(unsafe_code)]
 
+pub mod certificate_verifier;
 pub mod certificates;
 pub mod host_names;
 pub mod input_file;

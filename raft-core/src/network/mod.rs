@@ -19,7 +19,6 @@ mod log_throttle;
 mod lost_entries;
 mod messages;
 mod peer_links;
-mod peer_verifier;
 mod raft_network;
 mod server;
 mod silence;

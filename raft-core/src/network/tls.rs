@@ -11,6 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use ::metrics::gauge;
 use humantime::format_rfc3339_seconds;
 use parking_lot::Mutex;
+use raft_core_shared::certificate_verifier::CertificateVerifier;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -25,7 +26,6 @@ use x509_cert::time::Validity;
 
 use super::certificate_files::{certificates, certificates_with_key, read_certificate_file};
 use super::log_throttle::LogThrottle;
-use super::peer_verifier::PeerVerifier;
 use crate::config::{MutualTls, Pem};
 use crate::metrics::CERTIFICATE_EXPIRY;
 use crate::runtime::blocking;
@@ -138,7 +138,7 @@ fn load(
         (&format!("the peer key {}", settings.key), key),
     )?;
     let ca = format!("the peer CA {}", settings.ca);
-    let verifier = PeerVerifier::new(certificates(&ca, authorities)?, provider.clone())
+    let verifier = CertificateVerifier::new(certificates(&ca, authorities)?)
         .map_err(|error| format!("{ca} cannot be used: {error}"))?;
     let verifier = Arc::new(verifier);
     let unusable = |why: String| format!("{certificate} cannot be used: {why}");
@@ -186,7 +186,7 @@ pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
 /// Checks this node's certificate like a peer would, so that a problem is reported here.
 fn check_own_certificate(
     chain: &[CertificateDer<'static>],
-    verifier: &PeerVerifier,
+    verifier: &CertificateVerifier,
     own_address: &str,
 ) -> Result<(), String> {
     let Some((own, between)) = chain.split_first() else {

@@ -1,12 +1,14 @@
 //! Whom a node trusts when it connects to other services, such as a collector of traces or an issuer of tokens.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::anyhow;
 use raft_core::read_certificate_file;
 use rustls::client::WantsClientCert;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use rustls_platform_verifier::BuilderVerifierExt;
+use user_input::CertificateVerifier;
 
 pub fn tls_builder() -> anyhow::Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
     let provider = user_input::crypto_provider();
@@ -29,11 +31,9 @@ pub fn tls_client(
     };
     let name = format!("{what} {}", path.display());
     let content = read_certificate_file(&name, path).map_err(|error| anyhow!("{error}"))?;
-    let mut roots = RootCertStore::empty();
-    for authority in
-        user_input::certificates(&content).map_err(|error| anyhow!("{name} {error}"))?
-    {
-        roots.add(authority)?;
-    }
-    Ok(tls_builder()?.with_root_certificates(roots))
+    let trusted = user_input::certificates(&content).map_err(|error| anyhow!("{name} {error}"))?;
+    let verifier = CertificateVerifier::new(trusted)
+        .map_err(|error| anyhow!("{name} cannot be used: {error}"))?;
+    let builder = tls_builder()?.dangerous();
+    Ok(builder.with_custom_certificate_verifier(Arc::new(verifier)))
 }

@@ -1,13 +1,11 @@
-//! Checks the certificates of peers. A certificate must be issued by a CA in this node's settings, or be one of these
-//! CAs. The second rule lets all nodes use one self-signed certificate. Other TLS libraries allow that, but rustls
-//! alone would reject the certificate.
+//! Checks certificates against a file of CAs. A certificate must be issued by one of these CAs, or be in the file itself.
+//! The second rule allows a self-signed certificate, as other TLS libraries do. rustls alone would reject it.
 
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
@@ -16,31 +14,36 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::certificates::crypto_provider;
+
+/// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
-pub(super) struct PeerVerifier {
+pub struct CertificateVerifier {
     authorities: Vec<CertificateDer<'static>>,
     client_verifier: Arc<dyn ClientCertVerifier>,
     server_verifier: Arc<WebPkiServerVerifier>,
 }
 
+/// Why the given CAs cannot be trusted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UnusableCa {
+#[non_exhaustive]
+pub enum UnusableCa {
+    /// A certificate is malformed.
     #[error(transparent)]
     Certificate(#[from] Error),
+    /// There is no certificate.
     #[error(transparent)]
     Verifier(#[from] VerifierBuilderError),
 }
 
-impl PeerVerifier {
-    pub fn new(
-        authorities: Vec<CertificateDer<'static>>,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, UnusableCa> {
+impl CertificateVerifier {
+    /// Trusts only `authorities`. Fails if there are none, or if one is malformed.
+    pub fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Self, UnusableCa> {
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots.add(authority.clone())?;
         }
-        let roots = Arc::new(roots);
+        let (roots, provider) = (Arc::new(roots), crypto_provider());
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         let server_verifier =
@@ -50,13 +53,6 @@ impl PeerVerifier {
             client_verifier,
             server_verifier,
         })
-    }
-
-    /// Whether the certificate is one of the trusted CAs, and rustls has rejected it only for being a CA. rustls
-    /// reports this reason as `Other`, and only after it has checked that the certificate is valid at the current time.
-    fn is_trusted_itself(&self, certificate: &CertificateDer<'_>, error: &Error) -> bool {
-        matches!(error, Error::InvalidCertificate(CertificateError::Other(_)))
-            && self.authorities.contains(certificate)
     }
 }
 
@@ -89,7 +85,7 @@ macro_rules! check_signatures {
     };
 }
 
-impl ClientCertVerifier for PeerVerifier {
+impl ClientCertVerifier for CertificateVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.client_verifier.root_hint_subjects()
     }
@@ -104,7 +100,10 @@ impl ClientCertVerifier for PeerVerifier {
             .client_verifier
             .verify_client_cert(certificate, intermediates, now);
         match verified {
-            Err(error) if self.is_trusted_itself(certificate, &error) => {
+            // rustls refuses a CA's own certificate with `Other`, and only after it has checked the dates.
+            Err(Error::InvalidCertificate(CertificateError::Other(_)))
+                if self.authorities.contains(certificate) =>
+            {
                 Ok(ClientCertVerified::assertion())
             }
             verified => verified,
@@ -114,7 +113,7 @@ impl ClientCertVerifier for PeerVerifier {
     check_signatures!();
 }
 
-impl ServerCertVerifier for PeerVerifier {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -127,7 +126,10 @@ impl ServerCertVerifier for PeerVerifier {
             self.server_verifier
                 .verify_server_cert(certificate, intermediates, name, ocsp, now);
         match verified {
-            Err(error) if self.is_trusted_itself(certificate, &error) => {
+            // The file can also have a server's certificate without its CA. Both errors come after the check of the dates.
+            Err(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::Other(_),
+            )) if self.authorities.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
                 Ok(ServerCertVerified::assertion())
             }
