@@ -15,7 +15,8 @@ pub(crate) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
     let has_unit = text.contains(char::is_alphabetic);
     let lifetime = parse(text).ok().filter(|it| has_unit && it.as_secs() > 0);
     lifetime.ok_or(
-        "expected 1s to 365d, such as 90d; leave out --expires for a token that never expires",
+        "expected 1s to 365d, such as 90d. `token add` without --expires makes a token that never expires, but \
+         `token rotate` cannot remove an expiry date",
     )
 }
 

@@ -98,7 +98,10 @@ pub enum TokenRefusal {
          another one first"
     )]
     LastAdministrator { name: Principal },
-    #[error("there is already an access token with the name `{name}`; rotate or remove it")]
+    #[error(
+        "there is already an access token with the name `{name}`; choose another name, or give it a new secret \
+         with `palisade token rotate`, or new keys with `palisade token rotate --keys`"
+    )]
     NameTaken { name: Principal },
     #[error("`{name}` has, or recently had, the same access token; make a new one")]
     HashTaken { name: Principal },
@@ -123,7 +126,8 @@ pub enum TokenRefusal {
     )]
     NoLastingAdministrator,
     #[error(
-        "`{name}` has the same issuer, audience and subject; remove it, or choose another audience"
+        "`{name}` has the same issuer, audience and subject; choose another audience, or give it all keys that it \
+         needs with `palisade token rotate {name} --keys FILE`"
     )]
     WorkloadTaken { name: Principal },
 }

@@ -273,7 +273,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
                 (&new, expires, old.and_then(|old| old.expires_unix_ms))
             {
                 let message = format_args!(
-                    "`{}` expires at {}; say with --expires how long the new token is valid",
+                    "`{}` expires at {}; say with --expires how long the new token is valid, at most 365d",
                     request.name,
                     date(end)
                 );
@@ -375,7 +375,10 @@ fn warn_of_missing_keys(tokens: &[TokenView]) {
     for (issuer, problem, count) in problems.unique() {
         let effect = match count {
             Some(1..) => "It uses the keys that it has",
-            _ => "It accepts none of its tokens until it can",
+            _ => {
+                "It accepts none of its tokens until it can. If the nodes cannot reach this issuer, give them its keys \
+                 with `palisade token rotate NAME --keys FILE`"
+            }
         };
         say(format_args!(
             "warning: a node cannot fetch the keys of {issuer}: {problem}. {effect}"
