@@ -1,12 +1,12 @@
 //! Tests workloads' own tokens with stored keys, and access tokens that expire. `tests/protocols/workload-tokens` has a real issuer.
 
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, EncodingKey, crypto, get_current_timestamp};
 use lock_api::{TokenHash, path};
+use ring::hmac;
+use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 use tests::{Acquire, Cluster, Http, SendAcquire};
 
@@ -20,23 +20,22 @@ const ISSUER: &str = "https://issuer.invalid";
 pub struct Signer(pub u8);
 
 impl Signer {
-    fn key(self) -> EncodingKey {
-        let pkcs8 = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-        EncodingKey::from_ed_der(&[&pkcs8[..], &[self.0; 32]].concat())
+    fn key(self) -> Ed25519KeyPair {
+        Ed25519KeyPair::from_seed_unchecked(&[self.0; 32]).unwrap()
     }
 
     fn public_key(self) -> Value {
-        let key = Jwk::from_encoding_key(&self.key(), Algorithm::EdDSA).unwrap();
-        changed(json!(key), &json!({"kid": self.0.to_string()}))
+        let x = URL_SAFE_NO_PAD.encode(self.key().public_key());
+        json!({"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "x": x, "kid": self.0.to_string()})
     }
 
     /// Returns a valid token, except for these changes of its header and its claims. `null` removes a field.
     fn token_with(self, header: &Value, claims: &Value) -> String {
         let header = changed(json!({"alg": "EdDSA", "kid": self.0.to_string()}), header);
-        let usual = json!({"iss": ISSUER, "aud": "palisade", "sub": "worker", "exp": get_current_timestamp() + 3_600});
+        let usual = json!({"iss": ISSUER, "aud": "palisade", "sub": "worker", "exp": unix_seconds() + 3_600});
         let message = format!("{}.{}", encode(&header), encode(&changed(usual, claims)));
-        let signature = crypto::sign(message.as_bytes(), &self.key(), Algorithm::EdDSA);
-        format!("{message}.{}", signature.unwrap())
+        let signature = self.key().sign(message.as_bytes());
+        format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 
     pub fn token(self, claims: Value) -> String {
@@ -49,6 +48,10 @@ impl Signer {
         let prefixes = prefix.map(|prefix| [prefix]);
         json!({"name": name, "role": role, "prefixes": prefixes, "workload": workload, "keys": [self.public_key()]})
     }
+}
+
+fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
 fn encode(json: &Value) -> String {
@@ -77,9 +80,8 @@ pub fn wrong_tokens(name: &str) -> Vec<(String, &'static str)> {
     let without_signature = |token: &str| token.rsplit_once('.').unwrap().0.to_owned();
     // The public key as a shared secret, for a verifier that lets the token choose the algorithm.
     let message = without_signature(&header(json!({"alg": "HS256"})));
-    let public = URL_SAFE_NO_PAD.decode(Signer(1).public_key()["x"].as_str().unwrap());
-    let shared = EncodingKey::from_secret(&public.unwrap()).unwrap();
-    let hmac = crypto::sign(message.as_bytes(), &shared, Algorithm::HS256).unwrap();
+    let shared = hmac::Key::new(hmac::HMAC_SHA256, Signer(1).key().public_key().as_ref());
+    let hmac = URL_SAFE_NO_PAD.encode(hmac::sign(&shared, message.as_bytes()));
     let own_key = json!({"kid": null, "jwk": Signer(2).public_key()});
     vec![
         (claims(json!({"iss": format!("{ISSUER}/")})), "(`iss`)"),
@@ -92,10 +94,7 @@ pub fn wrong_tokens(name: &str) -> Vec<(String, &'static str)> {
         (claims(json!({"sub": null})), "`sub` is missing"),
         (claims(json!({"exp": null})), "`exp` is missing"),
         (claims(json!({"exp": "99999999999"})), "`exp` is missing"),
-        (
-            claims(json!({"nbf": get_current_timestamp() + 3_600})),
-            "(`nbf`)",
-        ),
+        (claims(json!({"nbf": unix_seconds() + 3_600})), "(`nbf`)"),
         (claims(json!({"nbf": "0"})), "`nbf` is missing"),
         (
             format!("{}.", without_signature(&header(json!({"alg": "none"})))),
@@ -135,10 +134,7 @@ async fn refusal(http: &Http) -> String {
 async fn refusal_names_the_claim_and_never_the_token() {
     let cluster = start_with_worker(1).await;
     let mut wrong = wrong_tokens("worker");
-    wrong.push((
-        Signer(1).token(json!({"exp": get_current_timestamp()})),
-        "(`exp`)",
-    ));
+    wrong.push((Signer(1).token(json!({"exp": unix_seconds()})), "(`exp`)"));
     let began = Instant::now();
     for (token, expected) in &wrong {
         let detail = refusal(&cluster.http(0).with_token(token)).await;
@@ -153,7 +149,7 @@ async fn refusal_names_the_claim_and_never_the_token() {
     // Each token but the expired one has waited for a read barrier, and a node makes only one in 50 ms.
     assert!(began.elapsed().as_millis() >= 50 * (wrong.len() as u128 - 2));
     let accepted = [
-        Signer(1).token(json!({"aud": ["other", "palisade"], "nbf": get_current_timestamp() + 30})),
+        Signer(1).token(json!({"aud": ["other", "palisade"], "nbf": unix_seconds() + 30})),
         Signer(1).token_with(&json!({"kid": null}), &json!({"exp": 1e11 + 0.5})),
     ];
     for token in accepted {
@@ -249,6 +245,18 @@ async fn replaced_keys_end_their_tokens_at_once() {
         .await
         .expect_problem(401, "unauthenticated");
     held.renew(&two).await.expect(200);
+    let advice = "`palisade token rotate NAME --keys FILE`";
+    assert!(refusal(&one).await.contains(advice));
+
+    let many: Vec<_> = (1..=40).map(Signer).map(file).collect();
+    run(
+        &cluster,
+        &format!("token rotate worker {}", many.join(" ")),
+        0,
+    )
+    .await;
+    let last = cluster.http(0).with_token(&Signer(40).token(json!({})));
+    Acquire::new("b").granted(&last).await;
 }
 
 #[tokio::test]
@@ -316,6 +324,8 @@ async fn rotation_neither_revives_an_expired_secret_nor_stops_its_holders() {
     assert!(listed.contains("EXPIRED at 2017-07-14"), "{listed}");
     let said = run(&cluster, "token rotate old", 2).await.1;
     assert!(said.contains("--expires"), "{said}");
+    let said = run(&cluster, "token rotate old --expires never", 2).await.1;
+    assert!(said.contains("cannot remove an expiry date"), "{said}");
 
     let first = run(&cluster, "token rotate old --expires 90d", 0).await.0;
     let second = run(&cluster, "token rotate old --expires 90d", 0).await.0;
@@ -358,14 +368,22 @@ async fn expiry_ends_streams_and_leaves_redis_connections_their_holds() {
     assert_eq!(team.run("SET own t NX PX 600000").await, "+OK");
     let http = cluster.http(0).with_token("team");
     let mut stream = http.watch("lock=own", None).await.ok().unwrap();
-    expire(&cluster, "team").await;
+    let mut pool = Vec::new();
     for new in [
         "SET new t NX PX 600000",
         "DEL jobs/other",
         "SCAN 0",
         "SUBSCRIBE x",
     ] {
-        assert!(team.run(new).await.starts_with("-NOPERM"), "{new}");
+        let (_, mut holder) = log_in("team").await;
+        let acquire = format!("SET own/{} t NX PX 600000", pool.len());
+        assert_eq!(holder.run(&acquire).await, "+OK");
+        pool.push((holder, new));
+    }
+    expire(&cluster, "team").await;
+    for (mut holder, new) in pool {
+        assert!(holder.run(new).await.starts_with("-NOAUTH"), "{new}");
+        assert_eq!(holder.rest().await, "");
     }
     assert_eq!(team.run("PEXPIRE own 700000").await, ":1");
     assert_eq!(team.run("SET own t PX 700000").await, "+OK");
@@ -375,4 +393,13 @@ async fn expiry_ends_streams_and_leaves_redis_connections_their_holds() {
     assert!(team.run("EXEC").await.starts_with("-NOAUTH"));
     assert_eq!(team.rest().await, "");
     assert_eq!(stream.next_event().await.name, lock_api::PROBLEM_EVENT);
+
+    // A token that was replaced also ends its connection, and the next connection continues the hold.
+    let new_keys = json!({"name": "worker", "keys": [Signer(2).public_key()]});
+    admin.post(path::ROTATE_TOKEN, &new_keys).await.expect(200);
+    let extend = "PEXPIRE jobs/other 700000";
+    assert!(worker.run(extend).await.starts_with("-NOAUTH"));
+    assert_eq!(worker.rest().await, "");
+    let (_, mut worker) = log_in(&Signer(2).token(json!({}))).await;
+    assert_eq!(worker.run(extend).await, ":1");
 }

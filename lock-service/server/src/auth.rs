@@ -17,6 +17,7 @@ mod file;
 mod issuers;
 mod jwt;
 mod keys;
+mod signatures;
 mod workloads;
 
 use std::collections::{BTreeMap, HashMap};
@@ -36,7 +37,7 @@ pub use self::file::make_token;
 use self::file::{FileTokens, read_file};
 pub use self::jwt::{MAX_CLAIM_BYTES, Rejection};
 pub use self::keys::KeySet;
-pub use self::workloads::VerifyError;
+pub use self::workloads::{FailingIssuer, VerifyError};
 use self::workloads::{Trust, Verified, Verifier};
 use crate::cluster_clock::unix_ms;
 use crate::telemetry::metrics::auth_file_loaded;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderValue, Request, Response, Uri, header};
 use bytes::Bytes;
+use http_body_util::LengthLimitError;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -99,10 +100,19 @@ impl HttpClient {
             let answer = self.http.request(request.map(Body::from)).await;
             let answer = answer.map_err(|error| RequestError::from_root_cause(&error))?;
             let (head, body) = answer.into_parts();
-            let body = match to_bytes(Body::new(body), self.limits.max_answer_bytes).await {
+            let max_bytes = self.limits.max_answer_bytes;
+            let body = match to_bytes(Body::new(body), max_bytes).await {
                 Ok(body) => body,
                 // The status of a refusal says more than the length of its error page.
                 Err(_) if !head.status.is_success() => Bytes::new(),
+                Err(error)
+                    if error
+                        .source()
+                        .is_some_and(|cause| cause.is::<LengthLimitError>()) =>
+                {
+                    let why = format!("the answer is longer than {max_bytes} bytes");
+                    return Err(RequestError::Failed(why));
+                }
                 Err(error) => return Err(RequestError::from_root_cause(&error)),
             };
             Ok(Response::from_parts(head, body))

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import base64
+import contextlib
 import json
 import re
+import select
+import socket
 import sys
 import textwrap
 import threading
@@ -13,9 +17,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
+import redis
 from client_program import ROOT
 from cluster import PATIENCE, SHORT_TTL, eventually, free_ports
 from lab import CREDENTIALS, KEY, NODES, Lab, send, wait_for_expiry
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 # A node asks an issuer at most once in this many seconds.
 FETCH_INTERVAL = 2
@@ -210,6 +217,109 @@ def credentials_and_ca_serve_only_their_issuer(lab: Lab) -> None:
     assert lab.untrusted.requests() == []
 
 
+def issuer_can_have_a_self_signed_certificate(lab: Lab) -> None:
+    lab.run(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=issuer "
+        "-addext subjectAltName=IP:127.0.0.1 -keyout own.key -out own.crt; cat own.crt own.key >server.pem"
+    )
+    warning = lab.trust(lab.issuer, KEY)
+    lab.run("mv own.crt ca.crt")
+    lab.wait_for_answer(lab.issuer.issue(), 200)
+    assert "self-signed" in warning, warning
+
+
+def all_algorithms_work_with_keys_as_issuers_write_them(lab: Lab) -> None:
+    algorithms = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"]
+    lab.issuer.start(*algorithms)
+    keys = {name: key | {"alg": name} for name, key in lab.issuer.read_keys().items()}
+
+    def rewrite(name: str, field: str, encode: Callable[[bytes], bytes], prefix: bytes = b"") -> None:
+        keys[name][field] = encode(prefix + base64.urlsafe_b64decode(keys[name][field] + "==")).decode()
+
+    rewrite("RS384", "n", base64.urlsafe_b64encode)
+    rewrite("RS512", "n", base64.b64encode)
+    rewrite("PS256", "n", base64.urlsafe_b64encode, b"\0")
+    rewrite("PS384", "e", base64.urlsafe_b64encode, b"\0")
+    rewrite("PS512", "n", base64.encodebytes)
+    rewrite("ES384", "x", base64.b64encode, b"\0")
+    keys["RS256"] |= {"alg": "", "use": "", "x5c": "not a list"}
+    keys["ES256"] |= {"alg": None, "use": "jwt-svid"}
+    others = [keys["RS256"] | {"kid": "encrypts", "use": "enc"}, {"kty": "AKP", "kid": "new", "alg": "ML-DSA-44"}]
+    lab.issuer.replace_page("/jwks", {"keys": [*others, *keys.values()]})
+    lab.trust(lab.issuer, *algorithms)
+    for algorithm in algorithms:
+        token, another = lab.issuer.issue(algorithm), lab.issuer.issue(algorithm)
+        lab.wait_for_answer(token, 200)
+        lab.wait_for_answer(f"{token.rpartition('.')[0]}.{another.rpartition('.')[2]}", 401, "signature is wrong")
+    lab.wait_for_answer(lab.issuer.issue("RS256", header={"kid": "encrypts"}), 401, "its `use`")
+
+
+def removed_key_ends_whatever_else_the_list_has(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY, "ES256-next")
+    key = lab.issuer.read_keys()["ES256-next"]
+    old, new = lab.issuer.issue(), lab.issuer.issue("ES256-next", header={"kid": "39"})
+    lab.wait_for_answer(old, 200)
+    lab.issuer.replace_page("/jwks", {"keys": [key | {"kid": str(number)} for number in range(40)]})
+    lab.wait_for_answer(new, 200)
+    lab.wait_for_answer(old, 401, "withdrawn")
+
+    for keys, cause in (([key | {"crv": "P-521"}], "`crv`"), (None, "the list of keys is empty")):
+        lab.issuer.replace_page("/jwks", {"keys": keys})
+        lab.wait_for_key_problem(cause)
+        lab.wait_for_answer(new, 401, "withdrawn")
+    lab.issuer.close()
+    lab.cluster.kill(0)
+    lab.cluster.restart(0)
+    lab.wait_for_answer(new, 401, "withdrawn")
+
+
+def failed_fetch_names_its_cause_and_never_uses_plain_http(lab: Lab) -> None:
+    lab.trust(lab.issuer, KEY)
+    lab.wait_for_answer(lab.issuer.issue(), 200)
+    listener = lab.enter_context(socket.create_server(("127.0.0.1", 0)))
+    plain = f"http://127.0.0.1:{listener.getsockname()[1]}/jwks"
+    for path, status, body, cause in (
+        ("/.well-known/openid-configuration", 200, {"issuer": lab.issuer.url, "jwks_uri": plain}, "not an https://"),
+        ("/jwks", 302, {}, "follow no redirect"),
+        ("/jwks", 200, {"error": "busy"}, "not the expected JSON"),
+        ("/jwks", 200, {"keys": ["x" * 300_000]}, "longer than 262144 bytes"),
+    ):
+        lab.issuer.replace_page(path, body, status, location=plain)
+        lab.wait_for_key_problem(cause)
+    lab.wait_for_answer(lab.issuer.issue(), 200)
+    assert not select.select([listener], [], [], 0)[0], "a node has connected without TLS"
+
+
+def pool_of_redis_py_keeps_its_lock_and_gets_new_ones_after_an_expiry(lab: Lab) -> None:
+    class TokenFile(redis.CredentialProvider):
+        def get_credentials(self) -> tuple[str]:
+            return (lab.token_file.read_text().strip(),)
+
+    lab.trust(lab.issuer, KEY)
+    lab.wait_for_answer(lab.issuer.issue(), 200)
+    port, options = lab.cluster.redis_ports[0], {"credential_provider": TokenFile(), "socket_timeout": PATIENCE}
+    pools = [
+        lab.enter_context(redis.Redis("127.0.0.1", port, **options)),
+        lab.enter_context(redis.from_url(f"redis://127.0.0.1:{port}", retry=Retry(NoBackoff(), 1), **options)),
+    ]
+    # A slow machine needs a longer token.
+    for seconds in (3, 12, 48):
+        lab.token_file.write_text(lab.issuer.issue(seconds=seconds))
+        locks = [pool.lock(f"deploy/{seconds}/{number}", timeout=600) for number, pool in enumerate(pools)]
+        with contextlib.suppress(redis.AuthenticationError):
+            assert all(lock.acquire(blocking=False) for lock in locks)
+            break
+    wait_for_expiry(lab.token_file.read_text())
+    assert all(lock.reacquire() for lock in locks)
+
+    lab.token_file.write_text(lab.issuer.issue())
+    for pool, lock in zip(pools, locks):
+        assert pool.lock(f"{lock.name}/next", timeout=600).acquire(blocking=False)
+        assert not pool.lock(lock.name, timeout=600).acquire(blocking=False)
+        assert lock.reacquire()
+        lock.release()
+
+
 # The longest first.
 CASES = [
     sidecar_leads_with_an_expired_token_and_finds_a_new_one,
@@ -217,10 +327,15 @@ CASES = [
     waiter_keeps_its_place_with_an_expired_token,
     new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold,
     keys_of_both_kinds_outlast_the_issuer_and_a_restart,
+    removed_key_ends_whatever_else_the_list_has,
+    failed_fetch_names_its_cause_and_never_uses_plain_http,
+    all_algorithms_work_with_keys_as_issuers_write_them,
+    pool_of_redis_py_keeps_its_lock_and_gets_new_ones_after_an_expiry,
     unknown_keys_cause_few_fetches,
     recipe_for_github_goes_on_after_its_token_has_expired,
     credentials_and_ca_serve_only_their_issuer,
     addresses_in_a_token_are_not_fetched,
+    issuer_can_have_a_self_signed_certificate,
 ]
 
 

@@ -3,6 +3,7 @@
 //   node issuer.js FOLDER PORT KEY...
 //
 // FOLDER has server.pem, and keeps the keys. The name of a key begins with its algorithm, as in RS256-old.
+// FOLDER/PORT-pages.json can replace answers: it maps a path to a status, headers and a body.
 import { generateKeyPairSync } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:https";
@@ -14,7 +15,8 @@ const algorithmOf = (kid) => kid.split("-")[0];
 function loadKey(kid) {
   const file = `${folder}/${port}-${kid}.json`;
   if (!existsSync(file)) {
-    const kind = { RS256: ["rsa", { modulusLength: 2048 }], ES256: ["ec", { namedCurve: "P-256" }] }[algorithmOf(kid)];
+    const curves = { ES256: ["ec", { namedCurve: "P-256" }], ES384: ["ec", { namedCurve: "P-384" }], EdDSA: ["ed25519"] };
+    const kind = curves[algorithmOf(kid)] ?? ["rsa", { modulusLength: 2048 }];
     const key = generateKeyPairSync(...kind).privateKey.export({ format: "jwk" });
     writeFileSync(file, JSON.stringify({ ...key, kid }));
   }
@@ -54,5 +56,7 @@ const pem = readFileSync(`${folder}/server.pem`);
 const answer = provider.callback();
 createServer({ cert: pem, key: pem }, (request, response) => {
   if (request.method === "GET") console.log(JSON.stringify({ path: request.url, ...request.headers }));
-  answer(request, response);
+  const page = JSON.parse(readFileSync(`${folder}/${port}-pages.json`))[request.url];
+  if (page) response.writeHead(page.status, page.headers).end(JSON.stringify(page.body));
+  else answer(request, response);
 }).listen(Number(port), "127.0.0.1");

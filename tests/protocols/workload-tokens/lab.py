@@ -51,12 +51,23 @@ class Issuer(contextlib.ExitStack):
         self.url = f"https://127.0.0.1:{port}"
         self.log = folder / f"{port}.log"
         self.tokens: list[str] = []
+        self.pages = folder / f"{port}-pages.json"
+        self.pages.write_text("{}")
 
     def start(self, *keys: str) -> None:
         """Starts or restarts the issuer, which then publishes only these keys."""
         self.close()
         command = ["node", os.environ["ISSUER_JS"], str(self.folder), str(self.port), *keys]
         self.enter_context(serving(command, self.log, self.port))
+
+    def replace_page(self, path: str, body: Any, status: int = 200, **headers: str) -> None:
+        """Gives this answer for the path, and the usual ones for all other paths."""
+        new = self.pages.with_suffix(".new")
+        new.write_text(json.dumps({path: {"status": status, "headers": headers, "body": body}}))
+        new.replace(self.pages)
+
+    def read_keys(self) -> dict[str, dict[str, Any]]:
+        return {key["kid"]: key for key in send(f"{self.url}/jwks")[1]["keys"]}
 
     def issue(self, key: str = KEY, seconds: int = 3600, **changes: dict[str, str]) -> str:
         query = {"kid": key, "seconds": seconds, **{part: json.dumps(fields) for part, fields in changes.items()}}
@@ -126,6 +137,25 @@ class Lab(contextlib.ExitStack):
 
     def acquire(self, node: int, token: str) -> tuple[int, Any]:
         return self.post(node, token, "acquire", lock="deploy/shared", mode="shared")
+
+    def wait_for_answer(self, token: str, status: int, words: str = "") -> None:
+        """Waits until the first node answers an acquire in this way."""
+
+        def is_expected() -> bool:
+            found, answer = self.acquire(0, token)
+            return found == status and words in answer.get("detail", "")
+
+        eventually(f"the answer is {status} {words}", is_expected)
+
+    def wait_for_key_problem(self, words: str) -> None:
+        """Makes the first node fetch the keys of `issuer`, until it reports this problem."""
+        of_unknown_key = self.issuer.issue(header={"kid": "unknown"})
+
+        def is_reported() -> bool:
+            self.acquire(0, of_unknown_key)
+            return words in self.administer(f"token list --endpoints {self.cluster.urls[0]} 2>&1")
+
+        eventually(f"the node reports: {words}", is_reported)
 
     def assert_accepted(self, token: str) -> None:
         """A client that knows only one node gets a lock, whichever node that is."""

@@ -61,7 +61,9 @@ impl IssuerAccess {
         }
         #[derive(Deserialize)]
         struct Listed {
-            keys: Vec<Value>,
+            /// Go writes an empty list as `null`. But an answer without this field is no list of keys.
+            #[serde(deserialize_with = "Option::deserialize")]
+            keys: Option<Vec<Value>>,
         }
         let (access, name) = (self.clone(), issuer.to_owned());
         let client = spawn_blocking(move || access.client(&name)).await??;
@@ -74,7 +76,8 @@ impl IssuerAccess {
             );
             let address = https_address(&configuration.jwks_uri)
                 .context("its `jwks_uri` is not an https:// URL")?;
-            KeySet::of(&client.get::<Listed>(address).await?.keys)
+            let listed: Listed = client.get(address).await?;
+            Ok(KeySet::of(&listed.keys.unwrap_or_default()))
         };
         timeout(FETCH_TIMEOUT, fetch)
             .await
@@ -128,7 +131,7 @@ impl IssuerClient {
         let answer = answer.await.map_err(|error| {
             let advice = match error {
                 RequestError::Certificate(_) => {
-                    "; the node's --issuer-ca must name exactly this issuer, and its CA"
+                    "; the node's --issuer-ca must name exactly this issuer, and its CA or its self-signed certificate"
                 }
                 RequestError::TimedOut(_) | RequestError::Failed(_) => "",
             };
@@ -138,6 +141,7 @@ impl IssuerClient {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 "; give the nodes a token that it accepts, with --issuer-token-file"
             }
+            status if status.is_redirection() => "; nodes follow no redirect",
             _ => "",
         };
         ensure!(

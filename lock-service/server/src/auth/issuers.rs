@@ -37,8 +37,10 @@ struct State {
     keys: Arc<KeySet>,
     /// When the last fetch began that has ended.
     fetched_at: Option<Instant>,
-    /// Why that fetch failed.
+    /// Why that fetch failed, or brought no usable key.
     problem: Option<String>,
+    /// Since when each fetch has had a problem.
+    failing_since: Option<Instant>,
 }
 
 impl Issuer {
@@ -48,6 +50,10 @@ impl Issuer {
 
     pub fn problem(&self) -> Option<String> {
         self.state.borrow().problem.clone()
+    }
+
+    pub fn failing_since(&self) -> Option<Instant> {
+        self.state.borrow().failing_since
     }
 
     pub fn fetch_soon(&self) {
@@ -89,7 +95,10 @@ impl Issuer {
         loop {
             let began = Instant::now();
             let (keys, problem) = match access.fetch_keys(&name).await {
-                Ok(fetched) => (Arc::new(self.keys().replaced_by(fetched)), None),
+                Ok(fetched) => {
+                    let problem = fetched.check_has_keys().err().map(|why| why.to_string());
+                    (Arc::new(self.keys().replaced_by(fetched)), problem)
+                }
                 Err(error) => (self.keys(), Some(format!("{error:#}"))),
             };
             // Store the keys first, so that a token that was accepted is also accepted after a restart.
@@ -123,10 +132,14 @@ impl Issuer {
                 REFRESH_INTERVAL
             };
             let fetched_at = Some(began);
+            let failing_since = problem
+                .is_some()
+                .then(|| self.failing_since().unwrap_or(began));
             self.state.send_replace(State {
                 keys,
                 fetched_at,
                 problem,
+                failing_since,
             });
             sleep(FETCH_PAUSE).await;
             // A timeout means that the next fetch is due anyway.

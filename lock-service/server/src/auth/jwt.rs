@@ -9,7 +9,8 @@ use lock_api::Workload;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
-use super::keys::Key;
+use super::keys::{Key, SUPPORTED_KEYS};
+use super::signatures::install_provider;
 
 const MAX_TOKEN_BYTES: usize = 16 * 1_024;
 /// The longest issuer, audience or subject.
@@ -40,7 +41,14 @@ pub enum Rejection {
     Subject(String, String),
     #[error("its key (`kid`) is not one of its issuer's keys")]
     UnknownKey,
-    #[error("its algorithm (`alg`) is not that of its key")]
+    #[error("its issuer lists its key (`kid`), but that key cannot be used: {0}")]
+    UnusableKey(String),
+    #[error(
+        "its key (`kid`) is not stored with the access token; store the issuer's current keys with \
+         `palisade token rotate NAME --keys FILE`. This takes only signature keys for {SUPPORTED_KEYS}"
+    )]
+    KeyNotStored,
+    #[error("its algorithm (`alg`) is not that of its key; an RSA key without `alg` means RS256")]
     Algorithm,
     #[error("its signature is wrong")]
     Signature,
@@ -107,6 +115,7 @@ impl Unverified {
     /// Checks that one of `keys` has signed the token for this workload, and returns that key. Does not compare `exp`
     /// with the clock, because an expired token may still do some things. Takes up to a millisecond for each key.
     pub fn verify(&self, workload: &Workload, keys: Vec<Arc<Key>>) -> Result<Arc<Key>, Rejection> {
+        install_provider();
         let mut rejection = Rejection::UnknownKey;
         for key in keys {
             let mut validation = Validation::new(key.algorithm);
@@ -124,9 +133,7 @@ impl Unverified {
                     continue;
                 }
                 ErrorKind::InvalidAlgorithm => Rejection::Algorithm,
-                ErrorKind::InvalidSignature
-                | ErrorKind::InvalidEcdsaKey
-                | ErrorKind::InvalidEddsaKey => Rejection::Signature,
+                ErrorKind::InvalidSignature => Rejection::Signature,
                 ErrorKind::ImmatureSignature => return Err(Rejection::NotYetValid),
                 ErrorKind::InvalidClaimFormat(claim) if claim == "nbf" => {
                     return Err(Rejection::BadClaim("nbf"));

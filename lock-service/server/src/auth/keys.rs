@@ -1,22 +1,25 @@
 //! An issuer's public keys. Each key has one algorithm, so a token cannot choose how it is verified.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::jwk::{
-    AlgorithmParameters, CommonParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse,
-};
+use itertools::Itertools;
+use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use lock_api::check_key_is_public;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-/// How many keys an issuer can have at one time.
-const MAX_KEYS: usize = 32;
+pub const SUPPORTED_KEYS: &str = "RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
+/// A node remembers this many withdrawn keys, or as many as the issuer has listed at one time.
+const WITHDRAWN_KEYS: usize = 32;
 /// RFC 7518 demands 2,048 bits. Larger keys than these would be slow to verify.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=512;
+const P256_BYTES: usize = 32;
+const P384_BYTES: usize = 48;
 const ED25519_BYTES: usize = 32;
 const MAX_KEY_ID_BYTES: usize = 256;
 
@@ -46,36 +49,34 @@ impl Key {
     /// Reads a JSON Web Key. Fails unless it is a public key for signatures.
     fn read(json: &Value) -> anyhow::Result<Arc<Self>> {
         check_key_is_public(json)?;
-        let jwk = Jwk::deserialize(json).map_err(|_| anyhow!("it is not a JSON Web Key"))?;
-        let common = &jwk.common;
-        let may_verify = |allowed: &Vec<_>| allowed.contains(&KeyOperations::Verify);
+        ensure!(json.is_object(), "it is not a JSON Web Key");
+        // SPIFFE has its own word for keys that sign JWTs.
         ensure!(
-            matches!(common.public_key_use, None | Some(PublicKeyUse::Signature))
-                && common.key_operations.as_ref().is_none_or(may_verify),
-            "it is not meant for signatures"
+            matches!(read_text(json, "use")?, None | Some("sig" | "jwt-svid")),
+            "it is not meant for signatures: its `use` is neither `sig` nor `jwt-svid`"
         );
+        let may_verify = |allowed: &Vec<Value>| allowed.iter().any(|it| it == "verify");
         ensure!(
-            common.key_id.as_ref().map_or(0, String::len) <= MAX_KEY_ID_BYTES,
+            json["key_ops"].is_null() || json["key_ops"].as_array().is_some_and(may_verify),
+            "it is not meant for signatures: its `key_ops` is not a list with `verify`"
+        );
+        let id = read_text(json, "kid")?;
+        ensure!(
+            id.map_or(0, str::len) <= MAX_KEY_ID_BYTES,
             "its `kid` is longer than {MAX_KEY_ID_BYTES} bytes"
         );
-        let usual = usual_algorithm(&jwk.algorithm)?;
+        let (mut jwk, usual) = read_public_numbers(json)?;
         let is_rsa = |algorithm: Algorithm| algorithm.family() == AlgorithmFamily::Rsa;
-        let algorithm = common
-            .key_algorithm
-            .map_or(Some(usual), |named| named.try_into().ok())
+        let algorithm = read_text(json, "alg")?
+            .map_or(Some(usual), |named| named.parse().ok())
             .filter(|named| *named == usual || (is_rsa(*named) && is_rsa(usual)))
             .context("its `alg` does not fit its type")?;
-        let decoding =
-            DecodingKey::from_jwk(&jwk).map_err(|_| anyhow!("its numbers are not base64url"))?;
-        let common = CommonParameters {
-            key_id: jwk.common.key_id,
-            key_algorithm: Some(algorithm.into()),
-            ..CommonParameters::default()
-        };
+        jwk.common.key_id = id.map(str::to_owned);
+        jwk.common.key_algorithm = Some(algorithm.into());
         Ok(Arc::new(Self {
-            jwk: Jwk { common, ..jwk },
+            decoding: DecodingKey::from_jwk(&jwk)?,
+            jwk,
             algorithm,
-            decoding,
         }))
     }
 
@@ -86,31 +87,70 @@ impl Key {
     }
 }
 
-/// The algorithm of a key that names none.
-fn usual_algorithm(key: &AlgorithmParameters) -> anyhow::Result<Algorithm> {
-    let bytes = |number: &str| URL_SAFE_NO_PAD.decode(number).unwrap_or_default();
-    Ok(match key {
-        AlgorithmParameters::RSA(key) => {
-            let length = bytes(&key.n).iter().skip_while(|byte| **byte == 0).count();
+/// Returns the key's type and numbers in the form of RFC 7518, and its algorithm in case it names none.
+fn read_public_numbers(key: &Value) -> anyhow::Result<(Jwk, Algorithm)> {
+    let encode = |bytes: Vec<u8>| URL_SAFE_NO_PAD.encode(bytes);
+    let point = |curve: &str, length: usize| {
+        let [x, y] = ["x", "y"].map(|name| {
+            let number = read_number(key, name)?;
             ensure!(
-                RSA_BYTES.contains(&length),
+                number.len() <= length,
+                "its `{name}` is too long for {curve}"
+            );
+            Ok(encode([vec![0; length - number.len()], number].concat()))
+        });
+        anyhow::Ok(json!({"kty": "EC", "crv": curve, "x": x?, "y": y?}))
+    };
+    let (numbers, algorithm) = match (key["kty"].as_str(), key["crv"].as_str()) {
+        (Some("RSA"), _) => {
+            let (n, e) = (read_number(key, "n")?, read_number(key, "e")?);
+            ensure!(
+                RSA_BYTES.contains(&n.len()),
                 "an RSA key must have 2048 to 4096 bits"
             );
-            Algorithm::RS256
+            let numbers = json!({"kty": "RSA", "n": encode(n), "e": encode(e)});
+            (numbers, Algorithm::RS256)
         }
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => {
-            Algorithm::ES256
+        (Some("EC"), Some(curve @ "P-256")) => (point(curve, P256_BYTES)?, Algorithm::ES256),
+        (Some("EC"), Some(curve @ "P-384")) => (point(curve, P384_BYTES)?, Algorithm::ES384),
+        (Some("OKP"), Some(curve @ "Ed25519")) => {
+            let x = read_bytes(key, "x")?;
+            ensure!(
+                x.len() == ED25519_BYTES,
+                "its `x` must have {ED25519_BYTES} bytes"
+            );
+            let numbers = json!({"kty": "OKP", "crv": curve, "x": encode(x)});
+            (numbers, Algorithm::EdDSA)
         }
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => {
-            Algorithm::ES384
-        }
-        AlgorithmParameters::OctetKeyPair(key)
-            if key.curve == EllipticCurve::Ed25519 && bytes(&key.x).len() == ED25519_BYTES =>
-        {
-            Algorithm::EdDSA
-        }
-        _ => bail!("it is not a key for RSA, P-256, P-384 or Ed25519"),
-    })
+        _ => bail!("it is not a key for {SUPPORTED_KEYS} (`kty`, `crv`)"),
+    };
+    Ok((Jwk::deserialize(numbers)?, algorithm))
+}
+
+/// Drops leading zeros, because some issuers add one for the sign, and others leave out those that belong there.
+fn read_number(key: &Value, name: &str) -> anyhow::Result<Vec<u8>> {
+    let bytes = read_bytes(key, name)?.into_iter();
+    Ok(bytes.skip_while(|byte| *byte == 0).collect())
+}
+
+/// Reads base64url, but also padding, line breaks and standard base64.
+fn read_bytes(key: &Value, name: &str) -> anyhow::Result<Vec<u8>> {
+    let text = read_text(key, name)?.with_context(|| format!("its `{name}` is missing"))?;
+    let text = text
+        .replace('+', "-")
+        .replace('/', "_")
+        .replace(['\r', '\n'], "");
+    let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
+    bytes.with_context(|| format!("its `{name}` is not base64"))
+}
+
+/// An empty field counts as absent.
+fn read_text<'a>(key: &'a Value, name: &str) -> anyhow::Result<Option<&'a str>> {
+    match &key[name] {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(text.as_str()).filter(|text| !text.is_empty())),
+        _ => bail!("its `{name}` is not a string"),
+    }
 }
 
 /// The keys of one issuer. As JSON, this is a JSON Web Key Set.
@@ -120,26 +160,42 @@ pub struct KeySet {
     /// Keys that the issuer no longer lists, the latest first. Their tokens count as expired.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub withdrawn: Vec<Arc<Key>>,
+    /// Why the other keys of the issuer's list cannot be used, by their `kid`.
+    #[serde(skip)]
+    unusable: BTreeMap<Option<String>, String>,
 }
 
 impl KeySet {
-    /// Reads the usable keys of an issuer's list, which may also have keys for other purposes. Fails if there are none.
-    pub fn of(listed: &[Value]) -> anyhow::Result<Self> {
-        let (mut keys, mut last_error) = (Vec::new(), anyhow!("the list is empty"));
-        for key in listed.iter().map(Key::read) {
-            match key {
-                Ok(key) if keys.contains(&key) => {}
-                Ok(key) => keys.push(key),
-                Err(error) => last_error = error,
+    /// Reads an issuer's list. This never fails, because a key that the list lacks must end, whatever else is in it.
+    pub fn of(listed: &[Value]) -> Self {
+        let mut set = Self::default();
+        for json in listed {
+            match Key::read(json) {
+                Ok(key) if set.keys.contains(&key) => {}
+                Ok(key) => set.keys.push(key),
+                Err(why) => {
+                    let id = json["kid"].as_str().map(str::to_owned);
+                    set.unusable.insert(id, why.to_string());
+                }
             }
-            ensure!(
-                keys.len() <= MAX_KEYS,
-                "there are more than {MAX_KEYS} keys"
+        }
+        set
+    }
+
+    /// Fails with the causes if the list had no usable key.
+    pub fn check_has_keys(&self) -> anyhow::Result<()> {
+        if self.keys.is_empty() {
+            ensure!(!self.unusable.is_empty(), "the list of keys is empty");
+            bail!(
+                "no key can be used: {}",
+                self.unusable.values().unique().join("; ")
             );
         }
-        ensure!(!keys.is_empty(), "no key can be used: {last_error}");
-        let withdrawn = Vec::new();
-        Ok(Self { keys, withdrawn })
+        Ok(())
+    }
+
+    pub fn why_unusable(&self, id: Option<&str>) -> Option<String> {
+        self.unusable.get(&id.map(str::to_owned)).cloned()
     }
 
     /// Reads what a node has serialized.
@@ -152,12 +208,8 @@ impl KeySet {
         }
         let stored: Stored = serde_json::from_str(text)?;
         Ok(Self {
-            withdrawn: stored
-                .withdrawn
-                .iter()
-                .map(Key::read)
-                .collect::<Result<_, _>>()?,
-            ..Self::of(&stored.keys)?
+            withdrawn: Self::of(&stored.withdrawn).keys,
+            ..Self::of(&stored.keys)
         })
     }
 
@@ -168,9 +220,12 @@ impl KeySet {
     /// Returns the keys of `new`. Our other keys become withdrawn.
     pub fn replaced_by(&self, new: Self) -> Self {
         let withdrawn = self.all().filter(|key| !new.keys.contains(key));
+        let limit = WITHDRAWN_KEYS
+            .max(self.keys.len())
+            .max(self.withdrawn.len());
         Self {
-            withdrawn: withdrawn.take(MAX_KEYS).cloned().collect(),
-            keys: new.keys,
+            withdrawn: withdrawn.take(limit).cloned().collect(),
+            ..new
         }
     }
 }
@@ -207,7 +262,7 @@ mod tests {
             (curve("P-521", Value::Null), "not a key for"),
             (
                 json!({"kty": "OKP", "crv": "Ed25519", "x": "AQAB"}),
-                "not a key for",
+                "`x` must have 32 bytes",
             ),
             (rsa(256, json!({"use": "enc"})), "not meant for signatures"),
             (
@@ -216,6 +271,11 @@ mod tests {
             ),
             (rsa(256, json!({"d": "AQAB"})), "private or shared"),
             (json!({"kty": "oct", "k": x}), "private or shared"),
+            (rsa(256, json!({"use": "x509-svid"})), "its `use`"),
+            (rsa(256, json!({"key_ops": "encrypt"})), "its `key_ops`"),
+            (rsa(256, json!({"n": null})), "`n` is missing"),
+            (rsa(256, json!({"e": "A:AB"})), "`e` is not base64"),
+            (rsa(256, json!({"e": 65537})), "`e` is not a string"),
             (json!("key"), "not a JSON Web Key"),
         ];
         for (key, expected) in cases {
@@ -226,10 +286,23 @@ mod tests {
     }
 
     #[test]
+    fn coordinates_get_the_length_of_their_curve() {
+        let read = |zeros: usize, digits: usize| {
+            let x = URL_SAFE_NO_PAD.encode([vec![0; zeros], vec![7; digits]].concat());
+            let key = Key::read(&json!({"kty": "EC", "crv": "P-256", "x": x, "y": x}));
+            key.map(|key| key.decoding.try_get_as_bytes().unwrap()[1..33].to_vec())
+        };
+        for zeros in 0..3 {
+            assert_eq!(read(zeros, 31).unwrap(), [vec![0], vec![7; 31]].concat());
+        }
+        assert!(read(0, 33).is_err());
+    }
+
+    #[test]
     fn key_set_remembers_withdrawn_keys_until_they_return() {
         let listed = |ids: &[&str]| {
             let keys: Vec<_> = ids.iter().map(|id| rsa(256, json!({"kid": id}))).collect();
-            KeySet::of(&keys).unwrap()
+            KeySet::of(&keys)
         };
         let rotated = listed(&["a", "b"]).replaced_by(listed(&["b", "c"]));
         assert_eq!(rotated.withdrawn, listed(&["a"]).keys);

@@ -47,6 +47,16 @@ pub(super) struct Verifier {
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
+/// An issuer whose keys this node cannot fetch.
+#[derive(Clone, Debug)]
+pub struct FailingIssuer {
+    pub issuer: String,
+    pub cause: String,
+    pub failing_for: Duration,
+    /// How many keys the node still accepts.
+    pub known_keys: usize,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     #[error(transparent)]
@@ -138,9 +148,17 @@ impl Auth {
                 return Err(VerifyError::IssuerUnavailable);
             }
         }
+        let key = checked.map_err(|rejection| match rejection {
+            Rejection::UnknownKey if trust.keys.is_some() => Rejection::KeyNotStored,
+            Rejection::UnknownKey => {
+                let why = self.keys_of(trust).why_unusable(token.key_id.as_deref());
+                why.map_or(Rejection::UnknownKey, Rejection::UnusableKey)
+            }
+            other => other,
+        })?;
         let verified = Arc::new(Verified {
             workload: owner.hash,
-            key: checked?,
+            key,
             expires_unix_ms: token.expires_unix_ms,
         });
         let mut all = self.verifier.verified.lock();
@@ -213,6 +231,19 @@ impl Auth {
             self.keys_of(trust).keys.len(),
             issuer.and_then(|issuer| issuer.problem()),
         )
+    }
+
+    pub fn failing_issuers(&self) -> Vec<FailingIssuer> {
+        let issuers = self.verifier.issuers.lock();
+        let failing = issuers.iter().filter_map(|(name, issuer)| {
+            Some(FailingIssuer {
+                cause: issuer.problem()?,
+                failing_for: issuer.failing_since()?.elapsed(),
+                known_keys: issuer.keys().keys.len(),
+                issuer: name.clone(),
+            })
+        });
+        failing.collect()
     }
 
     fn keys_of(&self, trust: &Trust) -> Arc<KeySet> {

@@ -120,14 +120,19 @@ impl Connection {
             };
             if let Some(command) = command {
                 command_deadline = None;
-                let Some(_in_progress) = self.session.activity.begin_request() else {
+                let Some(in_progress) = self.session.activity.begin_request() else {
                     return Ok(());
                 };
                 let Some(reply) = self.run(command, &mut input).await? else {
                     return Ok(());
                 };
                 self.reply(&reply).await?;
-                if self.session.has_quit || self.stop.is_cancelled() {
+                if self.session.has_quit {
+                    self.stream.flush().await?;
+                    drop(in_progress);
+                    return self.close().await;
+                }
+                if self.stop.is_cancelled() {
                     return self.stream.flush().await;
                 }
                 continue;

@@ -34,14 +34,6 @@ impl OwnHolds {
         self.0.drain(..self.0.len().saturating_sub(MAX_OWN_HOLDS));
     }
 
-    pub fn has_live_hold(&self, service: &Service) -> bool {
-        service.read(|table| {
-            self.0
-                .iter()
-                .any(|own| own.is_unchanged(&SeenLock::read(table, own.lock())))
-        })
-    }
-
     /// Whether all changes are of holds that are still as this connection has left them.
     pub fn cover(&self, seen: &[SeenLock], changes: &[Option<LockChange>]) -> bool {
         seen.iter().zip(changes).all(|(lock, change)| {

@@ -4,6 +4,7 @@ mod admission;
 mod connection;
 mod execution;
 
+use std::fmt::Display;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use super::script_cache::ScriptCache;
 use super::subscriptions::Subscriptions;
 use super::transaction::{Request, Transaction};
 use super::unanswered::UnansweredLeases;
-use crate::auth::{Auth, Caller, Expiry, Role};
+use crate::auth::{Auth, Caller, Role};
 use crate::connections::client_connections::Activity;
 use crate::connections::presence::Presence;
 use crate::connections::refused_callers::RefusedCallers;
@@ -196,7 +197,7 @@ impl Session {
             ("SCAN" | "SUBSCRIBE" | "PSUBSCRIBE", _)
                 if let Some(why) = self.shared.auth.expiry(caller) =>
             {
-                Err(self.refuse_expired(&why))
+                Err(self.refuse_token(why))
             }
             ("SCAN", [cursor, options @ ..]) => self.scan(caller, cursor, options).await,
             _ => self.execute(caller, &request).await,
@@ -211,14 +212,11 @@ impl Session {
         }
     }
 
-    /// Refuses to begin something new. Unless a hold still needs the connection, it ends, so that a pool connects again
-    /// with its current token.
-    fn refuse_expired(&mut self, why: &Expiry) -> Reply {
-        self.has_quit = !self.own_holds.has_live_hold(&self.shared.service);
-        // After NOAUTH, some clients drop the connection themselves.
-        let code = if self.has_quit { "NOAUTH" } else { "NOPERM" };
+    /// Ends the connection, so that a pool connects again with its current token. The client's keys stay held.
+    fn refuse_token(&mut self, why: impl Display) -> Reply {
+        self.has_quit = true;
         Reply::Error(format!(
-            "{code} the access token is not valid: {why}. Connect again with a new one"
+            "NOAUTH the access token is not valid: {why}. Connect again with a new one"
         ))
     }
 }

@@ -65,11 +65,17 @@ pub fn is_about_channels(name: &str) -> bool {
 
 impl Session {
     /// Returns the caller, or `None` for a command that needs no authentication.
-    pub(super) fn admit(&self, request: &Request) -> Result<Option<Caller>, Reply> {
+    pub(super) fn admit(&mut self, request: &Request) -> Result<Option<Caller>, Reply> {
         let name = request.name.as_str();
         let caller = match name {
             "AUTH" | "HELLO" | "RESET" | "QUIT" => None,
-            _ => Some(self.caller().ok_or_else(not_authenticated)?),
+            _ => match self.caller() {
+                Some(caller) => Some(caller),
+                None if self.authenticated.is_some() => {
+                    return Err(self.refuse_token("it was replaced or removed"));
+                }
+                None => return Err(not_authenticated()),
+            },
         };
         check_form(request)?;
         // In version 2, a subscribed client cannot tell normal replies from messages.

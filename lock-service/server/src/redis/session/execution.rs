@@ -241,7 +241,7 @@ impl Session {
                 Run::NeedsKeys(keys) => used.extend(keys),
                 Run::Expired(why) => {
                     drop(attempt);
-                    return Err(self.refuse_expired(&why));
+                    return Err(self.refuse_token(why));
                 }
                 Run::TooLate => return Err(Reply::error(TOO_LATE)),
             }
