@@ -55,8 +55,12 @@ impl Service {
         mut make: impl FnMut(&LockTable) -> Result<Command, Failure>,
     ) -> Result<EntryOutcome, Failure> {
         loop {
-            let command = self.prepare(client, &mut make)?;
-            if let Some(version) = self.read(|table| table.missing_version(&command)) {
+            let mut missing_version = None;
+            // After an upgrade between two reads, a command of the new version could lack its moment.
+            let command = self.prepare(client, |table| {
+                make(table).inspect(|command| missing_version = table.missing_version(command))
+            })?;
+            if let Some(version) = missing_version {
                 self.require_version(version, deadline).await?;
                 // This node was behind.
                 continue;
