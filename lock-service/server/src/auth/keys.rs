@@ -207,9 +207,13 @@ impl KeySet {
             withdrawn: Vec<Value>,
         }
         let stored: Stored = serde_json::from_str(text)?;
+        let (listed, withdrawn) = (Self::of(&stored.keys), Self::of(&stored.withdrawn));
+        for (kid, why) in listed.unusable.iter().chain(&withdrawn.unusable) {
+            tracing::warn!(kid, "cannot use a stored key of an issuer: {why}");
+        }
         Ok(Self {
-            withdrawn: Self::of(&stored.withdrawn).keys,
-            ..Self::of(&stored.keys)
+            withdrawn: withdrawn.keys,
+            ..listed
         })
     }
 
