@@ -50,6 +50,8 @@ class Acquisition:
         # Whether the last request is in the queue, and whether one was given up that may have had an effect.
         self._is_queued = self._maybe_applied = False
         self._is_in_outage = False
+        # The secret and id of a request that was given up. The cluster may grant it after the outage.
+        self._abandoned: tuple[str, str] | None = None
         # The last request, and when its first attempt began. An acquire request is repeated while it waits.
         self._request: Request | None = None
         self._began = self._sent = self._resume_at = 0.0
@@ -84,6 +86,7 @@ class Acquisition:
         elif self._lease.undecided is None:
             self._has_lease, self._request, self._is_in_outage = True, None, False
             self._lease.extend_wait(self._sent, reply)
+            self._cancel_abandoned()
         elif reply.get("granted"):
             if ticket := self._lease.record_grant(self._sent, reply):
                 self._renewal = Renewal([ticket])
@@ -154,6 +157,8 @@ class Acquisition:
             if not has_queued and not self._options.metadata:
                 lease.forget_secret()  # No lease was created.
         if isinstance(error, Unavailable):
+            if lease.secret and lease.undecided:
+                self._abandoned = lease.secret, lease.undecided
             lease.end_later()  # Waiting for that would take the caller past its timeout.
             self._wait_through_outage(error)
         elif error.code in IS_TAKEN and not has_queued and now() < self._until:
@@ -178,6 +183,13 @@ class Acquisition:
         self._is_in_outage = True
         # Pause, because some errors come at once, for example errors about certificates.
         self._resume_at = min(max(self._began + self._nodes.timeout, now() + random.random()), self._until)
+
+    def _cancel_abandoned(self) -> None:
+        """The first cancel is tried for only one TTL, and the outage may have been longer."""
+        if self._abandoned is not None:
+            (secret, request_id), self._abandoned = self._abandoned, None
+            body = {"lease": secret, "request_id": request_id}
+            self._local.keeper.end_later(secret, [Request("/v1/cancel", body, until=now() + self._options.ttl)])
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""
