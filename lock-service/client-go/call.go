@@ -55,6 +55,8 @@ type request struct {
 	about subject
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
 	until time.Duration
+	// When the program's call began, if that was before this request. A later Close ends the retries.
+	since time.Duration
 	// How long one node may take in the first round. Default: attemptTime.
 	attempt time.Duration
 	// How long the request may wait at a node, in the queue of a lock.
@@ -87,6 +89,8 @@ type call struct {
 	// Whether the connection to a node is set up wrongly, so that this node will never reply.
 	misconfigured bool
 	token         rejections
+	// Whether to send the access token that was accepted last, without reading its file.
+	keepsToken bool
 	// The last temporary rejection that applies to the whole cluster, such as an exceeded quota.
 	rejection *reply
 
@@ -106,6 +110,11 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 	if a.attempt == 0 {
 		a.attempt = attemptTime
 	}
+	if a.since == 0 {
+		a.since = now()
+	}
+	// A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
+	a.keepsToken = r.isRenewal || r.isRelease || r.wait > 0 || r.path == "/v1/update"
 	warnAt := now() + c.timeout
 	for round, pauseLimit := 0, firstPause; ; round, pauseLimit = round+1, minTime(2*pauseLimit, longestPause) {
 		began := now()
@@ -182,7 +191,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		}
 	}
 	left := a.until - sent
-	if left <= 0 || a.began != sent && left < shortestRetry {
+	isClosed := !a.isRenewal && c.isClosedSince(a.since)
+	if left <= 0 || a.began != sent && (left < shortestRetry || isClosed) {
 		a.err = a.giveUp(nil)
 		return 0, true
 	}
@@ -191,7 +201,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	}
 	number := a.lastNode
 	asked[number], a.asksAgain = true, false
-	n, bearer := c.nodes[number], c.bearer.current()
+	n, bearer := c.nodes[number], c.bearer.choose(a.keepsToken)
 	attempt := a.attempt
 	if a.tooSlow >= slowAnswers {
 		attempt = maxTime(attempt, slowAttempt)
@@ -204,6 +214,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	answer, err := c.send(waiting, n, &a.request, a.json, limit, bearer)
 	end()
 
+	if err == nil && (answer.Code == "unauthenticated" || answer.Code == "issuer_unavailable") {
+		a.keepsToken = false
+	}
 	var why string
 	var noAnswer *noReply
 	a.replied = a.replied || err == nil
@@ -215,6 +228,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	} else if answer.isAnswer() {
 		n.recordSuccess()
 		c.accepted.Store(true)
+		if !a.keepsToken {
+			c.bearer.accepted.Store(&bearer)
+		}
 		answer.sent = sent
 		a.answer = answer
 		return 0, true

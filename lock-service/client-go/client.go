@@ -106,6 +106,8 @@ type Client struct {
 	renewer  *renewer
 	// Whether any node has ever served a request.
 	accepted atomic.Bool
+	// When Close has last returned. The program may use the client again afterwards.
+	closedAt atomic.Int64
 
 	mutex sync.Mutex
 	// How many goroutines are freeing locks in the background.
@@ -199,6 +201,8 @@ func New(config Config) (*Client, error) {
 
 // Close waits until the client has finished freeing locks in the background, for example after a cancelled Lock. It
 // waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still hold.
+//
+// Calls that still run are then no longer retried, so a wait in an outage ends with ErrUnavailable.
 func (c *Client) Close() {
 	c.leader.stopSearching()
 	until := now() + c.timeout
@@ -212,8 +216,11 @@ func (c *Client) Close() {
 	if left > 0 {
 		c.log("closed while locks are still given back; those that are not become free after their TTL: ", left)
 	}
+	c.closedAt.Store(int64(now()))
 	c.closeIdle()
 }
+
+func (c *Client) isClosedSince(t time.Duration) bool { return c.closedAt.Load() > int64(t) }
 
 // cleanUp runs work, which frees these locks, in another goroutine. Close waits for this goroutine. work must have a
 // deadline.

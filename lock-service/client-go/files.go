@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"unicode"
 	"unicode/utf16"
 )
@@ -195,6 +196,8 @@ type bearer struct {
 	file  string
 	mutex sync.Mutex
 	token string
+	// The access token that a node has accepted last, or nil.
+	accepted atomic.Pointer[string]
 }
 
 func newBearer(token, file string) (*bearer, error) {
@@ -236,4 +239,11 @@ func (b *bearer) current() string {
 		b.token = token
 	}
 	return b.token
+}
+
+func (b *bearer) choose(keepsToken bool) string {
+	if accepted := b.accepted.Load(); keepsToken && accepted != nil {
+		return *accepted
+	}
+	return b.current()
 }

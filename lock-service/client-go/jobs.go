@@ -51,7 +51,8 @@ func (l *Lock) Attempt() int { return l.attempt }
 func (l *Lock) PreviousAttempt() RunState { return l.previousAttempt }
 
 // Once does the work with the lock, unless this run has succeeded. A run is a name such as a date or a version. ran
-// reports whether Once has called the work. It takes the options of [Client.Lock], for one exclusive lock.
+// reports whether Once has called the work. It takes the options of [Client.Lock], for one exclusive lock. It waits
+// through outages, until [Wait] or ctx ends.
 //
 // If the work returns nil, the run has succeeded. If it returns an error, the run has failed, and the history shows the
 // error's text. After a loss of the lock, the end of ctx or a panic, the attempt is unfinished, and the next caller takes
@@ -77,7 +78,7 @@ func (c *Client) Record(ctx context.Context, name string, work Work, options ...
 }
 
 func (c *Client) doJob(ctx context.Context, name, run string, work Work, options []Option) (ran bool, err error) {
-	options = append(options[:len(options):len(options)], func(o *order) { o.isJob, o.Once = true, run })
+	options = append(options[:len(options):len(options)], ThroughOutages(), func(o *order) { o.isJob, o.Once = true, run })
 	lock, err := c.Lock(ctx, name, options...)
 	if err != nil {
 		return false, err
@@ -108,7 +109,7 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	if err := l.Check(); err != nil {
 		return err
 	}
-	if err := ctx.Err(); err != nil {
+	if err := stopReason(ctx); err != nil {
 		return &Error{detail: l.first + ": the work may be incomplete, so its result is not recorded", cause: err}
 	}
 	lease.markReleased() // Otherwise, a renewal could take the release for a loss.
@@ -119,6 +120,9 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	}
 	body["result"] = about.result
 	until := now() + maxTime(lease.order.ttl, shortestFinish)
+	if lease.client.isClosedSince(lease.order.since) {
+		until = now() + lease.client.timeout
+	}
 	finish := request{path: "/v1/finish", body: body, about: about, until: until, isRelease: true}
 	_, err := lease.client.call(withoutCancel{ctx}, finish)
 	var e *Error
@@ -130,6 +134,14 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 		return lease.loseAfterRelease("the cluster refused the result of the work (" + e.Error() + ")")
 	}
 	return &Error{kind: ErrUnavailable, detail: l.first + ": the work has ended, but its result is not confirmed: " + e.Error()}
+}
+
+// stopReason is like ctx.Err, but reads the clock. Work can see its deadline pass before the context's timer fires.
+func stopReason(ctx context.Context) error {
+	if deadline, found := ctx.Deadline(); found && ctx.Err() == nil && !time.Now().Before(deadline) {
+		return context.DeadlineExceeded
+	}
+	return ctx.Err()
 }
 
 // shortened returns the beginning of a text, as valid UTF-8 that fits into the message of a result.

@@ -281,7 +281,7 @@ func (l *lease) handleForgotten(ctx context.Context) {
 // the client keeps trying in the background.
 func (l *lease) release(ctx context.Context) error {
 	l.markReleased()
-	err := l.revoke(ctx, "", minTime(releaseTimeout, l.client.timeout))
+	err := l.revoke(ctx, "", now(), minTime(releaseTimeout, l.client.timeout))
 	if errors.Is(err, ErrUnavailable) {
 		l.revokeInBackground("")
 	}
@@ -292,7 +292,7 @@ func (l *lease) release(ctx context.Context) error {
 // anyway.
 func (l *lease) revokeInBackground(undecidedID string) {
 	l.client.cleanUp(l.order.Locks, func() {
-		if err := l.revoke(context.Background(), undecidedID, l.order.ttl); err != nil {
+		if err := l.revoke(context.Background(), undecidedID, l.order.since, l.order.ttl); err != nil {
 			l.client.log(l.order.names(), ": what was taken becomes free after its TTL: ", err)
 		}
 	})
@@ -300,19 +300,21 @@ func (l *lease) revokeInBackground(undecidedID string) {
 
 // revoke asks the cluster to end the lease, which frees its locks. undecidedID is the id of an acquire request whose
 // outcome is unknown, or empty. revoke cancels that request first.
-func (l *lease) revoke(ctx context.Context, undecidedID string, timeout time.Duration) error {
+func (l *lease) revoke(ctx context.Context, undecidedID string, since, timeout time.Duration) error {
 	until := now() + timeout
+	send := func(path string, body any, about subject) error {
+		_, err := l.client.call(ctx, request{path: path, body: body, about: about, since: since, until: until, isRelease: true})
+		return err
+	}
 	if undecidedID != "" {
 		// The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
 		body := map[string]string{"lease": l.secret, "request_id": undecidedID}
-		about := subject{lease: l.secret, requestID: undecidedID}
-		_, err := l.client.call(ctx, request{path: "/v1/cancel", body: body, about: about, until: until, isRelease: true})
+		err := send("/v1/cancel", body, subject{lease: l.secret, requestID: undecidedID})
 		if err != nil && !isLeaseGone(err) {
 			return err
 		}
 	}
-	body, about := map[string]string{"lease": l.secret}, subject{lease: l.secret}
-	_, err := l.client.call(ctx, request{path: "/v1/leases/revoke", body: body, about: about, until: until, isRelease: true})
+	err := send("/v1/leases/revoke", map[string]string{"lease": l.secret}, subject{lease: l.secret})
 	if isLeaseGone(err) {
 		return nil
 	}

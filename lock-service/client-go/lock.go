@@ -37,6 +37,8 @@ type order struct {
 	RetryFailed bool    `json:"retry_failed,omitempty"`
 	NextDue     *int64  `json:"next_due_unix_ms,omitempty"`
 
+	// When the program's call began.
+	since time.Duration
 	// Whether the hold is recorded.
 	isJob                            bool
 	ttl, stopTime, wait, maximumHold time.Duration
@@ -168,7 +170,8 @@ func Permits(count, limit int) Option {
 }
 
 // ThroughOutages keeps trying if no node answers, instead of returning ErrUnavailable. The errors go to Config.Log. A
-// request that is already in the lock's queue keeps trying even without this option.
+// request that is already in the lock's queue keeps trying even without this option. Lead, Once and Record
+// always use it.
 func ThroughOutages() Option { return func(o *order) { o.throughOutages = true } }
 
 // Lock waits until the lock is free, takes it, and renews it until you call Unlock.
@@ -198,6 +201,14 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 	return c.observeWait(ctx, o, func(waiting context.Context) (*Lock, error) { return c.wait(waiting, ctx, o) })
 }
 
+// outage is what a wait remembers of its earlier attempts.
+type outage struct {
+	hasBegun bool
+	// Cancels a request that was given up, or is nil. The first cancel is tried for only one TTL, and the outage may be
+	// longer.
+	cancelAgain func()
+}
+
 // wait tries to get the locks until ctx ends or the time is up. The context of the Lock is derived from parent.
 func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 	until := forever
@@ -212,9 +223,10 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		}
 	}
 	queue := false
+	var past outage
 	var blocked *Error
 	for {
-		lock, err := c.acquire(ctx, parent, *o, until, queue)
+		lock, err := c.acquire(ctx, parent, *o, until, queue, &past)
 		if err == nil {
 			return lock, nil
 		}
@@ -237,13 +249,17 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		case errors.As(err, &refusal) && isWaitOver(refusal) && timeLeft >= shortestNewWait:
 			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
 			// Try again.
-		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal):
+		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
 			c.log("still trying: ", err)
-			queue = true
+			queue, past.hasBegun = true, true
 		default:
 			return nil, o.explain(err)
 		}
-		if err := sleep(ctx, time.Duration(random()*float64(time.Second))); err != nil {
+		if err := sleep(ctx, minTime(time.Duration(random()*float64(time.Second)), timeLeft)); err != nil {
+			if errors.Is(refusal, ErrUnavailable) && errors.Is(err, context.DeadlineExceeded) {
+				refusal.cause = err
+				return nil, refusal
+			}
 			return nil, &Error{detail: "waiting for " + o.names(), cause: err}
 		}
 	}
@@ -252,6 +268,7 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 func (c *Client) newOrder(name string, options []Option) *order {
 	o := &order{
 		Locks: []*lockOrder{{Name: name}}, Owner: c.owner, ttl: 15 * time.Second, stopTime: time.Second, wait: forever,
+		since: now(),
 	}
 	for _, option := range options {
 		option(o)
@@ -288,7 +305,7 @@ func (c *Client) isOutage(err *Error) bool {
 // is true, acquire creates the lease first and renews it during the wait. So a program that is killed leaves the queue
 // within its TTL. A lease with metadata is always created first, because an acquire request has no field for them.
 func (c *Client) acquire(
-	ctx, parent context.Context, o order, until time.Duration, queue bool,
+	ctx, parent context.Context, o order, until time.Duration, queue bool, past *outage,
 ) (lock *Lock, err error) {
 	lease := c.newLease(&o)
 	o.Lease, o.RequestID = lease.secret, newID()
@@ -305,10 +322,13 @@ func (c *Client) acquire(
 		lease.markReleased()
 		if errors.As(err, &failure); createsLeaseFirst || failure.uncertain {
 			lease.revokeInBackground(undecidedID)
+			if undecidedID != "" && errors.Is(err, ErrUnavailable) {
+				past.cancelAgain = func() { lease.revokeInBackground(undecidedID) }
+			}
 		}
 	}()
 	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr, isOnce: o.Once != ""}
-	call := request{path: "/v1/acquire", about: about}
+	call := request{path: "/v1/acquire", about: about, since: o.since}
 	if o.isJob {
 		call.path = "/v1/start"
 	}
@@ -317,11 +337,19 @@ func (c *Client) acquire(
 		if len(o.metadata) > 0 {
 			body["metadata"] = o.metadata
 		}
-		answer, err := c.call(ctx, request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}})
+		create := request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}, since: o.since}
+		if past.hasBegun && until < now()+c.timeout {
+			create.until = maxTime(until, now()+attemptTime)
+		}
+		answer, err := c.call(ctx, create)
 		if err != nil {
 			return nil, err
 		}
 		lease.startRenewals(answer)
+		if past.cancelAgain != nil {
+			past.cancelAgain()
+			past.cancelAgain = nil
+		}
 	}
 	if queue {
 		wait := minTime(maxTime(until-now(), time.Millisecond), longestWait)

@@ -59,6 +59,7 @@ func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event
 			query.Set("after", events.After)
 		}
 		var token rejections
+		since := now()
 		for limit := 2 * firstPause; ; limit = minTime(2*limit, longestWatchPause) {
 			stopped, err := c.stream(ctx, query, &token, func(event Event) bool {
 				limit = firstPause
@@ -66,6 +67,9 @@ func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event
 			})
 			if stopped {
 				return
+			}
+			if err == nil && ctx.Err() == nil && c.isClosedSince(since) {
+				err = &Error{kind: ErrUnavailable, detail: "the watch has lost its connection, and the client was closed"}
 			}
 			if err == nil {
 				err = sleep(ctx, time.Duration(random()*float64(limit)))

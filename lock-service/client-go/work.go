@@ -61,7 +61,8 @@ func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
 // To resign or to stop waiting, end ctx. Lead returns the error of the work, or the error of ctx if ctx has ended. It
 // can also return ErrRefused, for example for a wrong access token.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
-	options = append(options[:len(options):len(options)], ThroughOutages())
+	since := now()
+	options = append(options[:len(options):len(options)], ThroughOutages(), func(o *order) { o.since = since })
 	o := c.newOrder(name, options)
 	if o.hasOr {
 		return errors.New("the option Or does not work with Lead, because each of the locks would have a leader")

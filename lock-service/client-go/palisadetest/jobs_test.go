@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -162,5 +163,25 @@ func TestTheObserverHearsHowAJobHasEnded(t *testing.T) {
 				t.Fatalf("got %s, want %s", got, want)
 			}
 		}
+	})
+}
+
+// lateTimer is a context whose timer has not fired yet at its deadline.
+type lateTimer struct {
+	context.Context
+	isDue atomic.Bool
+}
+
+func (c *lateTimer) Deadline() (time.Time, bool) { return time.Now(), c.isDue.Load() }
+
+func TestWorkThatReturnsAtItsDeadlineIsUnfinished(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, _ cluster, client *palisade.Client) {
+		late := &lateTimer{Context: ctx}
+		_, err := client.Once(late, "a", "v7", func(context.Context, *palisade.Lock) error {
+			late.isDue.Store(true)
+			return nil
+		})
+		expect(t, err, context.DeadlineExceeded)
+		try(ctx, client).expect(t, "2 unfinished", nil)
 	})
 }

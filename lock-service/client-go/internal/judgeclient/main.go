@@ -38,6 +38,7 @@ type request struct {
 	RetryFailed bool   `json:"retry_failed"`
 	NextDue     *int64 `json:"next_due_unix_ms"`
 	Fails       bool
+	Stops       bool
 
 	RequestTimeoutMS int64 `json:"request_timeout_ms"`
 	Owner, Value     *string
@@ -217,6 +218,9 @@ func (u *user) do(r request) any {
 			u.interrupt()
 		}
 		return nil
+	case "close":
+		u.client.Close()
+		return nil
 	case "set_value":
 		return u.setValue(r)
 	case "fence":
@@ -270,10 +274,15 @@ func (u *user) once(r request) any {
 		options = append(options, palisade.NextDue(time.UnixMilli(*r.NextDue)))
 	}
 	answer := message{}
-	ran, err := u.client.Once(context.Background(), name, r.Run, func(_ context.Context, lock *palisade.Lock) error {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	ran, err := u.client.Once(ctx, name, r.Run, func(_ context.Context, lock *palisade.Lock) error {
 		answer["attempt"], answer["previous"] = lock.Attempt(), nil
 		if previous := lock.PreviousAttempt(); previous != "" {
 			answer["previous"] = previous
+		}
+		if r.Stops {
+			stop()
 		}
 		if r.Fails {
 			return errWork
