@@ -138,6 +138,10 @@ final class JudgeProgram {
             case "once" -> {
                 return once(request);
             }
+            case "close" -> {
+                client.close();
+                return Map.of();
+            }
             case "check" -> {
                 return Map.of("token", held().token());
             }
@@ -246,6 +250,9 @@ final class JudgeProgram {
         boolean ran = wanted.once(Json.text(request, "run"), held -> {
             if (Boolean.TRUE.equals(request.get("fails"))) {
                 throw new WorkFailed();
+            }
+            if (Boolean.TRUE.equals(request.get("stops"))) {
+                Thread.currentThread().interrupt();
             }
             RunState previous = held.attempt().previous();
             answer.put("attempt", held.attempt().number());

@@ -98,6 +98,8 @@ class Call {
     private long sent;
     /** The access token of the last attempt, or null. */
     private String token;
+    /** Whether to send the access token that was accepted last, without reading its file. */
+    private boolean keepsToken;
     private final Credentials.Rejections rejections = new Credentials.Rejections();
 
     /** Prepares a POST request, or a GET request if the body is null. */
@@ -179,6 +181,8 @@ class Call {
      * waiting.
      */
     Map<String, Object> answer() throws InterruptedException {
+        // A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
+        keepsToken = isRenewal || isRelease || wait > 0 || path.equals("/v1/update");
         long longestPause = FIRST_PAUSE;
         Node slowNode = null;
         for (int rounds = 0; ; ) {
@@ -204,11 +208,7 @@ class Call {
                     Exchange.Reply reply = send(node, limit);
                     Map<String, Object> answer = reply == null ? Map.of() : reply.body();
                     if (reply != null && isAnswer(answer)) {
-                        node.recordSuccess();
-                        cluster.restoreQuickRetries();
-                        cluster.hasAnswered = true;
-                        cluster.servedAt = now();
-                        cluster.aliveAt = now();
+                        recordSuccess(node);
                         return answer;
                     }
                     if ("deadline_exceeded".equals(answer.get("code")) && limit >= ATTEMPT_TIMEOUT) {
@@ -221,7 +221,7 @@ class Call {
                     }
                 }
             }
-            if (untrustedInRow >= cluster.nodes.size()) {
+            if (untrustedInRow >= cluster.nodes.size() || isRelease && cluster.hasEndedRetries) {
                 throw finalError();
             }
             // If a load balancer has forgotten the idle connections, each of them costs one attempt.
@@ -266,7 +266,8 @@ class Call {
     /** Sends one attempt. Returns null if the node does not answer. */
     private Exchange.Reply send(Node node, long limit) throws InterruptedException {
         wasCut = false;
-        token = cluster.credentials.token();
+        String accepted = cluster.credentials.accepted;
+        token = keepsToken && accepted != null ? accepted : cluster.credentials.token();
         Map<String, String> headers = new LinkedHashMap<>();
         // This header makes the node answer shortly before the client would close the connection.
         headers.put("palisade-timeout-ms", Long.toString(Math.max(limit - Math.min(limit / 10, 1_000), 1)));
@@ -314,6 +315,7 @@ class Call {
         String code = Json.text(answer, "code");
         String reason = detail(answer) + " (" + code + ")";
         hasNodeError |= code != null;
+        keepsToken &= !"unauthenticated".equals(code) && !"issuer_unavailable".equals(code);
         if (code == null) {
             // Status 421 comes from the port that nodes use for each other. That port executes no client requests.
             maybeApplied |= status != 421;
@@ -342,6 +344,17 @@ class Call {
         }
         recordFailure(node, reason, attempt);
         return 0;
+    }
+
+    private void recordSuccess(Node node) {
+        node.recordSuccess();
+        cluster.restoreQuickRetries();
+        cluster.hasAnswered = true;
+        cluster.servedAt = now();
+        cluster.aliveAt = now();
+        if (!keepsToken) {
+            cluster.credentials.accepted = token;
+        }
     }
 
     private void recordFailure(Node node, String reason, long limit) {

@@ -49,6 +49,8 @@ final class Cluster {
     volatile long servedAt = Long.MIN_VALUE;
     volatile long aliveAt = Long.MIN_VALUE;
     volatile boolean isClosed;
+    /** Whether {@link #close} has stopped waiting for releases. From then on, a release asks each node only once. */
+    volatile boolean hasEndedRetries;
     final RenewalLoop renewals = new RenewalLoop(this);
     /** Gives each task a thread at once, so that no task waits for another. */
     final ExecutorService background = Executors.newCachedThreadPool(daemon("palisade"));
@@ -190,6 +192,7 @@ final class Cluster {
             nodes.forEach(Node::closeWaits);
             return renewals.leases.isEmpty();
         });
+        hasEndedRetries = true;
         renewals.leases.clear();
         transport.close();
     }

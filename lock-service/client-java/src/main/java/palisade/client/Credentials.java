@@ -6,11 +6,13 @@ import java.nio.file.Path;
 import java.util.Objects;
 
 /**
- * Provides the access token. If it comes from a file, each request reads the file again, because it may be replaced.
+ * Provides the access token. If it comes from a file, the client reads the file again, because it may be replaced.
  */
 final class Credentials {
     private final Path file;
     private volatile String token;
+    /** The access token that a node has accepted last, or null. */
+    volatile String accepted;
 
     /** Both arguments may be null. If both are given, the file is used. */
     Credentials(String token, Path file) {

@@ -249,7 +249,7 @@ public final class LockRequest {
         return this;
     }
 
-    /** Keeps waiting if no node answers, instead of throwing {@link UnavailableException}. */
+    /** Keeps waiting until the timeout if no node answers, as {@link #lead}, {@link #once} and {@link #record} always do. */
     public LockRequest throughOutages() {
         throughOutages = true;
         return this;
@@ -336,6 +336,8 @@ public final class LockRequest {
     private HeldLock waitForLocks(Set<String> ownLeaseIds, Reporter reporter) throws InterruptedException {
         long until = now() + timeout;
         long wait = 0;
+        UnavailableException outage = null;
+        Lease abandoned = null;
         while (true) {
             Lease lease = client.newLease(this);
             lease.reporter = reporter;
@@ -343,14 +345,26 @@ public final class LockRequest {
                 ownLeaseIds.add(lease.id);
             }
             try {
+                if (wait > 0 || !metadata.isEmpty()) {
+                    createLease(lease, until, outage != null);
+                }
+                if (abandoned != null) {
+                    // The first cancel of its request is tried for only one TTL, and the outage may have been longer.
+                    abandoned.giveUp(client.cluster::releaseLater);
+                    abandoned = null;
+                }
                 return requestLocks(lease, wait, until);
             } catch (PalisadeException error) {
                 if (!error.maybeApplied()) {
                     lease.markNotGranted();
                 }
                 lease.giveUp(client.cluster::releaseLater);
+                if (error instanceof UnavailableException latest) {
+                    abandoned = abandoned == null && latest.maybeApplied() ? lease : abandoned;
+                    outage = outage != null && outage.maybeApplied() ? latest.withUnknownOutcome() : latest;
+                }
                 if (!mayQueueAgain(error, wait, until, throughOutages || ownLeaseIds != null)) {
-                    throw error instanceof RefusedException refused ? toClientError(refused) : error;
+                    throw error instanceof RefusedException refused ? toClientError(refused) : outage;
                 }
                 if (wait == 0) {
                     checkNotHeldByThisThread(error instanceof RefusedException refused ? refused.problem : Map.of());
@@ -360,7 +374,7 @@ public final class LockRequest {
                 throw error;
             }
             if (wait > 0) {
-                Thread.sleep(ThreadLocalRandom.current().nextLong(1_000));
+                Thread.sleep(Math.min(ThreadLocalRandom.current().nextLong(1_000), Math.max(until - now(), 0)));
             }
             wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
         }
@@ -382,35 +396,51 @@ public final class LockRequest {
         }
     }
 
+    private Map<String, Object> leaseFields(Lease lease) {
+        return Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", owner);
+    }
+
+    private void createLease(Lease lease, long until, boolean isInOutage) throws InterruptedException {
+        Map<String, Object> body = new HashMap<>(leaseFields(lease));
+        if (!metadata.isEmpty()) {
+            body.put("metadata", metadata);
+        }
+        Call create = client.call("/v1/leases", body);
+        if (isInOutage && until < now() + client.cluster.timeout) {
+            create.until(Math.max(until, now() + Call.ATTEMPT_TIMEOUT));
+        } else if (timeout != 0) {
+            create.patientUntil(Math.max(until, now()) + client.cluster.timeout);
+        }
+        lease.isCreatedFirst = true;
+        Map<String, Object> created = lease.create(create);
+        lease.confirm(create.sent(), created);
+    }
+
     /** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
     private HeldLock requestLocks(Lease lease, long wait, long until) throws InterruptedException {
-        Map<String, Object> fields = Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", owner);
         long latest = Math.max(until, now()) + client.cluster.timeout;
         long patientUntil = timeout == 0 ? 0 : latest;
-        if (wait > 0 || !metadata.isEmpty()) {
-            Map<String, Object> described = new HashMap<>(fields);
-            if (!metadata.isEmpty()) {
-                described.put("metadata", metadata);
-            }
-            Call create = client.call("/v1/leases", described).patientUntil(patientUntil);
-            lease.isCreatedFirst = true;
-            Map<String, Object> created = lease.create(create);
-            lease.confirm(create.sent(), created);
-        }
         String id = Lease.newId();
         Map<String, Object> body = new HashMap<>(options);
-        body.putAll(fields);
+        body.putAll(leaseFields(lease));
         body.putAll(Map.of("request_id", id, "wait_ms", wait));
         body.putAll(isJob ? Map.of("lock", lockNames().get(0)) : isOneOf ? Map.of("one_of", lockNames()) : Map.of("locks", locks));
-        Map<String, Object> reply;
+        Map<String, Object> reply = null;
         Call acquire;
         do {
             acquire = client.call(isJob ? "/v1/start" : "/v1/acquire", body).patientUntil(patientUntil);
             if (wait > 0) {
                 // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
                 acquire.until(latest).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
+                // A job stays with its request. One that it had given up could be granted, and use up an attempt.
+                acquire.patientUntil(isJob ? 0 : patientUntil);
             }
-            reply = lease.acquire(acquire, id);
+            try {
+                reply = lease.acquire(acquire, id);
+            } catch (UnavailableException error) {
+                // A request that is in the queue may have been granted since.
+                throw reply != null ? error.withUnknownOutcome() : error;
+            }
         } while (!Boolean.TRUE.equals(reply.get("granted")));
         Map<String, Long> tokens = new LinkedHashMap<>();
         Map<String, Long> granted = Question.tokensOf(reply.get("locks"));
@@ -485,7 +515,7 @@ public final class LockRequest {
      * @return true if this call has done the run, and false if the run had already succeeded
      * @throws RunFailedException if the run gets no further attempt
      * @throws LockLostException after the job, if the lock was lost
-     * @throws UnavailableException before the job as in {@link #acquire}, and after it if no node confirms the success
+     * @throws UnavailableException if an outage lasts until the timeout, or if no node confirms the success
      */
     public <E extends Exception> boolean once(String run, Job<E> job) throws E, InterruptedException {
         if (run == null) {
@@ -518,7 +548,7 @@ public final class LockRequest {
         }
         LockRequest request = new LockRequest(this);
         request.isJob = true;
-        return request;
+        return request.throughOutages();
     }
 
     /** What a leader does. */

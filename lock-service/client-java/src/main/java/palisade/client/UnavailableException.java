@@ -6,6 +6,7 @@ public final class UnavailableException extends PalisadeException {
 
     /** Whether the call failed because the client did not accept the nodes' certificates. */
     final boolean isUntrusted;
+    private final String reason;
 
     /** Creates an exception, for tests. See {@link #maybeApplied}. */
     public UnavailableException(String reason, boolean maybeApplied) {
@@ -16,5 +17,11 @@ public final class UnavailableException extends PalisadeException {
         super("no node could serve the request in time (" + reason + ")"
                 + (maybeApplied ? "; the request may have had its effect" : ""), maybeApplied);
         this.isUntrusted = isUntrusted;
+        this.reason = reason;
+    }
+
+    /** Returns this error for a wait in which an earlier request may have had its effect. */
+    UnavailableException withUnknownOutcome() {
+        return new UnavailableException(reason, true, isUntrusted);
     }
 }
