@@ -11,12 +11,12 @@ import { randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
 
 import { now, sleep } from "./clock.js";
-import type { Cluster } from "./cluster.js";
+import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
 import { LockHeldError, PalisadeError, RefusedError, RunFailedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
 import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
 import { Lock } from "./lock.js";
-import { log } from "./log.js";
+import { log, warn } from "./log.js";
 import { tokensOf } from "./question.js";
 import type { Renewer } from "./renewer.js";
 import type { Attempt } from "./types.js";
@@ -45,7 +45,22 @@ export interface AcquireOptions extends LeaseOptions {
 }
 
 /** The locks of all calls of `withLock`, `lead`, `once` and `record` inside which the current function runs. */
-export const heldByCaller = new AsyncLocalStorage<readonly Lock[]>();
+const heldByCaller = new AsyncLocalStorage<readonly Lock[]>();
+let runningWorks = 0;
+
+/** Calls `work` so that it gets an error if it asks for `lock` again, instead of waiting for itself. */
+export async function runAsHolder<T>(lock: Lock, work: (lock: Lock) => T): Promise<Awaited<T>> {
+  // Work that starts its own next run would otherwise collect all earlier locks.
+  const outer = heldByCaller.getStore()?.filter(({ held }) => held) ?? [];
+  runningWorks += 1;
+  try {
+    return await heldByCaller.run([...outer, lock], work, lock);
+  } finally {
+    runningWorks -= 1;
+    // On Node.js 20, an enabled storage slows down every `await` of the whole program.
+    if (runningWorks === 0) heldByCaller.disable();
+  }
+}
 
 /** Waits for the locks. If `signal` is aborted, any lock that was already granted is released in the background. */
 export function acquire(renewer: Renewer, wanted: AcquireOptions): Promise<Lock> {
@@ -78,24 +93,42 @@ async function acquireWithRetries(
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
   const { cluster } = renewer;
+  const until = now() + wanted.timeout;
   // An aborted wait may still hold these locks. Let its release finish first.
   await cluster.waitForReleases(wanted.names);
-  const until = now() + wanted.timeout;
   let wait = 0;
+  let outage: UnavailableError | undefined;
+  /** Cancels a request that was given up. The first cancel is tried for only one TTL, and an outage may be longer. */
+  let cancelAgain: (() => Promise<void>) | undefined;
   for (;;) {
     signal?.throwIfAborted();
     const lease = new Lease(renewer, wanted);
     wanted.ownLeaseIds?.add(lease.id);
     const requestId = randomUUID();
     try {
+      if (wait > 0 || wanted.metadata) await createLease(wanted, lease, outage ? until : Infinity);
+      if (cancelAgain) cluster.freeInBackground([], cancelAgain());
+      cancelAgain = undefined;
       return await requestLocks(cluster, wanted, lease, requestId, wait, until, signal);
     } catch (error) {
       const isDecided = error instanceof PalisadeError && !error.maybeApplied;
       // The lease must be ended unless it cannot exist: it was not created first, and the request certainly had no effect.
-      if (!isDecided || wait > 0 || wanted.metadata) await lease.end(isDecided ? undefined : requestId);
+      if (!isDecided || wait > 0 || wanted.metadata) {
+        const ending = lease.end(isDecided ? undefined : requestId);
+        // In an outage, waiting for the end would take the caller past its timeout.
+        if (error instanceof UnavailableError) cluster.freeInBackground(wanted.names, ending);
+        else await ending;
+      }
       const left = until - now();
-      if (error instanceof UnavailableError && wanted.throughOutages && left > 0) {
-        log("still trying: %s", error.message);
+      if (error instanceof UnavailableError) {
+        if (!isDecided) cancelAgain ??= () => lease.free(requestId);
+        const isFirst = outage === undefined;
+        outage = outage?.maybeApplied ? new UnavailableError(error.reason, true) : error;
+        const isHopeless = wanted.closing.aborted || (wanted.isJob && cluster.isMisconfigured);
+        if (!wanted.throughOutages || left <= 0 || isHopeless) throw outage;
+        // A job waits by default, so a wrong address must not go unnoticed.
+        if (isFirst && wanted.isJob) warn(`${wanted.names.join()}: still trying: ${error.message}`);
+        else log("still trying: %s", error.message);
       } else if (error instanceof RefusedError) {
         const mustQueue = LOCK_HELD_CODES.includes(error.code) && wait === 0 && left > 0;
         // If an administrator revoked the lease, the client must not join the queue again.
@@ -106,10 +139,20 @@ async function acquireWithRetries(
         throw error;
       }
       // Pause before the next attempt. Only if the first attempt certainly had no effect, join the queue at once.
-      if (wait > 0 || !isDecided) await sleep(Math.random() * 1000);
+      if (wait > 0 || !isDecided) await sleep(Math.min(Math.random() * 1000, left), signal);
       wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
     }
   }
+}
+
+/** Gives up at `limit` if that comes before the client's timeout, but makes at least one whole attempt. */
+async function createLease(wanted: AcquireOptions, lease: Lease, limit: number): Promise<void> {
+  const { traceparent, metadata, closing } = wanted;
+  const sent = now();
+  const until = limit < sent + lease.cluster.timeout ? Math.max(limit, sent + ATTEMPT_TIMEOUT) : undefined;
+  const body = { ...wanted.leaseRequest, metadata, lease: lease.secret };
+  lease.isCreatedFirst = true;
+  lease.confirm(sent, await lease.cluster.call("/v1/leases", body, { until, traceparent, closing }));
 }
 
 /** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
@@ -122,22 +165,26 @@ async function requestLocks(
   until: number,
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
-  const { traceparent, metadata } = wanted;
-  let sent = now();
-  if (wait > 0 || metadata) {
-    const body = { ...wanted.leaseRequest, metadata, lease: lease.secret };
-    lease.isCreatedFirst = true;
-    lease.confirm(sent, await cluster.call("/v1/leases", body, { traceparent }));
-  }
+  const { traceparent, closing } = wanted;
   const ids = { lease: lease.secret, request_id: requestId, wait_ms: Math.ceil(wait) };
   const body = { ...wanted.leaseRequest, ...wanted.request, ...ids };
   // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
   const longest = Math.min(wait, wanted.ttl / 2, MAX_POLL);
-  const options = wait > 0 ? { until: until + cluster.timeout, wait: longest, signal, traceparent } : { traceparent };
-  let reply: Json;
+  const waiting = wait > 0 ? { until: until + cluster.timeout, wait: longest, signal } : {};
+  let sent: number;
+  let reply: Json | undefined;
   do {
     sent = now();
-    reply = await cluster.call(wanted.isJob ? "/v1/start" : "/v1/acquire", body, options);
+    try {
+      reply = await cluster.call(wanted.isJob ? "/v1/start" : "/v1/acquire", body, {
+        ...waiting,
+        traceparent,
+        closing,
+      });
+    } catch (error) {
+      // A request that is in the queue may have been granted since.
+      throw reply && error instanceof UnavailableError ? new UnavailableError(error.reason, true) : error;
+    }
   } while (reply["granted"] !== true);
   await lease.hold(sent, reply);
   // The caller then cancels the request. After a release, the unused grant would count as an attempt.

@@ -1,7 +1,7 @@
 import os from "node:os";
 import { types } from "node:util";
 
-import { acquire, heldByCaller } from "./acquire.js";
+import { acquire, runAsHolder } from "./acquire.js";
 import { timers } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
@@ -63,7 +63,7 @@ export interface LockOptions {
    * How long your work needs to stop when the lock is lost. The client reports a loss this much earlier. Default: 1000.
    */
   readonly stopTime?: number | undefined;
-  /** Keeps waiting if no node answers, instead of throwing `UnavailableError`. */
+  /** Keeps waiting until `timeout` if no node answers. Default: true for `lead`, `once` and `record`. */
   readonly throughOutages?: boolean | undefined;
   /** The W3C trace context to send with the requests that acquire the lock. */
   readonly traceparent?: string | undefined;
@@ -89,8 +89,8 @@ export interface LeadOptions extends LockOptions {
 /** The options of `record`. All times are in milliseconds. */
 export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "limit"> {
   /**
-   * Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. But
-   * after `AbortSignal.timeout`, work that returns has succeeded.
+   * Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. So
+   * limit the wait with `timeout`, and not with `AbortSignal.timeout`.
    */
   readonly signal?: AbortSignal | undefined;
   /**
@@ -256,9 +256,7 @@ export class Client {
     const alive: NodeJS.Timeout = timers().setTimeout(() => alive.refresh(), 2 ** 30);
     let result: Awaited<T>;
     try {
-      // Work that starts its own next run would otherwise collect all earlier locks.
-      const outer = heldByCaller.getStore()?.filter(({ held }) => held) ?? [];
-      result = await heldByCaller.run([...outer, lock], work, lock);
+      result = await runAsHolder(lock, work);
     } catch (error) {
       const loss: unknown = await release({ error }).catch((loss: unknown) => loss);
       throw loss instanceof LockLostError && error instanceof Error && error.name === "AbortError" ? loss : error;
@@ -286,7 +284,11 @@ export class Client {
   private async checkAndAcquire(
     names: LockNames,
     options: LockOptions,
-    { ownLeaseIds, job }: { ownLeaseIds?: Set<string>; job?: Json } = {},
+    {
+      ownLeaseIds,
+      job,
+      closing = this.cluster.closing,
+    }: { ownLeaseIds?: Set<string>; job?: Json; closing?: AbortSignal } = {},
   ): Promise<Lock> {
     rejectUnknownOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
@@ -310,7 +312,7 @@ export class Client {
     for (const each of locks as (Partial<LockRequest> | null | undefined)[]) {
       if (typeof each?.name !== "string") throw new TypeError(`${JSON.stringify(each)} is not a lock's name`);
     }
-    const { maximumHold = Infinity, timeout = Infinity, traceparent, signal, throughOutages = false } = options;
+    const { maximumHold = Infinity, timeout = Infinity, traceparent, signal, throughOutages = !!job } = options;
     if (maximumHold === 0) throw new RangeError("`maximumHold` must be more than 0 ms");
     // `traceparent` becomes an HTTP header, so it must contain only printable ASCII.
     if (/[^ -~]/.test(traceparent ?? "")) throw new TypeError("`traceparent` must be a W3C trace context");
@@ -325,7 +327,7 @@ export class Client {
       isJob: job !== undefined,
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner },
       metadata: checkMetadata(options.metadata),
-      ...{ ttl, stopTime, ownLeaseIds, signal, throughOutages },
+      ...{ ttl, stopTime, ownLeaseIds, signal, closing, throughOutages },
       maximumHold: maximumHold === Infinity ? maximumHold : checkDuration("maximumHold", maximumHold),
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
     };
@@ -350,11 +352,12 @@ export class Client {
     const [{ onLeader, ...options }, work] = rest.length === 1 ? [{} as LeadOptions, rest[0]] : rest;
     checkWork(work, "lead needs a function that does the work");
     const ownLeaseIds = new Set<string>();
+    const election = { ownLeaseIds, closing: this.cluster.closing };
     const end = new AbortController();
     if (onLeader) void reportLeaders(this.cluster, name, ownLeaseIds, onLeader, end.signal);
     try {
       for (;;) {
-        const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, { ownLeaseIds });
+        const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, election);
         try {
           return await this.runAndRelease(leadership, work);
         } catch (error) {
@@ -403,8 +406,9 @@ export class Client {
   }
 
   /**
-   * Waits up to 3 s for the releases that run in the background, and closes idle connections. It does not release locks
-   * that you still hold. You need to call it only before `process.exit`.
+   * Waits up to 3 s for the releases that run in the background, and closes idle connections. Calls that still run are
+   * then no longer retried, so a wait in an outage ends with `UnavailableError`, and the process can exit. Locks that
+   * you still hold stay held, and later calls work as before.
    */
   close(): Promise<void> {
     return this.cluster.close();

@@ -5,7 +5,9 @@
  * Only this file retries failed requests. A retry carries the same ids, so it never has a second effect.
  */
 
-import { now, sleep } from "./clock.js";
+import { setMaxListeners } from "node:events";
+
+import { inBackground, now, sleep } from "./clock.js";
 import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
 import { LeaderSearch } from "./leader-search.js";
@@ -76,6 +78,8 @@ const DECISION_CODES = [
   "token_stale",
   "wait_timeout",
 ];
+/** The routes that use a lease that already exists. */
+const LEASE_PATHS = ["/v1/renew", "/v1/update", "/v1/finish", "/v1/cancel", "/v1/leases/revoke"];
 
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
@@ -86,6 +90,10 @@ export interface CallOptions {
   readonly signal?: AbortSignal | undefined;
   /** Renewals keep locks held. So they need no retry budget, and do not wait for a turn. */
   readonly isRenewal?: boolean;
+  /** Nobody waits for the answer, so the call does not keep the process alive. */
+  readonly isBackground?: boolean;
+  /** `Cluster.closing` from when the program's call began, if that was before this request. */
+  readonly closing?: AbortSignal;
   readonly expected?: Expected;
   readonly traceparent?: string | undefined;
 }
@@ -100,6 +108,8 @@ export class Cluster {
   private retryBudget = MAX_RETRY_BUDGET;
   private budgetUpdatedAt = now();
   private retryTokenUntil = -Infinity;
+  private acceptedToken: string | undefined;
+  private nextClose = sharedController();
   /** The releases that run in the background, each with the names of its locks. */
   private readonly inBackground = new Map<Promise<unknown>, readonly string[]>();
 
@@ -119,11 +129,21 @@ export class Cluster {
     }
   }
 
+  /** The next `close` aborts this signal. The program may use the client again afterwards. */
+  get closing(): AbortSignal {
+    return this.nextClose.signal;
+  }
+
+  /** Whether the client is set up wrongly, for example with another CA, so that waiting does not help. */
+  get isMisconfigured(): boolean {
+    return this.nodes.every(({ failure }) => failure?.isPermanent);
+  }
+
   /**
    * Sends the request, with retries, and returns the answer. `granted: false` means that the request is still waiting.
    */
   async call(path: string, content: Json | undefined, options: CallOptions = {}): Promise<Json> {
-    const { wait = 0, signal, isRenewal = false, traceparent } = options;
+    const { wait = 0, signal, isRenewal = false, isBackground = false, closing = this.closing, traceparent } = options;
     const body = content && JSON.stringify(content);
     const question = new Question(path, content, options.expected);
     let until = options.until ?? now() + this.timeout;
@@ -135,11 +155,13 @@ export class Cluster {
     let round = 0;
     let asked: Node[] = [];
     let wasSlow = false;
+    // A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
+    let keepsToken = wait > 0 || LEASE_PATHS.includes(path);
     const needsTurn = wait === 0 && !isRenewal;
     for (;;) {
       // Slow attempts cause little load. And a proxy may cut hundreds of waits at once, the next holder's too.
       const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
-      if (!isFree) await this.takeRetry(until);
+      if (!isFree) await this.takeRetry(until, closing);
       const queued = now();
       if (needsTurn) await this.takeTurn();
       const sent = now();
@@ -156,19 +178,23 @@ export class Cluster {
       const limit = Math.min(until - sent, attempt + wait);
       const node: Node = askAgain ?? this.chooseNode(asked);
       askAgain = undefined;
-      const token = this.credentials.read();
+      const token = (keepsToken ? this.acceptedToken : undefined) ?? this.credentials.read();
       let failure: NoAnswer;
       try {
         if (limit <= 0) throw this.unavailableError(failures, maybeApplied);
         const headers = { ...authorization(token), ...(traceparent ? { traceparent } : {}) };
-        const request = { path, body, headers, limit, isWait: wait > 0, question, signal };
-        const { status, reply } = await node.request(request);
+        // Later rounds give a node that hangs many seconds, which would keep the process alive after `close`.
+        const ending = needsTurn && round > 0 ? closing : undefined;
+        const request = { path, body, headers, limit, isWait: wait > 0, isBackground, question };
+        const { status, reply } = await node.request({ ...request, signal: signal ?? ending });
         if (isFinal(reply)) {
           this.recordSuccess(node);
           if (isProblem(reply) && reply["granted"] !== false)
             throw new RefusedError(reply, maybeApplied && !DECISION_CODES.includes(reply.code));
+          if (!keepsToken) this.acceptedToken = token;
           return reply;
         }
+        if (reply["code"] === "unauthenticated" || reply["code"] === "issuer_unavailable") keepsToken = false;
         if (reply["code"] === "deadline_exceeded" && limit >= ATTEMPT_TIMEOUT) {
           slowAnswers += 1;
           if (slowAnswers === SLOW_ANSWERS) askAgain = node;
@@ -203,10 +229,10 @@ export class Cluster {
         asked = [];
         round += 1;
       }
-      if (isRejected || isHopeless || pause >= until - now()) {
+      if (isRejected || isHopeless || (closing.aborted && !isRenewal) || pause >= until - now()) {
         throw failure.refusal && !maybeApplied ? failure.refusal : this.unavailableError(failures, maybeApplied);
       }
-      if (pause > 0) await sleep(pause, signal);
+      if (pause > 0) await (isBackground ? new Promise<void>((end) => inBackground(pause, end)) : sleep(pause, signal));
     }
   }
 
@@ -275,6 +301,8 @@ export class Cluster {
 
   async close(): Promise<void> {
     await this.waitForReleases();
+    this.nextClose.abort();
+    this.nextClose = sharedController();
     this.leaderSearch.stop();
     for (const node of this.nodes) node.transport.closeIdle();
   }
@@ -317,8 +345,8 @@ export class Cluster {
   }
 
   /** Waits until the budget allows another attempt. */
-  private async takeRetry(until: number): Promise<void> {
-    for (;;) {
+  private async takeRetry(until: number, closing: AbortSignal): Promise<void> {
+    while (!closing.aborted) {
       const time = now();
       this.retryBudget = Math.min(
         this.retryBudget + ((time - this.budgetUpdatedAt) / 1000) * RETRIES_PER_SECOND,
@@ -332,6 +360,13 @@ export class Cluster {
       await sleep(Math.min(20 + 80 * Math.random(), until - time));
     }
   }
+}
+
+/** Many requests listen to its signal. Node.js would warn of a leak above ten listeners. */
+function sharedController(): AbortController {
+  const controller = new AbortController();
+  setMaxListeners(0, controller.signal);
+  return controller;
 }
 
 function authorization(token: string | undefined): Record<string, string> {

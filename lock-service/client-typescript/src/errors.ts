@@ -50,6 +50,8 @@ export class RunFailedError extends RefusedError {
 /** No node could serve the request in time. */
 export class UnavailableError extends PalisadeError {
   override name = "UnavailableError";
+  /** @internal */
+  readonly reason: string;
 
   constructor(
     reason: string,
@@ -57,6 +59,7 @@ export class UnavailableError extends PalisadeError {
   ) {
     const effect = maybeApplied ? "; the request may have had its effect" : "";
     super(`no node could serve the request in time (${reason})${effect}`);
+    this.reason = reason;
   }
 }
 

@@ -1,7 +1,9 @@
 /** Jobs are holds that the cluster records, together with the result of their work. */
 
 import { ChildProcess } from "node:child_process";
+import { Readable, Writable } from "node:stream";
 import { types } from "node:util";
+import { Worker } from "node:worker_threads";
 
 import { LockLostError } from "./errors.js";
 import type { Json } from "./json.js";
@@ -9,6 +11,8 @@ import type { Lock } from "./lock.js";
 import { warn } from "./log.js";
 
 const MAX_MESSAGE_BYTES = 512;
+/** How deep the client looks into the collections that a job returns. They may contain themselves. */
+const MAX_DEPTH = 3;
 
 /** What the work has thrown. That can be any value, even `undefined`. */
 export interface Failure {
@@ -33,8 +37,8 @@ export function dueField(nextDue: unknown): Json {
 
 /** Records the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */
 export async function endJob(lock: Lock, signal: AbortSignal | undefined, failure: Failure | undefined): Promise<void> {
-  // Work often returns when it is told to stop. But a timeout is often meant only for the wait.
-  if (signal?.aborted && (failure || !isTimeout(signal.reason))) {
+  // Work often returns when it is told to stop.
+  if (signal?.aborted) {
     await lock.release();
     throw signal.reason;
   }
@@ -48,25 +52,40 @@ export async function endJob(lock: Lock, signal: AbortSignal | undefined, failur
   }
 }
 
-function isTimeout(reason: unknown): boolean {
-  return reason instanceof DOMException && reason.name === "TimeoutError";
-}
-
 /** Returns what the work of a job has returned, but throws if that shows that the work has not succeeded yet. */
 export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
   const value = await returned;
-  const misuse = (what: string): TypeError => new TypeError(`the work has returned ${what}; it must await its end`);
-  if (types.isGeneratorObject(value)) throw misuse("a generator");
-  if (value instanceof ChildProcess && value.exitCode !== 0) throw misuse("a child process that has not succeeded");
-  if (Array.isArray(value)) {
-    // In a race, a promise that has settled wins against a later entry.
-    const pending = Symbol();
-    const results = await Promise.all(
-      value.filter(types.isPromise).map((each) => Promise.race([each, Promise.resolve(pending)])),
-    );
-    if (results.includes(pending)) throw misuse("a list of promises");
-  }
+  // In a race, a promise that has settled wins against a later entry.
+  const pending = Symbol();
+  const parts = partsOf(value, MAX_DEPTH);
+  const results = await Promise.all(
+    parts.filter(types.isPromise).map((each) => Promise.race([each, Promise.resolve(pending)])),
+  );
+  const what = results.includes(pending) ? "a pending promise" : [...parts, ...results].map(unendedWork).find(Boolean);
+  if (what) throw new TypeError(`the work has returned ${what}; it must await its end`);
   return value;
+}
+
+function partsOf(value: unknown, depth: number): unknown[] {
+  if (depth < 0 || typeof value !== "object" || value === null) return [];
+  if (Array.isArray(value) || types.isSet(value) || types.isMap(value)) {
+    return Array.from<unknown>(value.values()).flatMap((each) => partsOf(each, depth - 1));
+  }
+  // True results, such as the responses of HTTP libraries, can have open streams in their fields.
+  const isPlain = Object.getPrototypeOf(value) === Object.prototype;
+  return isPlain ? [value, ...Object.values(value).filter(types.isPromise)] : [value];
+}
+
+/** Describes the value if it stands for work that has not been done. */
+function unendedWork(value: unknown): string | undefined {
+  if (typeof value !== "object" || value === null) return undefined;
+  if (value instanceof ChildProcess && value.exitCode !== 0) return "a child process that has not succeeded";
+  if (value instanceof Worker && value.threadId !== -1) return "a running worker";
+  const isOpen =
+    value instanceof Writable ? !value.writableFinished : value instanceof Readable && !value.readableEnded;
+  if (isOpen || value instanceof ReadableStream) return "a stream";
+  const isIterable = Symbol.iterator in value || Symbol.asyncIterator in value;
+  return isIterable && "next" in value && typeof value.next === "function" ? "a generator or iterator" : undefined;
 }
 
 /** Others can read the history, so it does not get the error's message, which may contain secrets. */

@@ -50,6 +50,8 @@ export interface LeaseOptions {
   readonly ttl: number;
   readonly stopTime: number;
   readonly maximumHold: number;
+  /** See `CallOptions.closing`. */
+  readonly closing: AbortSignal;
 }
 
 /** Learns when a hold has ended, and the loss if it was one. */
@@ -146,7 +148,7 @@ export class Lease implements ScheduledLease {
     this.renewal?.leave(this);
     this.confirm(sent, grant);
     // The reply may be old. Then only a renewal shows that the lease still holds the locks.
-    if (now() >= Math.min(this.renewAt, this.deadline)) await new Renewal(this.cluster, [this]).send();
+    if (now() >= Math.min(this.renewAt, this.deadline)) await new Renewal(this.cluster, [this], false).send();
     this.isHolding = !this.hasGrantEnded && this.remainingMs() > 0;
     if (!this.isHolding)
       throw new UnavailableError(`the lock was granted, but could not be renewed${this.failure}`, true);
@@ -218,7 +220,8 @@ export class Lease implements ScheduledLease {
   /** Records the result of a job, which releases its lock. Ends the lease even if it throws. */
   async finish(lock: string, token: number, result: Json): Promise<void> {
     this.markEnded();
-    const until = now() + Math.max(this.options.ttl, MIN_FINISH_TIMEOUT);
+    const { closing, ttl } = this.options;
+    const until = now() + (closing.aborted ? this.cluster.timeout : Math.max(ttl, MIN_FINISH_TIMEOUT));
     try {
       await this.cluster.call("/v1/finish", { lock, token, lease: this.secret, ...result }, { until });
     } catch (error) {
@@ -238,12 +241,16 @@ export class Lease implements ScheduledLease {
     this.stopRenewals();
   }
 
-  private async free(undecidedRequest: string | undefined): Promise<void> {
+  /** Like `end`, for a lease that has already ended in this client. */
+  async free(undecidedRequest: string | undefined): Promise<void> {
     if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
-    const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl).then((isFree) => {
-      const names = this.names.join(", ");
-      if (!isFree) warn(`${names} could not be released, and becomes free after ${this.options.ttl} ms${this.failure}`);
-    });
+    const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl, this.options.closing).then(
+      (isFree) => {
+        const names = this.names.join(", ");
+        if (!isFree)
+          warn(`${names} could not be released, and becomes free after ${this.options.ttl} ms${this.failure}`);
+      },
+    );
     this.cluster.freeInBackground([], rest);
   }
 
@@ -262,13 +269,17 @@ export class Lease implements ScheduledLease {
     this.renewer.remove(this);
   }
 
-  private async releaseOnCluster(undecidedRequest: string | undefined, until: number): Promise<boolean> {
+  private async releaseOnCluster(
+    undecidedRequest: string | undefined,
+    until: number,
+    closing = this.cluster.closing,
+  ): Promise<boolean> {
     try {
       if (undecidedRequest !== undefined) {
         // The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
-        await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, { until });
+        await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, { until, closing });
       }
-      await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, { until });
+      await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, { until, closing });
       return true;
     } catch (error) {
       this.failure = ` (${(error as Error).message})`;

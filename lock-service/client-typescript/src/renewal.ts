@@ -67,6 +67,8 @@ export class Renewal {
   constructor(
     private readonly cluster: Cluster,
     private readonly leases: readonly Renewable[],
+    /** See `CallOptions.isBackground`. */
+    private readonly isBackground = true,
   ) {
     for (const lease of leases) lease.renewal = this;
     this.users = leases.length;
@@ -106,14 +108,14 @@ export class Renewal {
 
   /** Returns the reply. It is an error only if the request has one lease. */
   private async call(until: number): Promise<Json> {
-    const { leases } = this;
+    const { leases, isBackground } = this;
     const secrets = leases.map(({ secret }) => secret);
     const body = leases.length === 1 ? { lease: secrets[0] } : { leases: secrets };
     const attempt = Math.min(ATTEMPT_TIMEOUT, ...leases.map(({ options }) => options.ttl / 6));
     const expected = { renewed: leases.map(({ id, position }) => ({ id, after: position })) };
-    const { signal } = this.aborting;
+    const options = { until, attempt, isRenewal: true, isBackground, expected, signal: this.aborting.signal };
     try {
-      return await this.cluster.call("/v1/renew", body, { until, attempt, isRenewal: true, expected, signal });
+      return await this.cluster.call("/v1/renew", body, options);
     } catch (error) {
       if (error instanceof RefusedError && leases.length === 1) return error.problem;
       throw error;

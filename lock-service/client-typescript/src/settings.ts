@@ -148,7 +148,7 @@ function readSecretFile(option: string, file: string | URL): Buffer {
 }
 
 /**
- * Provides the access token. If it comes from a file, each request reads the file again, because it may be replaced.
+ * Provides the access token. If it comes from a file, the client reads the file again, because it may be replaced.
  */
 export class Credentials {
   private current: string | undefined;

@@ -109,8 +109,9 @@ export class HttpTransport implements Transport {
         resolve({ status: statusCode, leader, body: decompress(response), discard: reset.bind(undefined, socket) });
       });
       request.on("error", (error) => {
+        const isLeaderSearch = isBackground && method === "GET";
         // The other old connections are probably dead too, and each would cost an attempt.
-        if (request.reusedSocket && !isCancelled && !isBackground) this.closeIdle();
+        if (request.reusedSocket && !isCancelled && !isLeaderSearch) this.closeIdle();
         reject(error);
       });
       request.end(body);

@@ -4,7 +4,7 @@ import { setMaxListeners } from "node:events";
 
 import { sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
-import { RefusedError, type Problem } from "./errors.js";
+import { RefusedError, UnavailableError, type Problem } from "./errors.js";
 import type { LockEvent } from "./types.js";
 
 const MAX_PAUSE = 5000;
@@ -17,6 +17,7 @@ export async function* watch(
   signal: AbortSignal | undefined,
 ): AsyncGenerator<LockEvent, never, undefined> {
   if (signal) setMaxListeners(0, signal);
+  const { closing } = cluster;
   let failures = 0;
   for (;;) {
     signal?.throwIfAborted();
@@ -35,6 +36,8 @@ export async function* watch(
     } catch (error) {
       if (error instanceof RefusedError) throw error;
     }
+    signal?.throwIfAborted();
+    if (closing.aborted) throw new UnavailableError("the watch has lost its connection after `close`", false);
     failures += 1;
     const pause = Math.random() * Math.min(50 * 2 ** failures, MAX_PAUSE);
     await sleep(pause, signal);

@@ -1,8 +1,10 @@
 /** Tests the requests of jobs. The rules for runs are tested in testing.test.ts, with the fake and a real node. */
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { test } from "node:test";
+import { promisify } from "node:util";
 
 import { Client, type JobOptions } from "../src/index.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
@@ -67,4 +69,16 @@ void test("if a failure is not recorded, the caller gets the work's error and a 
   assert.match(String(await warned), /the failure of the job may not be recorded/);
   assert.equal(nodes.to("/v1/finish")[0]?.body["message"], "€".repeat(170));
   await eventually("the lock is released", () => nodes.to("/v1/leases/revoke").length);
+});
+
+void test("after the work, Node.js no longer tracks the program's promises", async () => {
+  // The test runner tracks promises itself, so this needs a process of its own.
+  const program = `
+    import { executionAsyncId } from "node:async_hooks";
+    import { FakeCluster } from "${new URL("../src/testing.js", import.meta.url).href}";
+    await new FakeCluster().client({ timeout: ${TEST_TIMEOUT} }).record("a", () => undefined);
+    await null;
+    console.log(String(executionAsyncId()));`;
+  const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "-e", program], PATIENT);
+  assert.equal(stdout, "0\n");
 });

@@ -42,6 +42,8 @@ interface Request {
   retry_failed?: boolean;
   next_due_unix_ms?: number;
   fails?: boolean;
+  stops?: boolean;
+  returns?: keyof typeof unended;
   owner?: string;
   metadata?: Record<string, string>;
   value?: string | null;
@@ -83,6 +85,16 @@ class Tally {
   }
 }
 
+const unended = {
+  generator: (function* () {
+    yield 1;
+  })(),
+  iterator: [1].values(),
+  futures: new Set([new Promise(() => undefined)]),
+};
+/** The reason of `AbortSignal.timeout`. */
+const TIMED_OUT = new DOMException("the time is up", "TimeoutError");
+
 let client: Client | undefined;
 let firstEndpoint = "";
 let lock: Lock | undefined;
@@ -122,16 +134,29 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     }
   },
 
-  async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, next_due_unix_ms, fails }) {
+  async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, next_due_unix_ms, fails, stops, returns }) {
     if (!client) throw new TypeError("open comes first");
     const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: Math.min(1000, ttl_ms / 8) };
     const nextDue = next_due_unix_ms === undefined ? undefined : new Date(next_due_unix_ms);
-    const options = { ...times, maxAttempts: max_attempts, retryFailed: retry_failed, nextDue };
+    const stopping = new AbortController();
+    const options = {
+      ...times,
+      signal: stopping.signal,
+      maxAttempts: max_attempts,
+      retryFailed: retry_failed,
+      nextDue,
+    };
     const result = await client.once(name, run, options, (_, { number, previous = null }) => {
       if (fails) throw new WorkFailed("the work has failed");
-      return { attempt: number, previous };
+      if (stops) stopping.abort(TIMED_OUT);
+      return returns ? (unended[returns] as object) : { attempt: number, previous };
     });
     return result.ran ? { ran: true, ...result.value } : result;
+  },
+
+  async close() {
+    await client?.close();
+    return {};
   },
 
   check() {
@@ -257,7 +282,7 @@ function kind(error: unknown): string {
   if (error instanceof LockLostError) return "lost";
   if (error instanceof RefusedError) return "refused";
   if (error instanceof UnavailableError) return "unavailable";
-  return error instanceof Cancelled ? "cancelled" : "usage";
+  return error instanceof Cancelled || error === TIMED_OUT ? "cancelled" : "usage";
 }
 
 function write(line: object): void {

@@ -7,6 +7,7 @@ import { once } from "node:events";
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import os from "node:os";
 import path from "node:path";
+import { PassThrough, Readable } from "node:stream";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -113,22 +114,6 @@ onBoth("a waiter takes over a run whose holder has lost the lock", async (cluste
   assert.deepEqual(await waiter, { ran: true, value: { number: 2, previous: "unfinished" } });
 });
 
-onBoth("work that returns after the timeout of its wait has succeeded", async (_, client) => {
-  const calls: ((options: { signal: AbortSignal }, work: () => unknown) => Promise<unknown>)[] = [
-    (options, work) => client.once("late", "v1", options, work),
-    (options, work) => client.record("late", options, work),
-  ];
-  const timeout = AbortSignal.timeout(1);
-  await Promise.all([once(timeout, "abort"), sleep(2)]);
-  for (const call of calls) {
-    const waiting = new AbortController();
-    await call({ signal: waiting.signal }, () => {
-      waiting.abort(timeout.reason);
-    });
-    assert.equal((await client.history("late")).holds[0]?.result, "succeeded");
-  }
-});
-
 onBoth("a generator function is refused before it gets a lock", async (cluster, client) => {
   await cluster.hold("generator");
   const options = { timeout: 0 };
@@ -154,12 +139,16 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   }
   const cases: [() => unknown, ErrorConstructor][] = [
     [() => generate(), TypeError],
+    [() => [generate()], TypeError],
+    [() => Readable.from("ab").pipe(new PassThrough()), TypeError],
+    [() => ({ sent: new Promise(() => undefined) }), TypeError],
     [() => [Promise.resolve(), new Promise(() => undefined)], TypeError],
     [() => [Promise.resolve(), Promise.reject(new RangeError())], RangeError],
     [() => spawn(process.execPath, ["--version"]), TypeError],
   ];
   for (const [number, [work, error]] of cases.entries()) {
     await assert.rejects(client.once("early", `v${number}`, work), error);
+    assert.equal((await client.history("early", `v${number}`)).run?.state, "failed");
     await assert.rejects(client.record("early", work), error);
   }
   assert.equal((await client.history("early")).last_success, undefined);
