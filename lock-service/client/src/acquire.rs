@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::FutureExt;
 use lock_api::{
     AcquireRequest, DEFAULT_MAX_ATTEMPTS, EndReason, ErrorCode, GrantedResponse, InvalidText,
     LeaseHold, LeaseSecret, LockMode, LockName, LockRequest as WireLock, LockValue,
@@ -13,6 +14,7 @@ use lock_api::{
 use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
+use crate::jobs::wait_through_outages;
 use crate::keep_alive::{KeepAlive, check_ttl, revoke_in_background};
 use crate::periods::Wait;
 use crate::renewer::NewLease;
@@ -51,6 +53,7 @@ struct Job {
     run: Option<RunName>,
     max_attempts: Option<u32>,
     retry_failed: bool,
+    gives_up_in_outages: bool,
     next_due: Option<SystemTime>,
     /// Of this run, and of the next one.
     starts: Option<(SystemTime, SystemTime)>,
@@ -216,7 +219,7 @@ impl<L> LockRequest<L> {
     }
 
     /// Records the hold in the lock's [history](Client::history). End it with [`LockGuard::finish`] to record a result.
-    /// Only for one exclusive lock.
+    /// Only for one exclusive lock. The request waits through outages, until its [`wait`](Self::wait) is over.
     pub fn record(mut self) -> Self {
         self.job.get_or_insert_default();
         self
@@ -277,6 +280,21 @@ impl<L> LockRequest<L> {
     pub fn scheduled(mut self, this_run: SystemTime, next_run: SystemTime) -> Self {
         self.job.get_or_insert_default().starts = Some((this_run, next_run));
         self
+    }
+
+    /// For a job of `palisade`, which handles outages itself.
+    #[doc(hidden)]
+    pub fn give_up_in_outages(mut self) -> Self {
+        if let Some(job) = &mut self.job {
+            job.gives_up_in_outages = true;
+        }
+        self
+    }
+
+    fn waits_through_outages(&self) -> bool {
+        self.job
+            .as_ref()
+            .is_some_and(|job| !job.gives_up_in_outages)
     }
 
     fn begin_wait(&self, client: &Client) -> Wait {
@@ -347,13 +365,22 @@ impl LockRequest {
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let body = self.body()?;
         let wait = self.begin_wait(&self.lease.client);
-        let acquired = if self.lease.metadata.is_empty() {
+        let acquired = if self.waits_through_outages() {
+            let acquire = |body| self.clone().acquire_with_new_lease(body).boxed();
+            wait_through_outages(&self.lease.client, body, Error::is_outage, acquire).await
+        } else {
+            self.acquire_with_new_lease(body).await
+        };
+        end_wait(wait, acquired)
+    }
+
+    async fn acquire_with_new_lease(self, body: AcquireRequest) -> Result<LockGuard, Error> {
+        if self.lease.metadata.is_empty() {
             self.acquire_with_own_lease(body).await
         } else {
             // This rare case must not make every caller's future larger.
             Box::pin(self.acquire_in_own_session(body)).await
-        };
-        end_wait(wait, acquired)
+        }
     }
 
     /// Only the request that creates a session can have metadata. The guard then owns its lease.
@@ -452,17 +479,18 @@ impl LockRequest<SessionLease> {
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let body = self.body()?;
         let wait = self.begin_wait(&self.lease.0.client);
-        end_wait(
-            wait,
-            acquire_in_session(
-                self.lease.0,
-                body,
-                self.job.as_deref(),
-                self.maximum_hold,
-                false,
-            )
-            .await,
-        )
+        let (session, job, hold) = (&self.lease.0, self.job.as_deref(), self.maximum_hold);
+        let acquire =
+            |body| acquire_in_session(Arc::clone(session), body, job, hold, false).boxed();
+        let acquired = if self.waits_through_outages() {
+            // After an unknown outcome, the session may hold the lock or wait for it, and so cannot ask again.
+            let may_ask_again =
+                |error: &Error| error.is_outage() && !matches!(error, Error::Unknown { .. });
+            wait_through_outages(&session.client, body, may_ask_again, acquire).await
+        } else {
+            acquire(body).await
+        };
+        end_wait(wait, acquired)
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use lock_api::{DEFAULT_HTTP_PORT, ErrorCode, InvalidText, LeaseSecret, Problem, RequestId};
+use lock_api::{
+    DEFAULT_HTTP_PORT, EndReason, ErrorCode, InvalidText, LeaseSecret, Problem, RequestId,
+};
 
 use crate::{Endpoint, InvalidEndpoint};
 
@@ -166,6 +168,20 @@ impl Error {
     /// Whether a request with [`once`](crate::LockRequest::once) has nothing to do, because its run has succeeded.
     pub fn is_run_done(&self) -> bool {
         self.code() == Some(&ErrorCode::RunDone)
+    }
+
+    /// Whether an acquire has failed because of an outage, so that a new one may succeed later.
+    #[doc(hidden)]
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Self::Unavailable { .. } => !self.is_rejected_certificate(),
+            Self::Unknown { .. } | Self::LostBeforeUse(Loss::NotRenewed { .. }) => true,
+            Self::LostBeforeUse(Loss::LeaseEnded(problem)) => {
+                problem.lease_end != Some(EndReason::LeaseRevokedById)
+            }
+            Self::Refused { problem } => problem.retryable,
+            _ => false,
+        }
     }
 
     /// Whether the client rejected the certificates of all nodes that it tried. A retry would fail as well.

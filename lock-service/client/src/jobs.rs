@@ -1,12 +1,47 @@
-//! Jobs: the calls that record results, and that read and delete the histories of locks.
+//! Jobs: their wait through outages, and the calls that record results, and that read and delete the histories of locks.
+
+use std::time::Duration;
 
 use lock_api::{
-    FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse, ForgetRequest,
-    ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse, LockName,
-    NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, path,
+    AcquireRequest, FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse,
+    ForgetRequest, ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse,
+    LockName, NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, path,
 };
 
-use crate::{Client, Error};
+use crate::client::whole_milliseconds;
+use crate::{Client, Error, LockGuard};
+
+/// The longest pause between two requests of a job in an outage.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Calls `acquire` with the rest of the wait in `body`, until that is over or an error is final.
+pub(crate) async fn wait_through_outages<F: Future<Output = Result<LockGuard, Error>>>(
+    client: &Client,
+    mut body: AcquireRequest,
+    may_ask_again: fn(&Error) -> bool,
+    acquire: impl Fn(AcquireRequest) -> F,
+) -> Result<LockGuard, Error> {
+    let until = client.now() + Duration::from_millis(body.wait_ms);
+    let mut unknown = None;
+    loop {
+        let error = match acquire(body.clone()).await {
+            Err(error) if may_ask_again(&error) => error,
+            decided => return decided,
+        };
+        let pause = LONGEST_PAUSE.mul_f64(rand::random::<f64>());
+        let left = until.saturating_since(client.now());
+        tokio::time::sleep(pause.min(left)).await;
+        if left <= pause {
+            // `Unavailable` would say that none of the requests has had an effect.
+            return Err(unknown.unwrap_or(error));
+        }
+        tracing::warn!(%error, "still trying");
+        if matches!(error, Error::Unknown { .. }) {
+            unknown = Some(error);
+        }
+        body.wait_ms = whole_milliseconds(left.saturating_sub(pause));
+    }
+}
 
 impl Client {
     /// Records the result of a job, and releases its lock. Repeating is harmless. A program that has a guard calls

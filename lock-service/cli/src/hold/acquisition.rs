@@ -4,10 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use itertools::Itertools;
-use lock_api::{BlockReason, END_EARLIER, EndReason, ErrorCode, Problem};
-use lock_client::{
-    Client, Error, LeaseId, LockGuard, LockName, LockRequest, LockValue, Loss, Owner,
-};
+use lock_api::{BlockReason, END_EARLIER, ErrorCode, Problem};
+use lock_client::{Client, Error, LeaseId, LockGuard, LockName, LockRequest, LockValue, Owner};
 use tokio::time::Instant;
 
 use super::arguments::RequestArguments;
@@ -169,6 +167,8 @@ async fn acquire_with_retries(
     wait: Duration,
     through_outages: bool,
 ) -> Result<LockGuard, Error> {
+    // This loop tells the user of an outage, and waits through it only on request.
+    let request = request.give_up_in_outages();
     let end = Instant::now() + wait;
     let mut has_told = false;
     loop {
@@ -177,7 +177,7 @@ async fn acquire_with_retries(
             Err(error) if Instant::now() + RETRY_PAUSE < end => error,
             result => return result,
         };
-        if through_outages && is_outage(&error) {
+        if through_outages && error.is_outage() {
             if !std::mem::replace(&mut has_told, true) {
                 exit::say(format_args!("{error}. Trying again until the wait is over"));
             }
@@ -185,18 +185,6 @@ async fn acquire_with_retries(
             return Err(error);
         }
         tokio::time::sleep(RETRY_PAUSE).await;
-    }
-}
-
-fn is_outage(error: &Error) -> bool {
-    match error {
-        Error::Unavailable { .. } => !error.is_rejected_certificate(),
-        Error::Unknown { .. } | Error::LostBeforeUse(Loss::NotRenewed { .. }) => true,
-        Error::LostBeforeUse(Loss::LeaseEnded(problem)) => {
-            problem.lease_end != Some(EndReason::LeaseRevokedById)
-        }
-        Error::Refused { problem } => problem.retryable,
-        _ => false,
     }
 }
 

@@ -342,6 +342,8 @@ struct Job {
     next_due_unix_ms: Option<u64>,
     #[serde(default)]
     fails: bool,
+    #[serde(default)]
+    stops: bool,
 }
 
 async fn once(client: &Client, job: &Job) -> Answer {
@@ -366,6 +368,10 @@ async fn once(client: &Client, job: &Job) -> Answer {
         .attempt()
         .cloned()
         .ok_or_else(|| usage("there is no attempt"))?;
+    if job.stops {
+        // In Rust, work is stopped by dropping its future, and with it the guard.
+        return Err(("cancelled", "the work was stopped".to_owned()));
+    }
     let result = if job.fails {
         JobResult::Failed
     } else {
