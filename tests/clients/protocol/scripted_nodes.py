@@ -143,8 +143,10 @@ class Nodes:
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.folder = tempfile.TemporaryDirectory()
         self.mutex = threading.Lock()
-        self.servers = [Server(self, number) for number in range(count)]
-        self.urls = [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
+        self.servers: list[Server] = []
+        for number in range(count):
+            Server(self, number).start()
+        self.urls = [server.url for server in self.servers]
 
     def to(self, *paths: str) -> list[Request]:
         return [request for request in list(self.requests) if request.path in paths]
@@ -193,11 +195,18 @@ class Nodes:
 
 
 class Server(ThreadingHTTPServer):
+    """It refuses connections until `start`."""
+
     request_queue_size = 128
 
     def __init__(self, nodes: Nodes, number: int) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.nodes, self.number = nodes, number
+        super().__init__(("127.0.0.1", 0), Handler, bind_and_activate=False)
+        self.server_bind()
+        self.nodes, self.number, self.url = nodes, number, f"http://127.0.0.1:{self.server_port}"
+
+    def start(self) -> None:
+        self.server_activate()
+        self.nodes.servers.append(self)
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
 

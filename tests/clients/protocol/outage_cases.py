@@ -1,0 +1,202 @@
+"""Cases for every client in which something stops: the work of a job, the cluster, the client, or a token's issuer."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from cases import (
+    FINISH,
+    LOCK_HELD,
+    LONG_TTL_MS,
+    RELEASE_TIMEOUT_MS,
+    RELEASES,
+    RENEW,
+    RENEWED_TTL_MS,
+    START,
+    STILL_WAITING,
+    User,
+    always,
+    case,
+    change,
+    healthy,
+    reply,
+)
+from client_program import PATIENCE
+from cluster import eventually
+from scripted_nodes import DROP, HANG, Answer, Json, Request, Server, problem
+
+NO_LEADER = problem(503, "no_leader", True)
+REQUEST_TIMEOUT_MS = 500
+# Longer than any client tries one call with that timeout.
+OUTAGE_MS = 3_000
+HOUR_MS = 3_600_000
+UNKNOWN_OUTCOME = "may have had its effect|outcome is unknown"
+
+
+def begin_job(user: User, timeout_ms: int, ttl_ms: int = RENEWED_TTL_MS) -> None:
+    user.program.send("once", name="a", run="v7", ttl_ms=ttl_ms, timeout_ms=timeout_ms)
+
+
+@case()
+def work_that_was_told_to_stop_has_no_result(user: User) -> None:
+    user.open(healthy)
+    answer = user.once(stops=True)
+    assert answer.get("error") == "cancelled", answer
+    eventually("the lock is released", lambda: user.nodes.to(*RELEASES))
+    assert not user.nodes.to(FINISH)
+
+
+@case(without="rust go java")
+def work_that_returns_before_its_end_has_failed(user: User) -> None:
+    """In the other languages, the work returns no value to the client."""
+    user.open(healthy)
+    for kind in ("generator", "iterator", "futures"):
+        answer = user.once(returns=kind)
+        assert answer.get("error") == "usage" and "the work has returned" in answer["message"], (kind, answer)
+        lease = user.nodes.to(START)[-1].body["lease"]
+        assert {it.body["result"] for it in user.nodes.to(FINISH) if it.body["lease"] == lease} == {"failed"}, kind
+
+
+def assert_job_waits_until_its_limit(user: User, end_outage: Callable[[], object]) -> None:
+    for timeout_ms in (0, OUTAGE_MS):
+        began = time.monotonic()
+        begin_job(user, timeout_ms)
+        answer = user.program.read_answer()
+        assert answer.get("error") == "unavailable", answer
+        assert time.monotonic() - began > 0.99 * timeout_ms / 1000, f"it has given up early: {answer}"
+    begin_job(user, HOUR_MS)
+    time.sleep(OUTAGE_MS / 1000)
+    end_outage()
+    answer = user.program.read_answer()
+    assert answer.get("ok", {}).get("ran"), answer
+
+
+@case(nodes=0)
+def job_waits_until_its_limit_if_connections_are_refused(user: User) -> None:
+    server = Server(user.nodes, 0)
+    user.open(healthy, endpoints=server.url, request_timeout_ms=REQUEST_TIMEOUT_MS)
+    assert_job_waits_until_its_limit(user, server.start)
+
+
+@case()
+def job_waits_until_its_limit_if_nodes_hang(user: User) -> None:
+    user.nodes.silent_node = 0
+    user.open(healthy, request_timeout_ms=REQUEST_TIMEOUT_MS)
+    assert_job_waits_until_its_limit(user, lambda: setattr(user.nodes, "silent_node", None))
+
+
+@case()
+def job_waits_until_its_limit_without_a_quorum(user: User) -> None:
+    user.open(reply(NO_LEADER), request_timeout_ms=REQUEST_TIMEOUT_MS)
+    assert_job_waits_until_its_limit(user, lambda: setattr(user.nodes, "script", healthy))
+
+
+@case(without="rust")
+def job_cancels_its_unanswered_request_after_a_long_outage(user: User) -> None:
+    """Rust repeats that request instead, because it waits in the queue from the start."""
+    ttl_ms, cancels = 3_000, []
+
+    def note_cancel(request: Request, answer: Json) -> None:
+        cancels.append(request.body["request_id"])
+
+    user.open(lambda it, answer: DROP if it.path == START else NO_LEADER, request_timeout_ms=4 * REQUEST_TIMEOUT_MS)
+    begin_job(user, HOUR_MS, ttl_ms)
+    eventually("the job asks again", lambda: user.nodes.to("/v1/leases"))
+    # By then, every client has given up its first cancel.
+    time.sleep((ttl_ms + RELEASE_TIMEOUT_MS) / 1000)
+    unanswered = {it.body["request_id"] for it in user.nodes.to(START)}
+    user.nodes.script = always("/v1/cancel", note_cancel)
+    eventually("the request is cancelled", lambda: unanswered <= set(cancels))
+
+
+@case(without="go")
+def outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
+    """Go's `ErrUnavailable` always means that the outcome is unknown."""
+
+    def queue_and_fail(request: Request, answer: Json) -> Answer:
+        if not request.body.get("wait_ms"):
+            return LOCK_HELD
+        user.nodes.script = reply(NO_LEADER)
+        return STILL_WAITING
+
+    def drop_and_fail(request: Request, answer: Json) -> Answer:
+        user.nodes.script = reply(NO_LEADER)
+        return DROP
+
+    for script in (queue_and_fail, drop_and_fail):
+        # On a busy machine, a wait can end before it has met the fault. So each try has more time.
+        for timeout_ms in (2_000, 8_000, 30_000):
+            user.open(before_fault := always(START, script), request_timeout_ms=timeout_ms // 4)
+            begin_job(user, timeout_ms)
+            answer = user.program.read_answer()
+            if user.nodes.script is not before_fault:
+                break
+        assert answer.get("error") == "unavailable" and re.search(UNKNOWN_OUTCOME, answer["message"]), answer
+
+
+@case()
+def job_does_not_wait_for_a_node_that_it_does_not_trust(user: User) -> None:
+    user.nodes.use_tls()
+    user.open(healthy, endpoints=user.nodes.urls[0].replace("http:", "https:"))
+    begin_job(user, HOUR_MS)
+    answer = user.program.read_answer()
+    assert answer.get("error") == "unavailable" and "certificate" in answer["message"], answer
+
+
+@case(without="rust")
+def close_ends_a_wait_in_an_outage(user: User) -> None:
+    """Rust has no `close`. A wait ends when its future is dropped."""
+    user.open(reply(DROP), request_timeout_ms=HOUR_MS)
+    begin_job(user, HOUR_MS, LONG_TTL_MS)
+    eventually("the job asks", lambda: user.nodes.to(START))
+    answers = [user.program.ask("close"), user.program.read_answer()]
+    # Java throws `IllegalStateException`.
+    assert sorted(it.get("error", "ok") for it in answers) in (["ok", "unavailable"], ["ok", "usage"]), answers
+    user.program.process.communicate(timeout=PATIENCE)
+
+
+@case()
+def close_lets_the_process_exit_in_an_outage(user: User) -> None:
+    user.open(healthy, request_timeout_ms=5_000)
+    user.hold()
+    # A renewal of the second lock is due at once, and has minutes for its retries.
+    user.nodes.script = change(remaining_ms=LONG_TTL_MS // 2)
+    user.take(1, LONG_TTL_MS)
+    user.nodes.script = reply(HANG)
+    user.program.process.communicate(timeout=PATIENCE)
+    assert user.nodes.to(RENEW) and user.nodes.to(*RELEASES)
+
+
+@case()
+def holder_keeps_its_token_while_the_issuer_is_down(user: User) -> None:
+    def accept_only(token: str, otherwise: Answer) -> None:
+        user.nodes.script = lambda it, answer: None if it.headers["authorization"] == f"Bearer {token}" else otherwise
+
+    def renewals_with(token: str) -> int:
+        return sum(it.headers["authorization"] == f"Bearer {token}" for it in user.nodes.to(RENEW))
+
+    def wait_for_renewals(token: str) -> None:
+        before = renewals_with(token)
+        eventually(f"it renews with the {token} token", lambda: renewals_with(token) >= before + 2)
+
+    file = Path(user.nodes.folder.name, "token")
+    file.write_text("old")
+    user.open(healthy, token_file=str(file))
+    user.hold(ttl_ms=RENEWED_TTL_MS)
+    # The new token has a key that the nodes cannot fetch.
+    accept_only("old", problem(503, "issuer_unavailable", True))
+    file.write_text("new")
+    wait_for_renewals("old")
+    user.ok("set_value", value="half done")
+    accept_only("new", problem(401, "unauthenticated"))
+    wait_for_renewals("new")
+    user.ok("set_value", value="done")
+    # Reading this file never ends.
+    file.unlink()
+    os.mkfifo(file)
+    wait_for_renewals("new")
+    user.ok("unlock")
