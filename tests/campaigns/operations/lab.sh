@@ -131,7 +131,7 @@ status_says() { [[ $(palisade status 2>&1) == *"$1"* ]]; }
 
 # Prints the alerts that fire, one in each line: the name, and then the node, state or topic that it is about.
 firing() {
-    curl --silent http://127.0.0.1:9090/api/v1/alerts |
+    curl --silent --fail http://127.0.0.1:9090/api/v1/alerts |
         jq --raw-output '.data.alerts[] | select(.state == "firing") | .labels | [.alertname, .peer, .state, .topic | values] | join(" ")'
 }
 
@@ -148,7 +148,7 @@ have_one_verdict() {
         api "$node" /v1/cluster >"$node.console"
         api "$node" /metrics >"$node.metrics"
     done
-    firing >alerts.firing
+    firing >alerts.firing || return
     python3 "$REPOSITORY/tests/campaigns/operations/nights/compare_verdicts.py" "$@" 2>verdicts.log
 }
 

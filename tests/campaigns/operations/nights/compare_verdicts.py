@@ -1,4 +1,4 @@
-"""Fails unless the files that `have_one_verdict` in lab.sh has written show one verdict. The arguments are the nodes."""
+"""Fails unless the files of `have_one_verdict` in lab.sh show one verdict. The arguments are the nodes."""
 
 import json
 import re
@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 ALERTS = ("NoQuorum", "NoGrants", "NodeLost", "NodeSick", "NoSpareNode", "StatusWarning")
+NOT_SICK = {"working", "unreachable", "diverged"}
 NO_WARNINGS = {"quorum", "election", "locks", "sick", "grants", "upgrade"}
 
 
@@ -35,7 +36,8 @@ def read_metrics(file: str) -> dict[str, Any]:
     text = Path(file).read_text()
     values = dict(re.findall(r"^(\w+) (\S+)$", text, re.MULTILINE))
     may_fail = values["palisade_verdict_may_fail"]
-    require_equal(f"{file}: raft_spare_voters", values["raft_spare_voters"], may_fail if values["raft_is_leader"] == "1" else "NaN")
+    spare_voters = may_fail if values["raft_is_leader"] == "1" else "NaN"
+    require_equal(f"{file}: raft_spare_voters", values["raft_spare_voters"], spare_voters)
     return {
         "can_grant": values["palisade_verdict_can_grant"] == "1",
         "may_fail": int(may_fail),
@@ -48,7 +50,7 @@ def expected_alerts(verdict: dict[str, Any]) -> set[str]:
     states = verdict["states"]
     lost = [name for name, state in states.items() if state == "unreachable"]
     alerts = {f"StatusWarning {topic}" for topic in verdict["topics"] - NO_WARNINGS}
-    alerts |= {f"NodeSick {name} {state}" for name, state in states.items() if state not in ("working", "unreachable", "diverged")}
+    alerts |= {f"NodeSick {name} {state}" for name, state in states.items() if state not in NOT_SICK}
     if not verdict["can_grant"]:
         alerts.add("NoQuorum" if verdict["topics"] & {"quorum", "election"} else "NoGrants")
     if 2 * len(lost) < len(states):
