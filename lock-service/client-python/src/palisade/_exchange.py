@@ -36,12 +36,19 @@ class Exchange:
             raise_if_interrupted(error)  # Otherwise read on, because the other side may have said why it has closed.
         request.sock = self._reader = _Reader(connection, now() + attempt.limit, attempt.check)
         try:
-            self.response = request.getresponse()
-            while self.response.status < 200:  # Of the interim responses, `begin` skips only 100.
-                self.response.headers = cast(Any, None)
-                self.response.begin()
+            self.response = response = request.getresponse()
+            while response.status < 200:  # Of the interim responses, `begin` skips only 100.
+                response.headers = cast(Any, None)
+                response.begin()
         except http.client.HTTPException as error:
             raise no_answer(CLOSED if isinstance(error, http.client.RemoteDisconnected) else NOT_HTTP) from None
+        # HTTP allows spaces after a header's value, but `http.client` then overlooks the chunks.
+        if response.length is None and self._header("transfer-encoding") == "chunked":
+            response.chunked, response.chunk_left = True, None
+            response.will_close = "close" in self._header("connection")
+
+    def _header(self, name: str) -> str:
+        return self.response.headers.get(name, "").strip().lower()
 
     def allow(self, seconds: float) -> None:
         """Sets the time for reading the body, from now."""
@@ -49,7 +56,7 @@ class Exchange:
 
     def read_body(self) -> Iterator[bytes]:
         # Some gateways compress although the request has not allowed it.
-        is_packed = self.response.headers.get("content-encoding", "").strip().lower() in ("gzip", "deflate")
+        is_packed = self._header("content-encoding") in ("gzip", "deflate")
         packed = zlib.decompressobj(zlib.MAX_WBITS | 32) if is_packed else None
         with self.response:
             while piece := self.response.read1(1 << 16):
