@@ -64,6 +64,22 @@ async fn init_bootstraps_a_cluster_of_one_once() {
 }
 
 #[tokio::test]
+async fn init_makes_no_second_cluster_after_the_first_node_has_lost_its_data() {
+    let mut cluster = Cluster::builder(1).start().await;
+    let second = cluster.join(&[]);
+    cluster.wait_node_ready(second).await;
+    let data = cluster.files(0).data.clone();
+    let record = data.with_extension("cluster").join("members.json");
+    until("it has recorded the members", async || record.exists()).await;
+    cluster.kill9(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    let (_, said) = run_palisaded(&format!("init --data-dir {}", data.display()), 2).await;
+    let other = cluster.peer_address(second).to_string();
+    assert!(said.contains(&other), "{said}");
+    assert!(!data.exists());
+}
+
+#[tokio::test]
 async fn may_stop_refuses_the_only_node_without_waiting() {
     let cluster = Cluster::builder(1).start().await;
     let line = "members may-stop n1 --wait 1h";

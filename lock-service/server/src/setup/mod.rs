@@ -26,6 +26,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{anyhow, bail};
 use clap::Args;
+use itertools::Itertools;
 use lock_api::TokenHash;
 
 use crate::auth::{self, FileRole, Role};
@@ -38,7 +39,7 @@ pub use grant_read::grant_read;
 pub use kubernetes::{KubernetesArgs, make_kubernetes_certificates};
 pub use renew::{RenewArgs, renew};
 pub use rotate_ca::{RotateCaArgs, rotate_ca};
-use settings::{all_settings, settings_of_first_start, settings_to_join};
+use settings::{all_settings, join_line, settings_of_first_start, settings_to_join};
 
 /// The name of the operator's folder, which is not copied to any node.
 const OPERATOR: &str = "operator";
@@ -127,7 +128,8 @@ fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
         );
     }
     let start = if args.single {
-        "# `palisaded init` creates the cluster of this node, once.\n".to_owned()
+        "# `palisaded init` creates the cluster of this node, once. When you add nodes, set `join` here.\n"
+            .to_owned()
     } else {
         settings_of_first_start(
             cluster.addresses(Purpose::Peer),
@@ -262,15 +264,25 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     }
     text += "\nStart the service on each of them:\n";
     if args.single {
-        text += &format!("    palisaded init --config {config_dir}/{SETTINGS}    # only once\n");
+        text += &format!(
+            "    palisaded init --config {config_dir}/{SETTINGS}    # only once: each run makes a new cluster\n"
+        );
     }
     text += "    systemctl enable --now palisaded\n";
     let login = login_command(&args.out, cluster);
     if args.add {
+        let is_old = |name: &&String| args.nodes.iter().all(|node| node.name != **name);
         text += &format!(
-            "\nPrograms know only the endpoints that they were given, and lose their locks when the last of these is \
-             gone. Before you remove old nodes, give all programs the new addresses, or move their host names to the new \
-             nodes. On this machine:\n    {login}\n"
+            "\nSet this line in the {SETTINGS} of the old nodes ({old_nodes}), and in your copies of these files. Skip \
+             files that have `initial_peers`. With it, a node finds its cluster after it has lost its disk. No restart \
+             is needed:\n    {join}\n\n\
+             Programs know only the endpoints that they were given, and lose their locks when all of these are down. \
+             As soon as the new nodes run, restart each program with all endpoints:\n    \
+             PALISADE_ENDPOINTS={endpoints}\n\
+             On this machine:\n    {login}\n",
+            old_nodes = cluster.nodes.keys().filter(is_old).join(", "),
+            join = join_line(cluster.addresses(Purpose::Peer)),
+            endpoints = endpoints(cluster),
         );
     } else {
         text += &format!("\nUse the cluster from here:\n    {login}\n    palisade status\n");
@@ -278,17 +290,17 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     text
 }
 
+fn endpoints(cluster: &Cluster) -> String {
+    let addresses = cluster.addresses(Purpose::Http);
+    addresses.iter().map(|it| format!("https://{it}")).join(",")
+}
+
 fn login_command(out: &Path, cluster: &Cluster) -> String {
-    let endpoints: Vec<_> = cluster
-        .addresses(Purpose::Http)
-        .into_iter()
-        .map(|it| format!("https://{it}"))
-        .collect();
     let operator_path = out.join(OPERATOR);
     let operator = operator_path.display();
     format!(
         "palisade login {} --ca {operator}/http-ca.crt < {operator}/{ADMIN_TOKEN}",
-        endpoints.join(",")
+        endpoints(cluster)
     )
 }
 

@@ -25,9 +25,14 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
 /// Returns the setting with which a new node joins the cluster.
 pub fn settings_to_join(peers: Vec<String>) -> String {
     format!(
-        "# For the first start, when one of them must be up. Later, the node remembers the members.\njoin = {}\n",
-        Value::from(peers)
+        "# For the first start, when one of them must be up. Later, the node remembers the members.\n{}\n",
+        join_line(peers)
     )
+}
+
+/// A node skips its own address in this line, so all nodes can have the same one.
+pub fn join_line(peers: Vec<String>) -> String {
+    format!("join = {}", Value::from(peers))
 }
 
 /// Returns the lines that must change when a node moves from the hosts `old` to the hosts `new`.
@@ -45,10 +50,7 @@ pub fn settings_after_move(cluster: &Cluster, old: &[String], new: &[String]) ->
     }
     // With these addresses, nodes that move together find each other. Unlike `initial_peers`, they never begin a cluster.
     if cluster.nodes.len() > 1 {
-        lines.push(format!(
-            "join = {}",
-            Value::from(cluster.addresses(Purpose::Peer))
-        ));
+        lines.push(join_line(cluster.addresses(Purpose::Peer)));
     }
     lines
 }

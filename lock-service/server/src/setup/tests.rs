@@ -86,7 +86,12 @@ fn add_node_uses_the_same_cas() {
     let before = files(&out);
     setup(&out, "--add b=10.0.0.2 c=10.0.0.3").unwrap();
     let printed = setup(&out, "--add d=10.0.0.4").unwrap();
-    for words in ["lose their locks", ",https://10.0.0.4:7101 "] {
+    for words in [
+        "the old nodes (a, b, c)",
+        r#"join = ["10.0.0.1:7201", "10.0.0.2:7201", "10.0.0.3:7201", "10.0.0.4:7201"]"#,
+        "PALISADE_ENDPOINTS=https://10.0.0.1:7101,",
+        ",https://10.0.0.4:7101 ",
+    ] {
         assert!(printed.contains(words), "{printed}");
     }
     let after = files(&out);
