@@ -44,6 +44,10 @@ async fn node_whose_data_is_deleted_or_replaced_does_not_count() {
     let verdict = until_topics(&cluster, &["sick"; 3]).await;
     assert_eq!(verdict["can_grant"], true);
     assert_eq!(verdict["stops"][4]["may_stop"], false);
+    for (node, file) in [(3, "log/rocksdb/CURRENT"), (4, "log/synced-mark")] {
+        fs::remove_file(cluster.files(node).data.join(file)).unwrap();
+    }
+    until_topics(&cluster, &["sick"; 5]).await;
     cluster.kill9_all();
 }
 

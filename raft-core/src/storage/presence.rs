@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::data_directory::{IDENTITY, LOG, SNAPSHOTS};
-use super::log::DATABASE;
+use super::log::{DATABASE, MARK};
 use crate::runtime::blocking;
 
 const CHECK_TIMEOUT: Duration = Duration::from_millis(200);
@@ -73,13 +73,16 @@ impl Presence {
     }
 
     fn has_all_parts(&self) -> io::Result<bool> {
+        let log = self.directory.join(LOG);
         // A job that cleans up `*.log` also deletes the write-ahead log.
         let mut has_wal = false;
-        for entry in fs::read_dir(self.directory.join(LOG).join(DATABASE))? {
+        for entry in fs::read_dir(log.join(DATABASE))? {
             has_wal |= entry?.path().extension().is_some_and(|it| it == "log");
         }
         Ok(has_wal
             && read_database_id(&self.directory)? == self.database_id
+            && fs::exists(log.join(DATABASE).join("CURRENT"))?
+            && fs::exists(log.join(MARK))?
             && fs::exists(self.directory.join(IDENTITY))?
             && fs::exists(self.directory.join(SNAPSHOTS))?)
     }

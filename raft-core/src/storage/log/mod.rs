@@ -59,7 +59,7 @@ use crate::runtime::blocking;
 use crate::storage::codec;
 use crate::types::format::HasFormat;
 use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
-pub(crate) use recovery::{DATABASE, Examined, check_snapshot, examine, with_remedy};
+pub(crate) use recovery::{DATABASE, Examined, MARK, check_snapshot, examine, with_remedy};
 use tail::Tail;
 use wal_extension::WalExtension;
 pub(crate) use writer::Backlog;

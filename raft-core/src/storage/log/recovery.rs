@@ -23,7 +23,7 @@ use crate::types::format::{HasFormat, Record};
 use crate::types::{Entry, LogId, NodeId, StoredMembership, Vote};
 
 pub(crate) const DATABASE: &str = "rocksdb";
-const MARK: &str = "synced-mark";
+pub(crate) const MARK: &str = "synced-mark";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
