@@ -835,6 +835,8 @@ const SICKNESSES = new Map([
   ['commits_nothing', 'leads, but commits nothing'],
   ['behind', 'has not stored the newest entries'],
   ['stuck', 'does not apply committed entries'],
+  ['data_lost', 'has lost its data directory'],
+  ['keeps_crashing', 'keeps crashing'],
 ]);
 
 // Why the cluster cannot rely on this member, if the reason is known. The text continues the member's name.

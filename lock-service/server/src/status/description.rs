@@ -27,7 +27,17 @@ pub fn describe_cluster(
             .members
             .get(&NodeId(node.0))
             .and_then(MemberFacts::sickness);
-        told.or_else(|| checked.sickness(node).map(sickness))
+        let seen = checked.sickness(node).map(sickness);
+        // Crashes have a finding of their own, and must not hide the cause of an outage.
+        let can_stop_grants = matches!(
+            seen,
+            Some(MemberSickness::DiskHangs | MemberSickness::CommitsNothing)
+        );
+        if can_stop_grants && told == Some(MemberSickness::KeepsCrashing) {
+            seen
+        } else {
+            told.or(seen)
+        }
     };
     let mut working = checked.view.working();
     working.retain(|node| find_sickness(*node).is_none());
