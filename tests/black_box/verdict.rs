@@ -44,6 +44,9 @@ async fn node_whose_data_is_deleted_or_replaced_does_not_count() {
     let verdict = until_topics(&cluster, &["sick"; 3]).await;
     assert_eq!(verdict["can_grant"], true);
     assert_eq!(verdict["stops"][4]["may_stop"], false);
+    let intact = json!({"node_id": cluster.node_id(4).await});
+    let refused = cluster.http(0).post(path::REMOVE, &intact).await;
+    refused.expect_problem(409, "change_refused");
     for (node, file) in [(3, "log/rocksdb/CURRENT"), (4, "log/synced-mark")] {
         fs::remove_file(cluster.files(node).data.join(file)).unwrap();
     }

@@ -143,9 +143,40 @@ async fn change_membership<T>(
     let raft = call.service()?.node();
     let expected = expected
         .map(|MembershipVersion { term, index }| raft_core::MembershipVersion { term, index });
-    let changed = raft.change_membership(change, expected, call.options.deadline());
-    let membership = log_outcome(call.caller.name(), what, changed.map_err(to_failure)).await?;
+    let changed = async {
+        if let MembershipChange::Remove { node } = change {
+            check_no_voter_has_lost_data(call, node).await?;
+        }
+        let changed = raft.change_membership(change, expected, call.options.deadline());
+        changed.await.map_err(to_failure)
+    };
+    let membership = log_outcome(call.caller.name(), what, changed).await?;
     Ok(Json::new(&membership_response(&membership)))
+}
+
+/// Raft counts a voter that has lost its data as alive, so it would remove the last voters that still have theirs.
+async fn check_no_voter_has_lost_data<T>(
+    call: &Call<T>,
+    removed: raft_core::NodeId,
+) -> Result<(), Failure> {
+    let service = call.service()?;
+    let facts = call.app.verdicts.members.gather_all(service).await;
+    let view = service.node().view();
+    let (lost, intact): (Vec<_>, Vec<_>) = view
+        .reports
+        .into_keys()
+        .filter(|id| view.status.membership.is_voter(*id))
+        .partition(|id| facts.get(&NodeId(id.0)).is_some_and(|it| it.has_lost_data));
+    match lost.first() {
+        Some(lost) if intact.contains(&removed) => Err(Failure::new(
+            ErrorCode::ChangeRefused,
+            format!(
+                "{} has lost its data directory. Replace it before you remove a voter that has its data",
+                describe(call, *lost)
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn membership_response(membership: &Membership) -> MembershipResponse {
