@@ -273,9 +273,9 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     if args.add {
         let is_old = |name: &&String| args.nodes.iter().all(|node| node.name != **name);
         text += &format!(
-            "\nSet this line in the {SETTINGS} of the old nodes ({old_nodes}), and in your copies of these files. Skip \
-             files that have `initial_peers`. With it, a node finds its cluster after it has lost its disk. No restart \
-             is needed:\n    {join}\n\n\
+            "\nIf one of the old nodes ({old_nodes}) has no `initial_peers` in its {SETTINGS}, add this line, or replace \
+             its `join`. Do the same in your copies of that file. With this line, the node finds its cluster after it \
+             has lost its disk. No restart is needed:\n    {join}\n\n\
              Programs know only the endpoints that they were given, and lose their locks when all of these are down. \
              As soon as the new nodes run, restart each program with all endpoints:\n    \
              PALISADE_ENDPOINTS={endpoints}\n\

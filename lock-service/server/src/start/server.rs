@@ -490,7 +490,8 @@ pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
     if !others.is_empty() {
         return Err(ServeError::Settings(anyhow!(
             "`init` would make a second cluster, which grants the same locks: this node has been in a cluster with {}. \
-             Start `palisaded serve` without `init`, and it joins them. If all their data is lost, restore a backup. \
+             If it has lost its data, remove it with `palisade members remove`, and start it without `init`: it then \
+             joins them. If their data is lost too, restore a backup. \
              To use this machine for another cluster, delete the folder {}.cluster",
             others.join(", "),
             data_dir.components().as_path().display()
