@@ -75,7 +75,7 @@ class Inputs(unittest.TestCase):
     def test_ca_files(self) -> None:
         for row, content in self.rows("ca-files.json"):
             self.file.write_bytes(content)
-            self.expect(row, lambda: tls_context(self.file).cert_store_stats()["x509"])
+            self.expect(row, lambda: tls_context(self.file, self.file.read_bytes()).cert_store_stats()["x509"])
 
     def test_clusters_files(self) -> None:
         for row, content in self.rows("clusters-files.json"):

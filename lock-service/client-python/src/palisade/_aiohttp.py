@@ -21,7 +21,6 @@ from ._attempt import (
     CLOSED,
     LONGEST_CONNECT,
     NOT_HTTP,
-    TIMED_OUT,
     Attempt,
     Response,
     Target,
@@ -194,12 +193,8 @@ def _url(scheme: str, host: str, port: int, path: str) -> yarl.URL:
 def _failure_of(attempt: Attempt, error: Exception) -> NoAnswer:
     if isinstance(error, aiohttp.ClientHttpProxyError):
         return attempt.refused_by_proxy(f"{error.status} {error.message}")
-    if isinstance(error, aiohttp.ConnectionTimeoutError):
-        return attempt.not_connected(error, TIMED_OUT)
-    if isinstance(error, (aiohttp.ClientConnectorError, aiohttp.InvalidURL)):
+    if isinstance(error, (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)):
         return attempt.not_connected(error)
-    if isinstance(error, asyncio.TimeoutError):
-        return no_answer(TIMED_OUT)
     if isinstance(error, aiohttp.ServerDisconnectedError):
         return no_answer(CLOSED)
     if isinstance(error, aiohttp.ClientResponseError):
@@ -220,7 +215,8 @@ class _Connector(aiohttp.TCPConnector):
         if (transport := connection.transport) is not None:
             _used.get().append(transport)
             if connected := transport.get_extra_info("socket"):
-                reset_at_close(connected)
+                with contextlib.suppress(OSError):  # It is already closed.
+                    reset_at_close(connected)
         return connection
 
     def __del__(self, *_: object) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -78,14 +79,10 @@ class Attempt:
         self.leader: str | None = None
         # Whether the response is the stream of events that the request asks for.
         self.is_stream = False
-        self._connect = min(limit, LONGEST_CONNECT)
+        self._connect, self.body_limit = min(limit, LONGEST_CONNECT), min(limit, LONGEST_BODY)
         host = self.route.proxy.host if self.route.proxy else node.endpoint.host
         # The program's own transport resolves names itself.
         self._lookup = nodes.names.look_up(host, self._connect) if self.route.transport is None else None
-
-    @property
-    def body_limit(self) -> float:
-        return min(self.limit, LONGEST_BODY)
 
     def pause(self) -> float:
         """Returns how long to wait for DNS before asking again, or 0 if `targets` can be called."""
@@ -184,7 +181,7 @@ def describe_error(error: BaseException) -> str:
         return f"{cause}; check the client's certificate=... and key=..." if wants_certificate else str(cause)
     if isinstance(cause, OSError) and (cause.errno or 0) > 0:
         return os.strerror(cause.errno or 0).lower()
-    return TIMED_OUT if isinstance(cause, socket.timeout) else str(error) or type(error).__name__
+    return TIMED_OUT if isinstance(cause, (socket.timeout, asyncio.TimeoutError)) else str(error) or repr(error)
 
 
 def _root_cause(error: BaseException) -> BaseException:

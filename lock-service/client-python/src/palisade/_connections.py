@@ -13,9 +13,8 @@ import ssl
 import weakref
 import zlib
 from collections import deque
-from collections.abc import Iterator
 
-from ._attempt import MAX_SILENCE, Attempt, Response, Target, append_piece, describe_error, no_answer, stream_response
+from ._attempt import Attempt, Response, Target, describe_error, no_answer, stream_response
 from ._background import now
 from ._call import PARALLEL_REQUESTS
 from ._event_body import EventBody
@@ -50,12 +49,8 @@ class Connections:
             exchange = Exchange(connection, attempt, attempt.method, path, headers)
             attempt.record_headers(exchange.response.headers.get)
             if attempt.is_stream:
-                return stream_response(EventBody(attempt, _read_events(connection, exchange), connection))
-            exchange.allow(attempt.body_limit)
-            body = bytearray()
-            for piece in exchange.read_body():
-                append_piece(body, piece)
-            response = attempt.parse(exchange.response.status, body)
+                return stream_response(EventBody(attempt, exchange.read_events(), connection))
+            response = attempt.parse(exchange.response.status, exchange.read_body(attempt.body_limit))
         except BaseException as error:
             if connection is not None:
                 connection.close()
@@ -88,11 +83,13 @@ def close_idle_connections() -> None:
 
 def _take(idle: Idle, attempt: Attempt) -> socket.socket | None:
     """Returns the connection that was used last, unless it is useless."""
-    longest = LONGEST_IDLE_BEFORE_WAIT if attempt.is_long else LONGEST_IDLE
     with contextlib.suppress(IndexError):
         while True:
-            connection, generation, since = idle.pop()
-            if generation == attempt.node.generation and now() - since < longest and _is_silent(connection):
+            connection, generation, since = entry = idle.pop()
+            if attempt.is_long and now() - since >= LONGEST_IDLE_BEFORE_WAIT:
+                idle.append(entry)  # Quick requests can still use it.
+                break
+            if generation == attempt.node.generation and now() - since < LONGEST_IDLE and _is_silent(connection):
                 return connection
             connection.close()
     return None
@@ -123,11 +120,3 @@ def _connect(attempt: Attempt, target: Target) -> socket.socket:
                     raise attempt.refused_by_proxy(f"{response.status} {response.reason}")
             connection.settimeout(target.connect)
         return attempt.route.tls().wrap_socket(connection, server_hostname=name)
-
-
-def _read_events(connection: socket.socket, exchange: Exchange) -> Iterator[bytes]:
-    with connection:
-        exchange.allow(MAX_SILENCE)
-        for piece in exchange.read_body():
-            yield piece
-            exchange.allow(MAX_SILENCE)

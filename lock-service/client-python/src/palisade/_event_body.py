@@ -15,6 +15,7 @@ from typing import Callable
 
 from ._attempt import MAX_SILENCE, Attempt, describe_error, no_answer, wait_for_result
 from ._background import Mailbox, start
+from ._nodes import NoAnswer
 from ._sockets import shut_down
 
 # The thread stops receiving while the caller has not taken this many pieces.
@@ -55,7 +56,7 @@ def _read(body: Iterator[bytes]) -> Iterator[bytes | Exception]:
         yield from filter(None, body)
         yield b""
     except Exception as error:
-        yield no_answer(describe_error(error))
+        yield error if isinstance(error, NoAnswer) else no_answer(describe_error(error))
 
 
 def _pass_on(

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, Callable, cast
 
-from ._attempt import CLOSED, MAX_ANSWER, NOT_HTTP, TIMED_OUT, Attempt, no_answer
+from ._attempt import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Attempt, append_piece, no_answer
 from ._background import CHECK_INTERVAL, now
 
 # For how long after its time limit a request still reads what has already arrived. If other threads compute, this
@@ -50,17 +50,26 @@ class Exchange:
     def _header(self, name: str) -> str:
         return self.response.headers.get(name, "").strip().lower()
 
-    def allow(self, seconds: float) -> None:
-        """Sets the time for reading the body, from now."""
-        self._reader.until, self._reader.check = now() + seconds, lambda: None
+    def read_body(self, seconds: float) -> bytearray:
+        self._reader.until, body = now() + seconds, bytearray()
+        with self.response:
+            for piece in self._read_pieces():
+                append_piece(body, piece)
+        return body
 
-    def read_body(self) -> Iterator[bytes]:
+    def read_events(self) -> Iterator[bytes]:
+        self._reader.until, self._reader.check = now() + MAX_SILENCE, lambda: None
+        with self._reader.connection, self.response:
+            for piece in self._read_pieces():
+                yield piece
+                self._reader.until = now() + MAX_SILENCE
+
+    def _read_pieces(self) -> Iterator[bytes]:
         # Some gateways compress although the request has not allowed it.
         is_packed = self._header("content-encoding") in ("gzip", "deflate")
         packed = zlib.decompressobj(zlib.MAX_WBITS | 32) if is_packed else None
-        with self.response:
-            while piece := self.response.read1(1 << 16):
-                yield packed.decompress(piece, MAX_ANSWER + 1) if packed else piece
+        while piece := self.response.read1(1 << 16):
+            yield packed.decompress(piece, MAX_ANSWER + 1) if packed else piece
         if self.response.length:
             raise no_answer(CLOSED)
 
@@ -81,7 +90,7 @@ class _Reader(io.RawIOBase):
     """Reads until a deadline, and calls `check` regularly. The timeout of a socket limits only each single read."""
 
     def __init__(self, connection: socket.socket, until: float, check: Callable[[], object]) -> None:
-        self._connection, self.until, self.check = connection, until, check
+        self.connection, self.until, self.check = connection, until, check
 
     def makefile(self, _mode: str) -> io.BufferedReader[_Reader]:
         """This is all that an `HTTPResponse` needs of a socket."""
@@ -93,9 +102,9 @@ class _Reader(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         while (left := self.until - now()) > -LONGEST_OVERTIME:
             self.check()
-            self._connection.settimeout(max(min(left, CHECK_INTERVAL), 0.001))
+            self.connection.settimeout(max(min(left, CHECK_INTERVAL), 0.001))
             try:
-                return self._connection.recv_into(buffer)
+                return self.connection.recv_into(buffer)
             except socket.timeout as error:
                 raise_if_interrupted(error)
                 if left <= CHECK_INTERVAL:
@@ -105,6 +114,8 @@ class _Reader(io.RawIOBase):
 
 def raise_if_interrupted(error: BaseException) -> None:
     """Raises the error again if it comes from a signal handler or another greenlet, and only looks like a socket's."""
+    if isinstance(error, http.client.IncompleteRead) and error.__context__:  # It stands for any `ValueError`.
+        error = error.__context__
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
     is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)

@@ -87,8 +87,7 @@ class _Exchange:
         shut_down(self._connection)
 
     def _send(self) -> Response:
-        attempt, request = self._attempt, _build_request(self._attempt, self._target)
-        request.extensions = {**request.extensions, "trace": self._note_step}
+        attempt, request = self._attempt, _build_request(self._attempt, self._target, trace=self._note_step)
         response, body = self._transport.handle_request(request), bytearray()
         stream = response.extensions.get("network_stream")
         self._connection = connection = stream.get_extra_info("socket") if stream else None
@@ -190,14 +189,14 @@ async def _read_pieces(attempt: Attempt, response: httpx.Response) -> AsyncGener
         await response.aclose()
 
 
-def _build_request(attempt: Attempt, target: Target) -> httpx.Request:
+def _build_request(attempt: Attempt, target: Target, **extensions: object) -> httpx.Request:
     limit = max(attempt.limit, MAX_SILENCE) if attempt.is_long else attempt.limit
     return httpx.Request(
         attempt.method,
         f"{attempt.scheme}://{attempt.authority(target)}{attempt.path}",
         headers=[(header.encode(), value.encode()) for header, value in attempt.headers.items()],
         content=attempt.content,
-        extensions={"timeout": {"connect": target.connect, "read": limit, "write": limit, "pool": limit}},
+        extensions={"timeout": {"connect": target.connect, "read": limit, "write": limit, "pool": limit}, **extensions},
     )
 
 

@@ -52,7 +52,7 @@ def client_tls(
     # When gevent patches, it replaces the class, and contexts of the old class stop working.
     @functools.cache
     def make_context(_class: type) -> ssl.SSLContext:
-        context = tls_context(ca, read(Path(ca)) if ca and pem is None else pem)
+        context = tls_context(ca, read(Path(ca)) if ca and pem is None else pem or b"")
         if certificate:
             load_client_certificate(context, Path(certificate), Path(key or certificate), read)
         return context

@@ -124,11 +124,10 @@ def _authorization(token: str, source: str) -> str:
     return f"Bearer {token}"
 
 
-def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLContext:
-    """Returns a context that trusts the CAs in `content`, or else in the file `ca`, or else those of the machine."""
+def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:
+    """Returns a context that trusts the CAs in the `content` of the file `ca`, or else those of the machine."""
     if not ca:
         return ssl.create_default_context()
-    content = read_bytes(Path(ca)) if content is None else content
     try:
         context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
     except (ValueError, ssl.SSLError):

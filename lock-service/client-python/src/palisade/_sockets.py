@@ -40,11 +40,9 @@ def shut_down(connected: socket.socket | None) -> None:
 
 def reset_at_close(connected: Any) -> None:
     """Lets a socket of any library end with a reset, also if the process is killed or has forked children."""
-    with contextlib.suppress(OSError):  # It is already closed.
-        connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
-        descriptor = connected.fileno()
-        if identity := _identify(descriptor):
-            _identities[descriptor] = identity
+    connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
+    if identity := _identify(connected.fileno()):
+        _identities[connected.fileno()] = identity
 
 
 def count_forks() -> int:
