@@ -25,11 +25,12 @@ FACTS = {
     "psycopg_version": "python3 -c 'import psycopg; print(psycopg.__version__)'",
     "pg_version": "node --print 'require(\"pg/package.json\").version'",
 }
+BUILDS = {"dist": "the package", "release": "the build of `make run` (`PROGRAMS=target/release`)"}
 
 
 def describe_machine(programs: Path, folder: Path) -> dict[str, str]:
     """`folder` is on the disk that the nodes use."""
-    facts = {"sync_ms": time_syncs(folder / "syncs")}
+    facts = {"sync_ms": time_syncs(folder / "syncs"), "build": BUILDS.get(programs.name, "a build of your own")}
     for name, command in FACTS.items():
         shell = ["env", f"PROGRAMS={programs}", "bash", "-o", "pipefail", "-c", command]
         facts[name] = subprocess.check_output(shell, cwd=folder, text=True).strip()

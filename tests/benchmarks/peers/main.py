@@ -37,7 +37,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--only", nargs="+", choices=PARTS, help="measure only these parts, and do not write the page")
     add("--beside", type=Path, metavar="FOLDER", help="in the part `server`, also print ratios to this palisaded")
     add("--rounds", type=int, default=5, help="default: %(default)s")
-    add("--seconds", type=float, default=1.2, help="the length of one measurement of cycles (default: %(default)s)")
+    add("--seconds", type=float, default=5, help="the length of one measurement of cycles (default: %(default)s)")
     add("--page", type=Path, default=ROOT / "docs/performance.md", help="where to write the page")
     arguments = parser.parse_args()
     if not arguments.clients and arguments.only != ["server"]:
