@@ -11,12 +11,14 @@ import ssl
 import tempfile
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, Callable
 from unittest import mock
 
 import palisade
+from cluster import PATIENCE, eventually
 from palisade import _call, _nodes
 
 Request = dict[str, Any]
@@ -145,6 +147,25 @@ class Retries(unittest.TestCase):
         copy = pickle.loads(pickle.dumps(caught.exception))
         self.assertIsInstance(copy, palisade.Refused)
         self.assertEqual((copy.code, copy.maybe_applied), ("quota_exceeded", False))
+
+    def test_close_ends_a_watch_that_has_no_connection(self) -> None:
+        nodes = Nodes(self, 1, lambda *_: (503, NO_LEADER))
+        client = palisade.Client(nodes.urls)
+        events = client.watch("a")
+        client.close()
+        self.assertRaisesRegex(palisade.Unavailable, "the client was closed", next, events)
+        self.assertLessEqual(sum(path.startswith("/v1/events") for _, path, _ in nodes.requests), 1)
+
+    def test_close_ends_lead_in_an_outage(self) -> None:
+        nodes = Nodes(self, 1, lambda *_: (503, NO_LEADER))
+        client, stop = palisade.Client(nodes.urls), threading.Event()
+        pool = ThreadPoolExecutor(1)
+        self.addCleanup(pool.shutdown)
+        self.addCleanup(stop.set)
+        leading = pool.submit(client.lead, "a", print, stop=stop)
+        eventually("it asks", lambda: nodes.requests)
+        client.close()
+        self.assertIsInstance(leading.exception(PATIENCE), palisade.Unavailable)
 
     def test_a_wait_survives_a_long_outage(self) -> None:
         rounds = 50  # If the time of an attempt doubled in each, it would soon be too long for a socket.

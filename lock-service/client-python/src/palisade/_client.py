@@ -256,8 +256,7 @@ class BaseClient(Generic[L]):
         return lock
 
     def _stream(self, name: str | None, prefix: str, after: str | None) -> Stream:
-        nodes, since = self._cluster.nodes, now()
-        return Stream({"prefix": prefix} if name is None else {"lock": name}, after, lambda: nodes.closed_at <= since)
+        return Stream({"prefix": prefix} if name is None else {"lock": name}, after, self._cluster.nodes)
 
 
 class Client(BaseClient[Lock]):

@@ -11,9 +11,10 @@ from typing import Callable, TypedDict, cast
 from urllib.parse import urlencode
 
 from ._attempt import MAX_ANSWER, MAX_SILENCE, no_answer
+from ._background import now
 from ._errors import Refused, Stopped, Unavailable
 from ._event_body import EventBody
-from ._nodes import NoAnswer
+from ._nodes import NoAnswer, Nodes
 from ._request import Request
 from ._tasks import Tasks, start_task, wait_for_task
 from ._threads import Threads
@@ -36,8 +37,9 @@ class Event(TypedDict, total=False):
 class Stream:
     """Finds the events in the pieces of a connection, and knows where the next connection must begin."""
 
-    def __init__(self, query: dict[str, str], after: str | None, may_retry: Callable[[], bool] = lambda: True) -> None:
-        self._query, self._may_retry = query, may_retry
+    def __init__(self, query: dict[str, str], after: str | None, nodes: Nodes | None = None) -> None:
+        """With `nodes`, a later `close` of their client ends the retries."""
+        self._query, self._nodes, self._since = query, nodes, now()
         self.is_over = False
         # The position of the last event that the program got, or of a later heartbeat.
         self.position = after
@@ -49,7 +51,7 @@ class Stream:
         """Returns the request for a new connection."""
         self._unread, self._fields = b"", {}
         query = self._query if self.position is None else {**self._query, "after": self.position}
-        return Request(f"/v1/events?{urlencode(query)}", check_stop=self.check_stop)
+        return Request(f"/v1/events?{urlencode(query)}", check_stop=self.check_stop, since=self._since)
 
     def add(self, piece: bytes) -> None:
         """Takes the next piece of the connection, or empty bytes at its end."""
@@ -82,7 +84,7 @@ class Stream:
 
     def pause_after_failure(self) -> float:
         self.check_stop()
-        if not self._may_retry():
+        if self._nodes is not None and self._nodes.closed_at > self._since:
             raise Unavailable("the watch has lost its connection, and the client was closed")
         self._failures = min(self._failures + 1, 32)
         return random.random() * min(0.05 * 2.0**self._failures, LONGEST_PAUSE)
