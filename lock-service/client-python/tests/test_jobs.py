@@ -128,6 +128,12 @@ class Agreement:
 
             await self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work, **again)
 
+        def submit() -> Future[None]:
+            future = self.pool.submit(lambda: time.sleep(0.3) or was_held.append(self.cluster.is_held(self.name)))
+            eventually("it runs", lambda: future.running() or future.done())
+            return future if not future.done() else Future()
+
+        was_held: list[bool] = []
         coroutine, timer, pool = asyncio.sleep(0), threading.Timer(10 * PATIENCE, print), ThreadPool(1)
         self.addCleanup(pool.close)
         self.addCleanup(coroutine.close)
@@ -141,6 +147,7 @@ class Agreement:
             lambda: [Future()],
             lambda: map(print, "a"),
             lambda: timer,
+            submit,
             lambda: self.pool.map(int, "1"),
             lambda: {Future(): "a"},
             lambda: [("a", Future())],
@@ -155,6 +162,7 @@ class Agreement:
                 self.assertEqual(self.state(), "failed")
         self.assertRaises(TypeError, asyncio.run, once_in_task(lambda: asyncio.ensure_future(asyncio.sleep(PATIENCE))))
         self.assertEqual(self.state(), "failed")
+        self.assertEqual(was_held, [True, True])
 
     def test_cursor_of_a_database_is_a_true_result(self) -> None:
         with contextlib.closing(sqlite3.connect(":memory:")) as database:

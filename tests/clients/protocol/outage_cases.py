@@ -167,8 +167,9 @@ def close_lets_the_process_exit_in_an_outage(user: User) -> None:
     user.nodes.script = change(remaining_ms=LONG_TTL_MS // 2)
     user.take(1, LONG_TTL_MS)
     user.nodes.script = reply(HANG)
+    eventually("it renews", lambda: user.nodes.to(RENEW))
     user.program.process.communicate(timeout=PATIENCE)
-    assert user.nodes.to(RENEW) and user.nodes.to(*RELEASES)
+    assert user.nodes.to(*RELEASES)
 
 
 @case()

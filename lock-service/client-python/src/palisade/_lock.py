@@ -23,7 +23,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
-from ._work import Work, cancel_and_wait, check_ended
+from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -216,7 +216,7 @@ class Lock(BaseLock):
         with self:
             try:
                 result = work(self)
-                check_ended(result, is_blocking=True)
+                check_ended(result)
             except Exception as error:
                 with self._warn_if_unrecorded():
                     self._finish(error)
@@ -365,7 +365,7 @@ class AsyncLock(BaseLock):
         async with self:
             try:
                 result = await self.run(work(self))
-                check_ended(result, is_blocking=False)
+                await check_ended_in_loop(result)
             except Exception as error:
                 with self._warn_if_unrecorded():
                     await self._finish(error)

@@ -86,20 +86,52 @@ def refuse_coroutine(result: T) -> T:
     return result
 
 
-def check_ended(result: object, is_blocking: bool, depth: int = MAX_DEPTH) -> None:
+def check_ended(result: object) -> None:
     """Raises `TypeError` if a job has returned its work instead of doing it, and the error of a future that has failed.
 
-    Either is a failure of the job, so nobody takes over while the work may go on.
+    Either is a failure of the job, so nobody takes over. Futures end first, so that they do not outlast the lock.
     """
+    parts = list(_parts_of(result))
+    try:
+        _check_parts(parts, is_blocking=True)
+    finally:
+        concurrent.futures.wait(_cancel_pool_futures(parts))
+
+
+async def check_ended_in_loop(result: object) -> None:
+    """Like `check_ended`, and also ends the tasks of the running loop."""
+    parts, loop = list(_parts_of(result)), asyncio.get_running_loop()
+    try:
+        _check_parts(parts, is_blocking=False)
+    finally:
+        running = _cancel_pool_futures(parts)
+        await cancel_and_wait({it for it in parts if isinstance(it, asyncio.Future) and it.get_loop() is loop})
+        await asyncio.gather(*map(asyncio.wrap_future, running), return_exceptions=True)
+
+
+def _cancel_pool_futures(parts: list[object]) -> list[concurrent.futures.Future[Any]]:
+    """Returns those that already run."""
+    return [it for it in parts if isinstance(it, concurrent.futures.Future) and not (it.done() or it.cancel())]
+
+
+def _parts_of(result: object, depth: int = MAX_DEPTH) -> Iterator[object]:
     if depth < 0 or result is None or isinstance(result, (str, bytes, int, float)):
         return
     if isinstance(result, (list, tuple, set, dict)):
         for part in (*result, *result.values()) if isinstance(result, dict) else result:
-            check_ended(part, is_blocking, depth - 1)
-    elif isinstance(result, FUTURES) and result.done() and not result.cancelled():
-        check_ended(result.result(), is_blocking, depth - 1)
-    elif _is_running(result) or _is_lazy(result, is_blocking):
-        raise TypeError(f"the work has returned {result!r} instead of waiting for it")
+            yield from _parts_of(part, depth - 1)
+    elif isinstance(result, FUTURES) and result.done() and not result.cancelled() and result.exception() is None:
+        yield from _parts_of(result.result(), depth - 1)
+    else:
+        yield result
+
+
+def _check_parts(parts: list[object], is_blocking: bool) -> None:
+    for part in parts:
+        if isinstance(part, FUTURES) and part.done() and not part.cancelled() and (error := part.exception()):
+            raise error
+        if _is_running(part) or _is_lazy(part, is_blocking):
+            raise TypeError(f"the work has returned {part!r} instead of waiting for it")
 
 
 def _is_running(result: Any) -> bool:
