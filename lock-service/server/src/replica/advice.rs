@@ -27,9 +27,9 @@ pub const AGAINST_NEW_CLUSTER: &str =
 pub fn explain_error(error: &StartError) -> String {
     match error {
         StartError::EmptyDirectory => "the data directory is empty. If this node had data, mount its disk or restore a \
-            backup. If other nodes of its cluster still run, remove this one with `palisade members remove`, and give it \
-            --join with their peer addresses. Do not run `palisaded init`, which makes a second cluster. For a new \
-            node, give --initial-peers, the same list on every node, to begin a cluster, or --join to join a running one"
+            backup. For a new node, give --initial-peers, the same list on every node, to begin a cluster, or --join to \
+            join a running one. If this node has lost its disk and others still run, remove it with `palisade members \
+            remove`, and give it --join. Do not run `palisaded init` then, because that makes a second cluster"
             .to_owned(),
         StartError::OwnAddressNotListed { address, peers } => format!(
             "this node advertises the peer address {address}, which is not among the initial peers ({}); list it, or \
