@@ -30,6 +30,8 @@ with client.lock(f"start/{os.getpid()}"):
 
 
 def query():
+    # If gevent patches after Django was imported, Django gives all greenlets one connection.
+    connection.inc_thread_sharing()
     with connection.cursor() as cursor:
         return cursor.execute("select 1").fetchone()[0]
 
