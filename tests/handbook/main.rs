@@ -35,6 +35,7 @@ macro_rules! pages {
 pages! {
     the_readme_runs => "README.md",
     the_page_on_installing_runs => "docs/start/install.md",
+    the_faq_runs => "docs/faq.md",
     the_recipe_for_cron_jobs_runs => "docs/recipes/cron-job.md",
     the_recipe_for_migrations_runs => "docs/recipes/migration.md",
     the_recipe_for_pipelines_runs => "docs/recipes/pipeline.md",
@@ -102,14 +103,13 @@ fn contributors_pages() -> Vec<PathBuf> {
 }
 
 /// Pages that only say where their text has moved, so that old links work.
-const MOVED_PAGES: [&str; 7] = [
+const MOVED_PAGES: [&str; 6] = [
     "docs/operating/sizing.md",
     "docs/operating/upgrade-from-early-builds.md",
     "docs/recipes/file.md",
     "docs/recipes/postgresql.md",
     "docs/reference/client-details.md",
     "docs/reference/dotnet.md",
-    "docs/reference/write-a-client.md",
 ];
 
 #[test]

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/write-a-client.md, as cases for every client. On a busy machine, a client may repeat any
+"""The rules of docs/reference/write-a-client.md, as cases for every client. On a busy machine, a client may repeat any
 request, so no case counts on an exact number of them."""
 
 from __future__ import annotations

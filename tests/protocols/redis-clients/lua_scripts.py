@@ -1,7 +1,7 @@
 """Generates Lua scripts: mostly in the part of Lua that the Redis port supports, and sometimes beyond it.
 
 Most expressions have the type that their place needs, so that most scripts run to their end. The scripts avoid what
-the two pages redis.md in docs/ list as different, such as the words of a command's error.
+docs/reference/redis.md lists as different, such as the words of a command's error.
 """
 
 import random

@@ -26,7 +26,7 @@ from redis_commands import DATABASES, KEYS, SCRIPTS, Command, Commands
 
 SEQUENCES = int(os.environ.get("PALISADE_CASES", 150))
 STEPS = 40
-# What Palisade may refuse. Each is in docs/reference/redis.md or docs/internals/redis.md.
+# What Palisade may refuse. Each is in docs/reference/redis.md.
 REFUSALS = [
     "this is Palisade, a lock service",
     "is held with another value",
