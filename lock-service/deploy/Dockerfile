@@ -4,6 +4,9 @@
 # With `--target cli -t palisade-cli:0.4.0` instead of this tag, the image has only a static `palisade`.
 
 FROM rust:1.95-bookworm AS build-cli
+# For the licence notices.
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install -y --no-install-recommends python3 && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
 ARG PALISADE_COMMIT
