@@ -30,6 +30,7 @@ help:
 	@echo '  make run              start a cluster of $(NODES) nodes on this machine, in $(DATA)'
 	@echo '  make package          a .deb for Debian 12, Ubuntu 22.04 and newer systems'
 	@echo '  make release          runs the campaigns, and writes what one would publish; nothing is uploaded'
+	@echo '  make book             the handbook as HTML, in target/book'
 	@echo '  make set-up           install what building needs; the other targets do this themselves'
 	@echo 'What a change must pass (.ci/run runs all of these):'
 	@echo '  make check            formatting, versions, lints and licences; make fix repairs what it can'
@@ -38,10 +39,11 @@ help:
 	@echo '  make test-clients     the clients for Python, Go, TypeScript and Java'
 	@echo '  make test-library     raft-core as a package, and the interfaces of the Rust libraries'
 	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules; an issuer of tokens'
-	@echo '  make test-deployment  the chart, the manifests, the package, the static program, the recipes for cron, systemd and CI, and set-up'
+	@echo '  make test-deployment  the chart, the manifests, the package, the static program, the recipes for cron, systemd and CI, set-up, and the commands for publishing'
 	@echo 'Long tests and benchmarks, for an idle machine:'
 	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat, CAMPAIGN_LENGTH=5 for a night"
 	@echo '  make list-campaigns   the parts, and their expected minutes'
+	@echo '  make test-platforms   a cluster with emulated aarch64 nodes, and all stages of the Dockerfile; make release runs it'
 	@echo '  make package-test     installs the optimised package in an empty system'
 	@echo '  make bench-peers      compares Palisade with PostgreSQL and etcd on this machine, and writes docs/performance.md'
 	@echo 'Record what must keep working:'
@@ -65,8 +67,24 @@ package:
 package-test: package
 	tests/deployment/test-package '$(target_dir)/dist'
 release:
-	@scripts/set-up package clients
+	@scripts/set-up check package clients
 	PARTS='$(PARTS)' $(seed) scripts/release '$(target_dir)' $(PROGRAMS)
+
+# Each half compiles both programs again.
+.PHONY: test-platforms test-aarch64 test-images
+test-platforms: test-aarch64 test-images
+test-aarch64: programs
+	@scripts/set-up aarch64
+	tests/deployment/build-aarch64 '$(target_dir)'
+	tests/deployment/test-architectures '$(target_dir)/debug' '$(target_dir)/aarch64/emulated'
+test-images:
+	@scripts/set-up images
+	tests/deployment/test-images
+
+.PHONY: book
+book:
+	@scripts/set-up book
+	mdbook build
 
 # Quickest to fail first.
 .PHONY: check lint fix
@@ -135,9 +153,10 @@ test-protocols: programs
 	tests/protocols/workload-tokens/run '$(target_dir)/debug'
 	tests/protocols/redis-clients/test-redis-clients '$(target_dir)/debug/palisaded' -q test_generated_commands.py test_generated_scripts.py
 test-deployment: programs
-	@scripts/set-up package deploy
+	@scripts/set-up check clients package deploy
 	tests/deployment/test-set-up
 	tests/deployment/check-deploy
+	tests/deployment/test-publishing
 	scripts/package '$(target_dir)/debug'
 	tests/deployment/test-package '$(target_dir)/debug'
 	tests/deployment/test-recipes '$(target_dir)/debug'
