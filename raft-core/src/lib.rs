@@ -58,7 +58,7 @@ mod trace;
 mod types;
 
 pub use cluster::backup::{BackupInfo, Restored, restore, verify_backup};
-pub use cluster::bootstrap::{Bootstrapped, bootstrap_alone, check_start};
+pub use cluster::bootstrap::{Bootstrapped, bootstrap_alone};
 pub use cluster::checkpoints::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
@@ -73,6 +73,8 @@ pub use membership::{
     MAX_MEMBER_TEXT_BYTES, MemberField, Membership, MembershipChange, MembershipError,
     MembershipVersion, ParseVersionError,
 };
+// For the lock service, which reads its own certificates in the same way.
+#[doc(hidden)]
 pub use network::{
     certificate_validity, certificates_with_key, check_peer_certificates, read_certificate_file,
     server_name,
@@ -80,7 +82,7 @@ pub use network::{
 pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
 #[doc(hidden)]
-pub use released::{Founded, StatusWatch, found_alone, inspect};
+pub use released::{Founded, StatusWatch, check_start, found_alone, inspect};
 pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionResponse, Sessions};
 pub use status::{
     ClusterView, Health, MemberHealth, MemberStatus, NodeProgress, Report, Role, Sickness, Status,

@@ -1,7 +1,7 @@
 //! The metrics of this crate: names, units and meanings.
 //!
 //! The metrics use the [`metrics`](https://docs.rs/metrics) facade. Install a recorder before the first
-//! [`Node::start`](crate::Node::start), or nothing is recorded. Events are counted where they happen. One task of each
+//! [`Node::open`](crate::Node::open), or nothing is recorded. Events are counted where they happen. One task of each
 //! node updates the gauges four times a second. Labels name peers, outcomes and phases, never the contents of a
 //! command. Several nodes in one process share one set of metrics.
 
@@ -21,7 +21,7 @@ macro_rules! declare {
         $(#[doc = $meaning]
         pub const $constant: &str = $name;)*
 
-        /// Registers name, unit and meaning of every metric. [`Node::start`](crate::Node::start)
+        /// Registers name, unit and meaning of every metric. [`Node::open`](crate::Node::open)
         /// calls it.
         pub fn describe() {
             $($describe!($constant, Unit::$unit, $meaning);)*

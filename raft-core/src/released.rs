@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::net::TcpListener;
 
 use crate::cluster::backup::BackupInfo;
 use crate::cluster::bootstrap::bootstrap_alone;
+use crate::config::Config;
 use crate::error::{BackupError, ReadError};
 use crate::failure::StartError;
 use crate::inspection::{self, Inspection};
 use crate::liveness::Liveness;
-use crate::machine::StateMachine;
+use crate::machine::{Stamper, StateMachine};
 use crate::membership::{Membership, MembershipChange, MembershipError, MembershipVersion};
 use crate::node::{Node, RaftNode};
 use crate::status::{MetricsReceiver, NodeProgress, Status};
@@ -29,6 +31,11 @@ pub async fn found_alone(
     member: Member,
 ) -> Result<Founded, StartError> {
     bootstrap_alone(data_directory, member).await
+}
+
+/// Like [`Config::check`], but fails like [`Node::start`].
+pub fn check_start(config: &Config) -> Result<Option<String>, StartError> {
+    config.check().map_err(StartError::into_general)
 }
 
 /// Like [`verify`](crate::verify), but does not check that a state machine can read the commands and the snapshot.
@@ -65,7 +72,29 @@ macro_rules! forward {
     )*};
 }
 
+impl RaftNode {
+    /// Like [`wait_for_failure`](Self::wait_for_failure), but returns only the message.
+    #[doc(hidden)]
+    pub async fn failed(&self) -> String {
+        self.wait_for_failure().await.to_string()
+    }
+}
+
 impl<M: StateMachine> Node<M> {
+    /// Like [`open`](Self::open), but reports a situation only as [`StartError::Configuration`],
+    /// [`StartError::NotAMember`] or [`StartError::Raft`], with its message.
+    #[doc(hidden)]
+    pub async fn start(
+        config: Config,
+        listener: TcpListener,
+        machine: M,
+        stamper: impl Stamper,
+    ) -> Result<Self, StartError> {
+        Self::open(config, listener, machine, stamper)
+            .await
+            .map_err(StartError::into_general)
+    }
+
     #[doc(hidden)]
     pub fn watch(&self) -> StatusWatch {
         StatusWatch {

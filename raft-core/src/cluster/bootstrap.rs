@@ -645,11 +645,6 @@ impl Config {
     }
 }
 
-/// Like [`Config::check`], but fails like [`Node::start`](crate::Node::start).
-pub fn check_start(config: &Config) -> Result<Option<String>, StartError> {
-    config.check().map_err(StartError::into_general)
-}
-
 #[expect(
     clippy::disallowed_methods,
     reason = "people decide by the wall clock until when there may be a new cluster"

@@ -60,7 +60,7 @@ impl RaftNode {
     }
 
     /// Waits until this node [leads](Self::watch_leadership). That may never happen, so drop the future when the node
-    /// has [`failed`](Self::failed). Cancellation safe.
+    /// has [failed](Self::wait_for_failure). Cancellation safe.
     pub async fn wait_for_leadership(&self) -> Leadership {
         let mut changes = self.watch_leadership();
         loop {

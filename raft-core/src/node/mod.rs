@@ -128,19 +128,6 @@ impl<M: StateMachine> Node<M> {
         Self::start_on(config, listener.into(), machine, stamper).await
     }
 
-    /// Like [`open`](Self::open), but reports a situation only as [`StartError::Configuration`],
-    /// [`StartError::NotAMember`] or [`StartError::Raft`], with its message.
-    pub async fn start(
-        config: Config,
-        listener: TcpListener,
-        machine: M,
-        stamper: impl Stamper,
-    ) -> Result<Self, StartError> {
-        Self::open(config, listener, machine, stamper)
-            .await
-            .map_err(StartError::into_general)
-    }
-
     /// Like [`open`](Self::open), in a simulation. The node must be polled within
     /// [`run_on`](crate::simulated_host::run_on) with the same host.
     #[doc(hidden)]
@@ -460,11 +447,6 @@ impl RaftNode {
             // Polling is cheaper than waiting for a change of the metrics, because they change with every entry.
             tokio::time::sleep(FAILURE_CHECK_INTERVAL).await;
         }
-    }
-
-    /// Like [`wait_for_failure`](Self::wait_for_failure), but returns only the message.
-    pub async fn failed(&self) -> String {
-        self.wait_for_failure().await.to_string()
     }
 
     /// Asks a member for its progress. `None` if the member does not answer within `limit`. Cancellation safe.

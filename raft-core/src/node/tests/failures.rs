@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use super::*;
-use crate::cluster::bootstrap::{bootstrap_alone, check_start};
+use crate::cluster::bootstrap::bootstrap_alone;
 use crate::error::DataFault;
 use crate::inspection::verify;
+use crate::released::check_start;
 use crate::types::Member;
 
 /// Opens a node at a new address, in a task of its own.
