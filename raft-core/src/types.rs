@@ -19,6 +19,20 @@ use crate::runtime::Runtime;
 use crate::simulated_host::random;
 use crate::trace::LeaderStep;
 
+/// Lets `Debug` print what `Display` prints, so that a search for an id finds all its lines in a log.
+macro_rules! debug_as_display {
+    ($($id:ty),*) => {$(
+        impl std::fmt::Debug for $id {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                std::fmt::Display::fmt(self, f)
+            }
+        }
+    )*};
+}
+pub(crate) use debug_as_display;
+
+debug_as_display!(NodeId, ClusterId, StateHash);
+
 /// Identifies one node for the life of its data directory: 48 random bits.
 ///
 /// An erased directory gets a new id, so a node that has lost its vote and log cannot vote under its old id. People see
@@ -26,12 +40,12 @@ use crate::trace::LeaderStep;
 ///
 /// In JSON and other formats for people, an id is the hexadecimal text that it prints. Decimal numbers are read too,
 /// also as strings. So text without a letter begins with a zero, which is added if the id prints without one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display, From)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display, From)]
 #[display("{_0:012x}")]
 pub struct NodeId(pub u64);
 
 /// Identifies one cluster: 128 random bits, agreed when it is bootstrapped. It is serialized like a [`NodeId`].
-#[derive(Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[display("{_0:032x}")]
 pub struct ClusterId(pub u128);
 
@@ -94,7 +108,7 @@ impl Member {
 }
 
 /// A hash of a member's state: the first half of its SHA-256. In JSON, it is the hexadecimal text that it prints.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+#[derive(Clone, Copy, PartialEq, Eq, Display)]
 #[display("{:032x}", u128::from_be_bytes(*_0))]
 pub struct StateHash(pub [u8; 16]);
 

@@ -21,12 +21,14 @@ use crate::consensus::pending::Applied;
 use crate::error::ProposeError;
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::types::ParseIdError;
+use crate::types::{ParseIdError, debug_as_display};
 
 /// Identifies a session: 128 random bits, so that even a restored cluster never gives an id out again. It prints and
 /// parses as hexadecimal digits, and has the same form in JSON.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u128);
+
+debug_as_display!(SessionId);
 
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
