@@ -1,31 +1,57 @@
-//! Notices on the leader that a follower has lost entries that it had acknowledged in this term.
+//! Tells operators that a follower has lost entries that it had acknowledged in this term. openraft sends them again.
 
 use std::collections::BTreeMap;
 
+use metrics::{Counter, counter};
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
+use crate::metrics::ROLLED_BACK_FOLLOWERS;
 use crate::types::{NodeId, TypeConfig};
 
-/// A follower that lacks the entry at `index`, although it has acknowledged that entry to the leader of `term`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Loss {
-    pub follower: NodeId,
-    pub term: u64,
-    pub index: u64,
-}
-
-#[derive(Default)]
 pub(crate) struct LostEntries {
     /// For each follower, the newest term in which it has acknowledged entries, and the highest index in that term.
     acknowledged: Mutex<BTreeMap<NodeId, (u64, u64)>>,
-    pub newest: watch::Sender<Option<Loss>>,
+    rollbacks: Counter,
 }
 
 impl LostEntries {
+    pub fn new() -> Self {
+        let rollbacks = counter!(ROLLED_BACK_FOLLOWERS);
+        rollbacks.increment(0);
+        Self {
+            acknowledged: Mutex::default(),
+            rollbacks,
+        }
+    }
+
     /// Looks at a follower's reply to an append that this node has sent as the leader of `term`.
-    pub fn observe(&self, follower: NodeId, term: u64, reply: &AppendResult<TypeConfig>) {
+    pub fn observe(
+        &self,
+        follower: NodeId,
+        name: &str,
+        term: u64,
+        reply: &AppendResult<TypeConfig>,
+    ) {
+        if let Some(index) = self.find_loss(follower, term, reply) {
+            self.rollbacks.increment(1);
+            tracing::warn!(
+                peer = %follower,
+                name,
+                index,
+                "this member has lost log entries that it had stored: was its disk restored from a snapshot? It gets \
+                 them again"
+            );
+        }
+    }
+
+    /// Returns the index of an acknowledged entry that the follower lacks.
+    fn find_loss(
+        &self,
+        follower: NodeId,
+        term: u64,
+        reply: &AppendResult<TypeConfig>,
+    ) -> Option<u64> {
         let mut acknowledged = self.acknowledged.lock();
         match reply {
             Ok(Some(matching)) => {
@@ -36,16 +62,14 @@ impl LostEntries {
                 let index = log_id.index;
                 let had_it = |(then, highest): &(u64, u64)| *then == term && index <= *highest;
                 if acknowledged.get(&follower).is_some_and(had_it) {
-                    let loss = Loss {
-                        follower,
-                        term,
-                        index,
-                    };
-                    self.newest.send_replace(Some(loss));
+                    // The search for the end of its log brings more conflicts, which belong to the same loss.
+                    acknowledged.remove(&follower);
+                    return Some(index);
                 }
             }
             Ok(None) | Err(_) => {}
         }
+        None
     }
 }
 
@@ -55,7 +79,7 @@ mod tests {
     use crate::types::LogId;
 
     #[test]
-    fn observe_reports_only_conflicts_in_acknowledged_entries() {
+    fn find_loss_reports_a_conflict_in_acknowledged_entries_once() {
         let id = |index| LogId::new(1.into(), index);
         for (follower, term, index, is_loss) in [
             (2, 3, 10, true),
@@ -64,17 +88,17 @@ mod tests {
             (2, 4, 10, false),
             (5, 3, 10, false),
         ] {
-            let lost = LostEntries::default();
-            lost.observe(NodeId(2), 3, &Ok(Some(id(10))));
-            lost.observe(NodeId(2), 3, &Ok(Some(id(7))));
+            let lost = LostEntries::new();
+            lost.find_loss(NodeId(2), 3, &Ok(Some(id(10))));
+            lost.find_loss(NodeId(2), 3, &Ok(Some(id(7))));
             let conflict = Err(AppendError::Conflict {
                 log_id: id(index),
                 hint: None,
             });
-            lost.observe(NodeId(follower), term, &conflict);
+            let find = || lost.find_loss(NodeId(follower), term, &conflict);
             assert_eq!(
-                lost.newest.borrow().is_some(),
-                is_loss,
+                [find(), find()],
+                [is_loss.then_some(index), None],
                 "{follower} {term} {index}"
             );
         }

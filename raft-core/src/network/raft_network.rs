@@ -61,6 +61,7 @@ impl RaftNetworkFactory<C> for NetworkFactory {
     async fn new_client(&mut self, target: NodeId, node: &Member) -> Network {
         Network {
             target,
+            name: node.name.as_str().into(),
             shared: self.links.shared_link(target, &node.peer_address),
             replication: self.links.new_link(target, &node.peer_address),
             factory: self.clone(),
@@ -71,6 +72,7 @@ impl RaftNetworkFactory<C> for NetworkFactory {
 
 pub(crate) struct Network {
     target: NodeId,
+    name: Arc<str>,
     /// For votes. openraft makes a new `Network` for each election, and a connection may take longer
     /// to open than an election lasts.
     shared: Arc<PeerLink>,
@@ -161,12 +163,12 @@ impl RaftNetworkV2<C> for Network {
             let connected = node_stops.run_until_cancelled(self.connection()).await;
             let connection = connected.ok_or_else(|| unreachable_error("this node stops"))??;
             self.session += 1;
-            let session = self.session;
+            let (session, name) = (self.session, self.name.clone());
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
             let (silence, links) = (self.factory.silence.clone(), self.factory.links.clone());
             let replies = pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
-                let term = request.vote.leader_id().term;
+                let (term, name) = (request.vote.leader_id().term, name.clone());
                 let (is_silent, limit) = (silence.is_silent(term), links.reply_timeout(follower));
                 async move {
                     let sent = if is_silent {
@@ -178,7 +180,7 @@ impl RaftNetworkV2<C> for Network {
                         sent.unwrap_or(Err(CallError::TimedOut(limit)))
                     };
                     append_reply(sent, limit)
-                        .inspect_ok(move |reply| lost_entries.observe(follower, term, reply))
+                        .inspect_ok(move |reply| lost_entries.observe(follower, &name, term, reply))
                 }
             });
             Ok(replies.take_until(node_stops.cancelled_owned()).boxed())

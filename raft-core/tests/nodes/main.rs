@@ -9,6 +9,7 @@ mod command_versions;
 mod ids;
 mod leadership;
 mod place;
+mod rollback;
 mod sessions;
 mod stamps;
 mod support;
