@@ -7,10 +7,9 @@
 
 use std::any::Any;
 
-use itertools::Itertools;
-
-use super::machines::{Machines, View, restore, snapshot, write};
-use super::violation::{Cause, Violation, catch, shorten};
+use super::machines::{Machines, restore, snapshot, write};
+use super::view_difference::describe_views;
+use super::violation::{Cause, Violation, catch};
 use crate::machine::StateMachine;
 
 /// How often snapshots are written to see whether they are steady. A hash map with two keys has the same order as
@@ -117,34 +116,4 @@ fn describe_bytes(what: &str, one: &[u8], other: &[u8]) -> String {
     };
     let (one, other) = (excerpt(one), excerpt(other));
     format!("{what} differ from byte {at}: `{one}` and `{other}`")
-}
-
-/// Shows the lines that only one view has, so that the order of a hash map hides nothing.
-fn describe_views(one: &dyn View, other: &dyn View) -> String {
-    let (one_text, other_text) = (format!("{one:#?}"), format!("{other:#?}"));
-    let (only_one, only_other) = (
-        extra_lines(&one_text, &other_text),
-        extra_lines(&other_text, &one_text),
-    );
-    let (one, other) = if only_one.is_empty() && only_other.is_empty() {
-        (format!("{one:?}"), format!("{other:?}"))
-    } else {
-        (only_one, only_other)
-    };
-    let (one, other) = (shorten(&one), shorten(&other));
-    format!("their views differ: `{one}` and `{other}`")
-}
-
-fn extra_lines(text: &str, other: &str) -> String {
-    let mut unmatched = other.lines().counts();
-    text.lines()
-        .filter(|line| match unmatched.get_mut(line) {
-            Some(count @ 1..) => {
-                *count -= 1;
-                false
-            }
-            _ => true,
-        })
-        .map(|line| line.trim().trim_end_matches(','))
-        .join(", ")
 }

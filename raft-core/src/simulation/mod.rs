@@ -71,6 +71,7 @@ mod replica;
 mod upgrade;
 
 mod random;
+mod view_difference;
 mod violation;
 
 pub use builder::Simulation;

@@ -111,7 +111,7 @@ fn run_finds_a_field_that_freeze_loses() {
 fn view_finds_a_lost_field_that_nothing_else_shows() {
     simulation(Quirk::FreezeDropsNote).run().unwrap();
     let simulation = simulation(Quirk::FreezeDropsNote).view(|store| store.state.clone());
-    expect(simulation, Cause::Snapshot, "and `note: []`");
+    expect(simulation, Cause::Snapshot, ", note: []}`");
 }
 
 #[test]
