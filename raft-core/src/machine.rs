@@ -32,7 +32,8 @@ pub struct EntryContext {
     pub ordinal: u32,
     /// The term of the leader that made the entry.
     pub term: u64,
-    /// What the leader's [`Stamper`] returned for this entry; 0 without a stamper.
+    /// What the leader's [`Stamper`] returned for this entry; 0 without a stamper. With a wall clock, it can be
+    /// lower than the stamp before, so keep the highest stamp in your state.
     pub stamp: u64,
 }
 

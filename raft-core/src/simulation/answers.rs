@@ -32,7 +32,11 @@ impl Answers {
     /// Checks that the applied commands agree with what the clients were told.
     pub fn check(&self, world: &World, reference: &[(Place, u64, u64)]) {
         let wrong = |what: String| world.violation(what);
-        if !reference.is_sorted_by(|before, after| before.1 < after.1 || before.0.0 == after.0.0) {
+        let must_rise = world.state().has_rising_stamps;
+        if must_rise
+            && !reference
+                .is_sorted_by(|before, after| before.1 < after.1 || before.0.0 == after.0.0)
+        {
             wrong("stamps do not rise along the log".to_owned());
         }
         let mut indexes = BTreeMap::new();

@@ -85,7 +85,8 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
     }
 
     /// Adds a judge of responses. It gets each committed command once, in log order, and may return an error or panic.
-    /// Each run starts with a clone of `model`, in which the judge can keep what it expects.
+    /// Each run starts with a clone of `model`, in which the judge can keep what it expects. To explain a failure, a
+    /// second clone may get the commands with other stamps.
     pub fn judge<Model: Clone + Send + 'static>(
         mut self,
         model: Model,
@@ -139,10 +140,11 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         self
     }
 
-    /// Converts the cluster's time to [`EntryContext::stamp`]. By default, a stamp is that time in microseconds.
+    /// Converts the time on the leader's clock to [`EntryContext::stamp`]. By default, a stamp is that time in
+    /// microseconds.
     ///
-    /// The cluster's time is virtual, and begins near 0. It rises from entry to entry, also when the leader changes.
-    /// It leaves out elections, and pauses of more than a second without a commit. A run covers some seconds of it.
+    /// The time is virtual, begins near 0, and a run covers some seconds of it. The clocks of the nodes differ by up to
+    /// 3 s, and are set forward and back. So a stamp can be lower than the one before, even in the same term.
     pub fn stamps(mut self, stamp: fn(Duration) -> u64) -> Self {
         self.machines.stamp = stamp;
         self
@@ -239,7 +241,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
             return in_cluster;
         }
         let replay = Replay::new(self.machines.clone(), self.invariants.clone(), world.log());
-        let judges = self.new_judges.iter().map(|new| new()).collect();
+        let judges = [(); 2].map(|()| self.new_judges.iter().map(|new| new()).collect());
         let has_cluster_failed = in_cluster.is_some();
         let (machines, commands) = (self.machines.clone(), world.log());
         let before_raise = world.state().applied_before_raise.unwrap_or(commands.len());

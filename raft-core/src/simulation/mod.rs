@@ -1,5 +1,5 @@
-//! Tests a state machine on three simulated nodes, under crashes, partitions and slow disks. Needs the feature
-//! `simulation`.
+//! Tests a state machine on three simulated nodes, under crashes, partitions, slow disks and wrong clocks. Needs the
+//! feature `simulation`.
 //!
 //! In a test, give a [`Simulation`] a function for the empty machine and a generator of commands:
 //!
@@ -59,6 +59,7 @@ mod runner;
 mod scenario;
 
 mod answers;
+mod clocks;
 mod cluster;
 mod observed_machine;
 mod process;

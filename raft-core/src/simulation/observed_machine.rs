@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::machines::write;
 use super::replica::{Command, Replica};
 use super::violation::Violation;
 use super::world::{Place, World};
-use crate::machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
+use crate::machine::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 use crate::testbed::clock::note;
 
 /// The number of a command of `after_election` or `before_handover`, which no client has proposed.
@@ -24,7 +23,7 @@ pub(super) struct ObservedMachine {
     pub replica: Box<dyn Replica>,
     pub node: usize,
     world: Arc<World>,
-    applied_stamp: Arc<AtomicU64>,
+    pub applied_stamp: Arc<AtomicU64>,
 }
 
 /// A command of the machine under test, with a unique number.
@@ -46,21 +45,14 @@ impl Command {
 }
 
 impl ObservedMachine {
-    pub fn with_clock(world: Arc<World>, node: usize, replica: Box<dyn Replica>) -> (Self, Clock) {
-        let clock = Clock {
-            node,
-            last: 0,
-            base: (0, Instant::now()),
-            applied_stamp: Arc::default(),
-        };
-        let observed = Self {
+    pub fn new(world: Arc<World>, node: usize, replica: Box<dyn Replica>) -> Self {
+        Self {
             seen: Vec::new(),
             replica,
             node,
             world,
-            applied_stamp: clock.applied_stamp.clone(),
-        };
-        (observed, clock)
+            applied_stamp: Arc::default(),
+        }
     }
 
     fn own_command(&self, command: Result<Option<Command>, Violation>) -> Option<Numbered> {
@@ -143,30 +135,5 @@ impl StateMachine for ObservedMachine {
             node: self.node,
             applied_stamp: self.applied_stamp.clone(),
         })
-    }
-}
-
-/// Stamps with microseconds, which rise from entry to entry.
-pub(super) struct Clock {
-    node: usize,
-    last: u64,
-    /// The stamp and the time of the last rebase.
-    base: (u64, Instant),
-    applied_stamp: Arc<AtomicU64>,
-}
-
-impl Stamper for Clock {
-    fn rebase(&mut self) {
-        self.last = self.last.max(self.applied_stamp.load(Ordering::Relaxed));
-        self.base = (self.last, Instant::now());
-        note(format_args!("n{} rebases to {}", self.node, self.last));
-    }
-
-    fn stamp(&mut self) -> u64 {
-        let (base, since) = self.base;
-        let now = base + since.elapsed().as_micros() as u64;
-        self.last = now.max(self.last + 1);
-        note(format_args!("n{} stamps {}", self.node, self.last));
-        self.last
     }
 }

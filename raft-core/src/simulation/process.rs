@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::clocks::{RisingClock, WallClock};
 use super::observed_machine::ObservedMachine;
 use super::replica::Replica;
 use super::world::World;
@@ -85,8 +86,14 @@ pub(super) async fn serve(
     let start = Start::InitialPeers(NODES.map(address).into());
     let mut config = Config::new(folder.join(&name), member, start);
     (config.snapshot_after_entries, config.keep_entries) = (100, 5);
-    let (observed, clock) = ObservedMachine::with_clock(world.clone(), host.node, replica);
-    let opened = Box::pin(host.open(config, observed, clock)).await;
+    let observed = ObservedMachine::new(world.clone(), host.node, replica);
+    let has_rising_stamps = world.state().has_rising_stamps;
+    let opened = if has_rising_stamps {
+        let clock = RisingClock::new(host.node, observed.applied_stamp.clone());
+        Box::pin(host.open(config, observed, clock)).await
+    } else {
+        Box::pin(host.open(config, observed, WallClock { node: host.node })).await
+    };
     let node = world.or_fail("starting a node", opened).await;
     started(Process {
         world: world.clone(),

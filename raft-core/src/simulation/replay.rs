@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{mem, thread};
 
+use itertools::Itertools;
+
 use super::comparison::{Histories, difference};
 use super::machines::{Machines, apply, decode, freeze, is_same, restore, snapshot, write};
 use super::violation::{Cause, Violation, check, show};
@@ -23,6 +25,8 @@ const TWIN_ROUNDS: usize = 24;
 const SHOWN_COMMANDS: usize = 10;
 const DETERMINISM_ADVICE: &str = "Look for a clock, random numbers, the order of a hash map, or data that is shared \
                                   between machines";
+const STAMP_ADVICE: &str = "A new leader's clock can be behind, and a clock can be set back. Keep the highest stamp in \
+                            your state, and use that as the time";
 
 pub(super) type Invariant<M> = Arc<dyn Fn(&M) -> Result<(), String> + Send + Sync>;
 pub(super) type Judge<M> = Box<
@@ -89,11 +93,13 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
     /// difference.
     pub fn check(
         mut self,
-        judges: Vec<Judge<M>>,
+        [judges, spare_judges]: [Vec<Judge<M>>; 2],
         is_first_run: bool,
         has_cluster_failed: bool,
     ) -> Result<(), Violation> {
-        let first = self.check_rules(judges)?;
+        let first = self
+            .check_rules(judges)
+            .map_err(|found| self.blame_stamps(found, spare_judges))?;
         self.check_twins()?;
         let restored = [
             Restoring::AtStart,
@@ -128,6 +134,36 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
             self.locate(at, judged.and_then(|()| self.check_invariants(&machine)))?;
         }
         Ok(machine)
+    }
+
+    /// Adds an explanation to a violation that goes away if no stamp falls.
+    fn blame_stamps(&self, mut found: Violation, judges: Vec<Judge<M>>) -> Violation {
+        let Some(at) = self.log.iter().position(|it| Some(it.0) == found.entry) else {
+            return found;
+        };
+        let mut backwards = self.log[..=at].iter().rev().map(|it| it.0).tuple_windows();
+        let Some((entry, before)) = backwards.find(|(entry, before)| entry.stamp < before.stamp)
+        else {
+            return found;
+        };
+        let mut without_falls = Self {
+            machines: self.machines.clone(),
+            invariants: self.invariants.clone(),
+            log: self.log[..=at].to_vec(),
+            responses: Vec::new(),
+        };
+        let mut highest = 0;
+        for (entry, _) in &mut without_falls.log {
+            highest = entry.stamp.max(highest);
+            entry.stamp = highest;
+        }
+        if without_falls.check_rules(judges).is_ok() {
+            found.message += &format!(
+                ". The stamp fell from {} to {} at entry {}, and the same commands pass if no stamp falls. {STAMP_ADVICE}",
+                before.stamp, entry.stamp, entry.index
+            );
+        }
+        found
     }
 
     /// Applies each command to two machines.

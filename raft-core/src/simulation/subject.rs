@@ -20,7 +20,7 @@ use crate::types::NodeId;
 ///
 /// Prefer [`Simulation`](super::Simulation), which finds more and explains it better. Use this trait if the responses
 /// of your machine cannot be compared with `==`, or if nodes must start with different machines. Only the commands
-/// of [`command`](Self::command) are proposed. Stamps are microseconds.
+/// of [`command`](Self::command) are proposed. Stamps are microseconds, and rise from entry to entry.
 pub trait Subject: Send + 'static {
     /// What the simulated nodes replicate.
     type Machine: StateMachine<Command: Clone>;
@@ -70,6 +70,7 @@ fn run<S: Subject>(
         proposes_own_commands: false,
     };
     let world = Arc::<World>::default();
+    world.state().has_rising_stamps = true;
     let inside = world.clone();
     let summary = run_with_limit(&world, MAX_REAL_TIME, move || {
         let new = driver.into_replicas();

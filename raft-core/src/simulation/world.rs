@@ -23,6 +23,8 @@ pub(super) struct State {
     pub applied: BTreeMap<Place, (EntryContext, u64, Bytes)>,
     /// Whether the scenario makes a node fail.
     pub may_fail: bool,
+    /// Whether the nodes stamp with a `RisingClock`, instead of their dates.
+    pub has_rising_stamps: bool,
     pub crashes: u64,
     pub snapshots_installed: u64,
     /// The cluster's version of commands, until an upgrade raises it.

@@ -11,5 +11,6 @@ mod log;
 mod options;
 mod planted_bugs;
 mod sessions;
+mod stamps;
 mod store;
 mod upgrades;

@@ -79,13 +79,23 @@ fn seed_determines_the_commands() {
 }
 
 #[test]
-fn stamps_rise_and_can_be_converted() {
+fn stamps_can_be_converted() {
     let micros = log_of(simulation(Quirk::None));
-    assert!(micros.is_sorted_by_key(|(entry, _)| entry.stamp));
     assert!(micros.last().unwrap().0.stamp > 1_000_000);
     let millis = log_of(simulation(Quirk::None).stamps(|time| time.as_millis() as u64));
     let expected = micros.iter().map(|(entry, _)| entry.stamp / 1_000);
     assert!(millis.iter().map(|(entry, _)| entry.stamp).eq(expected));
+}
+
+#[test]
+fn stamps_fall_within_a_term_and_with_a_new_leader() {
+    let has_fall = |scenario, is_new_term: bool| {
+        let log = log_of(simulation(Quirk::None).scenarios([scenario]));
+        let mut falls = log.windows(2).filter(|it| it[1].0.stamp < it[0].0.stamp);
+        falls.any(|it| (it[0].0.term < it[1].0.term) == is_new_term)
+    };
+    assert!(has_fall(Scenario::TroubledFollowers, false));
+    assert!(has_fall(Scenario::Handovers, true));
 }
 
 #[test]
