@@ -7,7 +7,7 @@
 
 use std::any::Any;
 
-use super::machines::{Machines, restore, snapshot, write};
+use super::machines::{Machines, freeze_for_comparison, restore, snapshot, write};
 use super::view_difference::describe_views;
 use super::violation::{Cause, Violation, catch};
 use crate::machine::StateMachine;
@@ -51,10 +51,7 @@ pub(super) fn difference_for_comparison(
     one: &impl StateMachine,
     other: &impl StateMachine,
 ) -> Result<Option<Option<String>>, Violation> {
-    let frozen = catch(Cause::Snapshot, "`freeze_for_comparison`", || {
-        one.freeze_for_comparison()
-            .zip(other.freeze_for_comparison())
-    })?;
+    let frozen = freeze_for_comparison(one)?.zip(freeze_for_comparison(other)?);
     let Some((one, other)) = frozen else {
         return Ok(None);
     };

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,6 +129,14 @@ pub(super) fn freeze<M: StateMachine>(machine: &M) -> Result<SnapshotWriter, Vio
     catch(Cause::Snapshot, "`freeze`", || machine.freeze())
 }
 
+pub(super) fn freeze_for_comparison(
+    machine: &impl StateMachine,
+) -> Result<Option<SnapshotWriter>, Violation> {
+    catch(Cause::Snapshot, "`freeze_for_comparison`", || {
+        machine.freeze_for_comparison()
+    })
+}
+
 pub(super) fn write(frozen: SnapshotWriter) -> Result<Vec<u8>, Violation> {
     let mut bytes = Vec::new();
     check(Cause::Snapshot, "writing a snapshot", || frozen(&mut bytes))?;
@@ -142,4 +151,30 @@ pub(super) fn restore<M: StateMachine>(replaced: &M, mut snapshot: &[u8]) -> Res
     check(Cause::Snapshot, "`restore`", || {
         replaced.restore(&mut snapshot)
     })
+}
+
+/// Like [`restore`], but a read may return fewer bytes than it was asked for.
+pub(super) fn restore_in_pieces<M: StateMachine>(
+    replaced: &M,
+    snapshot: &[u8],
+) -> Result<M, Violation> {
+    // `restore` has read whole snapshots before, so the caller knows more about the cause.
+    check(Cause::MachineFailed, "`restore`", || {
+        replaced.restore(&mut Pieces { snapshot, at: 0 })
+    })
+}
+
+/// Reads stop after 1, 3, 7, 15 and so on bytes. So a small snapshot has short reads too, and a large one stays quick.
+struct Pieces<'a> {
+    snapshot: &'a [u8],
+    at: usize,
+}
+
+impl Read for Pieces<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let end = (self.at + 2).next_power_of_two() - 1;
+        let read = (&self.snapshot[self.at..end.min(self.snapshot.len())]).read(buffer)?;
+        self.at += read;
+        Ok(read)
+    }
 }

@@ -11,7 +11,10 @@ use std::{mem, thread};
 use itertools::Itertools;
 
 use super::comparison::{Histories, difference};
-use super::machines::{Machines, apply, decode, freeze, is_same, restore, snapshot, write};
+use super::machines::{
+    Machines, apply, decode, freeze, freeze_for_comparison, is_same, restore, restore_in_pieces,
+    snapshot, write,
+};
 use super::violation::{Cause, Violation, check, show};
 use crate::machine::{EntryContext, StateMachine};
 
@@ -47,6 +50,8 @@ enum Restoring {
     OverOlderState,
     /// The snapshot is written while the machine applies further commands.
     WrittenLater,
+    /// A large snapshot is read through a buffer, at whose end a read is short.
+    InPieces,
 }
 
 impl Restoring {
@@ -58,6 +63,9 @@ impl Restoring {
             Self::OverOlderState => "`restore` keeps some of the state that it replaces",
             Self::WrittenLater => {
                 "The writer that `freeze` returns sees commands that are applied later"
+            }
+            Self::InPieces => {
+                "`read` can return fewer bytes than `restore` asks for. Use `read_exact`"
             }
         }
     }
@@ -105,6 +113,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
             Restoring::AtStart,
             Restoring::OverOlderState,
             Restoring::WrittenLater,
+            Restoring::InPieces,
         ]
         .into_iter()
         .try_for_each(|way| self.check_restoring(way));
@@ -227,7 +236,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
                 self.compare([&original, &restored], Histories::Different)?;
                 let frozen = freeze(&restored)?;
                 if let (Restoring::WrittenLater, true) = (way, at + 1 < self.log.len()) {
-                    self.apply_again(&mut restored, at + 1)?;
+                    self.apply_during_comparison(&mut restored, at + 1)?;
                 }
                 let bytes = write(frozen)?;
                 let copy = match way {
@@ -235,6 +244,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
                         let next_older = restore(&self.machines.empty()?, &bytes)?;
                         restore(&mem::replace(&mut older, next_older), &bytes)?
                     }
+                    Restoring::InPieces => restore_in_pieces(&self.machines.empty()?, &bytes)?,
                     _ => restore(&self.machines.empty()?, &bytes)?,
                 };
                 restored = copy;
@@ -244,6 +254,19 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Replay<M> {
             self.locate(at, step().map_err(explain))?;
         }
         Ok(())
+    }
+
+    /// Applies a command between `freeze_for_comparison` and its writer, as a busy node does.
+    fn apply_during_comparison(&self, machine: &mut M, at: usize) -> Result<(), Violation> {
+        let at_once = freeze_for_comparison(machine)?.map(write).transpose()?;
+        let later = freeze_for_comparison(machine)?;
+        self.apply_again(machine, at)?;
+        if later.map(write).transpose()? == at_once {
+            return Ok(());
+        }
+        let message =
+            "the writer that `freeze_for_comparison` returns sees commands that are applied later";
+        Err(Violation::new(Cause::Snapshot, message))
     }
 
     /// Applies a command of the log, and compares the response with the first.

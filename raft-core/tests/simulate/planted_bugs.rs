@@ -127,6 +127,19 @@ fn run_finds_a_writer_that_sees_later_commands() {
 }
 
 #[test]
+fn run_finds_a_comparison_that_sees_later_commands() {
+    let simulation = simulation(Quirk::ComparisonSharesVersion);
+    let text = "`freeze_for_comparison` returns sees commands";
+    expect(simulation, Cause::Snapshot, text);
+}
+
+#[test]
+fn run_finds_a_restore_that_ignores_short_reads() {
+    let simulation = simulation(Quirk::RestoreReadsOnce);
+    expect(simulation, Cause::Snapshot, "Use `read_exact`");
+}
+
+#[test]
 fn run_reports_the_error_of_restore() {
     let simulation = simulation(Quirk::RestoreFails);
     let text = "`restore` failed: unknown format";

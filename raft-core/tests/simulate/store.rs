@@ -29,6 +29,8 @@ pub enum Quirk {
     FreezeDropsNote,
     RestoreMerges,
     FreezeSharesVersion,
+    ComparisonSharesVersion,
+    RestoreReadsOnce,
     RestoreFails,
     PanicsOnMissingKey,
     FailsOnMissingKey,
@@ -140,6 +142,10 @@ impl StateMachine for Store {
     }
 
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        if self.quirk == Quirk::ComparisonSharesVersion {
+            let version = self.shared_version.clone();
+            return Some(Box::new(move |out| write!(out, "{version:?}")));
+        }
         (self.quirk == Quirk::ComparesHashOrder).then(|| self.freeze())
     }
 
@@ -167,7 +173,13 @@ impl StateMachine for Store {
     }
 
     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
-        let text = io::read_to_string(snapshot)?;
+        let text = if self.quirk == Quirk::RestoreReadsOnce {
+            let mut buffer = [0; 4096];
+            let length = snapshot.read(&mut buffer)?;
+            io::read_to_string(&buffer[..length])?
+        } else {
+            io::read_to_string(snapshot)?
+        };
         let mut state: State = serde_json::from_str(text.split_once('\n').unwrap().1)?;
         match self.quirk {
             Quirk::RestoreDropsNote => state.note.clear(),
