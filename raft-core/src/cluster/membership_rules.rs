@@ -350,7 +350,7 @@ mod tests {
         let planned = match text.strip_prefix("successor") {
             Some(to) => group
                 .successor(to.trim().parse().ok())
-                .map(|node| format!("{node:?}")),
+                .map(|node| format!("NodeId {node}")),
             None => group
                 .plan(&change(text))
                 .map(|step| step.map_or("nothing".to_owned(), |step| format!("{step:?}"))),
@@ -358,7 +358,8 @@ mod tests {
         let text = planned.unwrap_or_else(|error| format!("{error:?}"));
         let name = text.split(|c: char| !c.is_alphabetic()).take(1);
         let numbers = text.split(|c: char| !c.is_ascii_digit());
-        let words = name.chain(numbers.filter(|number| !number.is_empty()));
+        let numbers = numbers.filter_map(|number| Some(number.parse::<u64>().ok()?.to_string()));
+        let words = name.map(str::to_owned).chain(numbers);
         words.collect::<Vec<_>>().join(" ")
     }
 
