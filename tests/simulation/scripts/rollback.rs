@@ -129,6 +129,39 @@ fn rolled_back_follower_is_reported_and_catches_up() {
 }
 
 #[test]
+fn rolled_back_follower_gets_purged_entries_under_load_without_an_election() {
+    script(3, async |cluster| {
+        cluster.kill(NODES).await;
+        for node in NODES {
+            cluster.configure(node, |settings| settings.keep_entries = Some(1));
+        }
+        cluster.restart(NODES).await;
+        let leader = cluster.leader().await;
+        let ([rolled_back, _], client) = (others(leader), cluster.at(leader));
+        let snapshot = cluster.snapshot_disk(rolled_back);
+        let alice = take_job(cluster, "alice", 10).await;
+        client.post(path::SNAPSHOT, &json!({})).await.expect(200);
+        sleep(seconds(2)).await;
+        let term = client.metric(raft_core::metrics::TERM).await.unwrap();
+        let roll_back = async {
+            sleep(millis(50)).await;
+            cluster.kill([rolled_back]).await;
+            cluster.roll_back(&snapshot);
+            cluster.restart([rolled_back]).await;
+        };
+        tokio::join!(client.take("load", 100), roll_back);
+        cluster.at(rolled_back).assert_holds(&alice).await;
+        cluster.until_logged(leader, "snapshot sent").await;
+        assert_tables_are_equal(cluster).await;
+        // Gauges follow with a delay.
+        sleep(seconds(2)).await;
+        assert_eq!(client.metric(raft_core::metrics::TERM).await, Some(term));
+        let reports = cluster.log(leader).matches("has lost log entries").count();
+        assert_eq!(reports, 1);
+    });
+}
+
+#[test]
 fn rolled_back_follower_catches_up_while_the_other_is_down() {
     script(3, async |cluster| {
         let [rolled_back, other] = others(cluster.leader().await);
