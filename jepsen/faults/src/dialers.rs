@@ -1,64 +1,63 @@
-//! Finds out which node opened a connection on loopback, by its socket in `/proc`.
+//! Finds out which node opened a connection on loopback, by its socket.
 //!
-//! On a machine with thousands of connections, reading the kernel's table of sockets takes long, and a node that cannot
-//! reach a peer dials it again and again. So only one reading of the table runs at a time, on its own thread. Its
-//! result is shared by all connections that were accepted before the reading began.
+//! On a machine with thousands of connections, reading the kernel's table of sockets takes long, and some systems open a
+//! connection for each request. So the kernel is asked for the one socket: see sock_diag(7).
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::time::Duration;
+use std::net::SocketAddr;
 
-use tokio::sync::Mutex;
-use tokio::time::Instant;
-
-/// The pause before the table is read again, if it did not list the socket.
-const RETRY: Duration = Duration::from_millis(20);
-/// If a socket is still not listed this long after the connection was accepted, it counts as closed.
-const LISTED_WITHIN: Duration = Duration::from_millis(200);
+use anyhow::{Result, bail};
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::SockDiagMessage;
+use netlink_packet_sock_diag::constants::{AF_INET, IPPROTO_TCP};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
 /// The two ports of a connection. The port of the end that opened the connection comes first.
 type Ports = (u16, u16);
 
-#[derive(Debug, Default)]
-pub(crate) struct Dialers {
-    last: Mutex<Option<Reading>>,
+/// Returns the node that opened a connection. `nodes` has the numbers and process ids of all nodes. The result is `None`
+/// if no node opened the connection, or if the node has closed it.
+pub(crate) fn find_node(from: SocketAddr, to: SocketAddr, nodes: &[(usize, u32)]) -> Option<usize> {
+    let Ok(inode) = ask_for_inode(from, to) else {
+        // Some kernels and sandboxes lack sock_diag.
+        return read_owners(nodes).remove(&(from.port(), to.port()));
+    };
+    let is_owner = |(_, pid): &&(usize, u32)| sockets_of(*pid).any(|own| own == inode);
+    nodes.iter().find(is_owner).map(|(node, _)| *node)
 }
 
-#[derive(Debug)]
-struct Reading {
-    began: Instant,
-    owners: HashMap<Ports, usize>,
-}
-
-impl Dialers {
-    /// Returns the node that opened a connection. `nodes` returns the numbers and process ids of all nodes. The result
-    /// is `None` if no node opened the connection, or if the node has closed it.
-    pub(crate) async fn find_node(
-        &self,
-        ports: Ports,
-        nodes: impl Fn() -> Vec<(usize, u32)>,
-    ) -> Option<usize> {
-        let accepted = Instant::now();
-        // An older reading may list an earlier connection with the same ports.
-        let mut not_before = accepted;
-        loop {
-            let mut last = self.last.lock().await;
-            let is_old = |reading: &Reading| reading.began < not_before;
-            if last.as_ref().is_none_or(is_old) {
-                let nodes = nodes();
-                let reading = tokio::task::spawn_blocking(move || Reading::now(&nodes));
-                *last = reading.await.ok();
-            }
-            let reading = last.as_ref()?;
-            if let Some(node) = reading.owners.get(&ports) {
-                return Some(*node);
-            }
-            if reading.began >= accepted + LISTED_WITHIN {
-                return None;
-            }
-            drop(last);
-            not_before = Instant::now();
-            tokio::time::sleep(RETRY).await;
+fn ask_for_inode(from: SocketAddr, to: SocketAddr) -> Result<u64> {
+    const ANY_COOKIE: [u8; 8] = [0xff; 8];
+    let mut request = NetlinkMessage::from(SockDiagMessage::InetRequest(InetRequest {
+        family: AF_INET,
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::empty(),
+        states: StateFlags::all(),
+        socket_id: SocketId {
+            source_address: from.ip(),
+            source_port: from.port(),
+            destination_address: to.ip(),
+            destination_port: to.port(),
+            interface_id: 0,
+            cookie: ANY_COOKIE,
+        },
+    }));
+    request.header.flags = NLM_F_REQUEST;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    // The kernel has answered when `send` returns.
+    socket.set_non_blocking(true)?;
+    socket.send(&bytes, 0)?;
+    let (answer, _) = socket.recv_from_full()?;
+    match NetlinkMessage::deserialize(&answer)?.payload {
+        NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => {
+            Ok(found.header.inode.into())
         }
+        other => bail!("the kernel answered {other:?}"),
     }
 }
 
@@ -95,7 +94,7 @@ pub(crate) fn listening_ports(pids: &[u32]) -> BTreeSet<u16> {
 
 /// Finds two nodes where the first is connected directly to a port on which the second listens.
 pub(crate) fn find_direct_connection(nodes: &[(usize, u32)]) -> Option<(usize, usize)> {
-    let owners = Reading::now(nodes).owners;
+    let owners = read_owners(nodes);
     let listening: HashMap<u16, usize> = owners
         .iter()
         .filter(|((_, remote), _)| *remote == 0)
@@ -110,26 +109,19 @@ pub(crate) fn find_direct_connection(nodes: &[(usize, u32)]) -> Option<(usize, u
         .min()
 }
 
-impl Reading {
-    fn now(nodes: &[(usize, u32)]) -> Self {
-        let began = Instant::now();
-        let mut by_inode = HashMap::new();
-        for (node, pid) in nodes {
-            by_inode.extend(sockets_of(*pid).map(|inode| (inode, *node)));
-        }
-        let tables = tables();
-        // Closed connections, in TIME_WAIT, have no owner. On a busy machine they are most of the table.
-        let owners = tables
-            .iter()
-            .flat_map(|table| table.lines().skip(1))
-            .filter(|line| !line.contains(" 06 00000000:"))
-            .filter_map(socket)
-            .filter_map(|(ends, inode)| Some((ends, *by_inode.get(&inode)?)));
-        Reading {
-            began,
-            owners: owners.collect(),
-        }
+fn read_owners(nodes: &[(usize, u32)]) -> HashMap<Ports, usize> {
+    let mut by_inode = HashMap::new();
+    for (node, pid) in nodes {
+        by_inode.extend(sockets_of(*pid).map(|inode| (inode, *node)));
     }
+    // Closed connections, in TIME_WAIT, have no owner. On a busy machine they are most of the table.
+    tables()
+        .iter()
+        .flat_map(|table| table.lines().skip(1))
+        .filter(|line| !line.contains(" 06 00000000:"))
+        .filter_map(socket)
+        .filter_map(|(ends, inode)| Some((ends, *by_inode.get(&inode)?)))
+        .collect()
 }
 
 fn inode(link: &str) -> Option<u64> {
@@ -154,24 +146,16 @@ mod tests {
     #[tokio::test]
     async fn find_node_uses_the_socket() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let to = server.local_addr().unwrap().port();
-        let stream = TcpStream::connect(("127.0.0.1", to)).await.unwrap();
-        let from = stream.local_addr().unwrap().port();
+        let to = server.local_addr().unwrap();
+        let stream = TcpStream::connect(to).await.unwrap();
+        let from = stream.local_addr().unwrap();
         let own = std::process::id();
-        for (ports, pid, found) in [
-            ((from, to), own, Some(4)),
-            ((from, to), 1, None),
-            ((1, to), own, None),
-        ] {
-            let dialers = Dialers::default();
-            assert_eq!(dialers.find_node(ports, || vec![(4, pid)]).await, found);
+        let inode = ask_for_inode(from, to).unwrap();
+        assert!(sockets_of(own).any(|it| it == inode));
+        let nobody = SocketAddr::new(from.ip(), 1);
+        for (from, pid, found) in [(from, own, Some(4)), (from, 1, None), (nobody, own, None)] {
+            assert_eq!(find_node(from, to, &[(4, pid)]), found);
         }
-        // A connection that is opened after one reading is found by the next reading.
-        let dialers = Dialers::default();
-        dialers.find_node((from, to), || vec![(4, own)]).await;
-        let later = TcpStream::connect(("127.0.0.1", to)).await.unwrap();
-        let ends = (later.local_addr().unwrap().port(), to);
-        assert_eq!(dialers.find_node(ends, || vec![(4, own)]).await, Some(4));
     }
 
     #[tokio::test]
@@ -204,15 +188,14 @@ mod tests {
     #[tokio::test]
     async fn find_node_knows_ipv4_over_ipv6() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let to = server.local_addr().unwrap().port();
+        let to = server.local_addr().unwrap();
         let address = std::net::Ipv4Addr::LOCALHOST.to_ipv6_mapped();
-        let stream = match TcpStream::connect((address, to)).await {
+        let _stream = match TcpStream::connect((address, to.port())).await {
             Ok(stream) => stream,
             Err(error) => return test_support::skip(&format!("no IPv6: {error}")),
         };
-        let from = stream.local_addr().unwrap().port();
-        let nodes = || vec![(4, std::process::id())];
-        let found = Dialers::default().find_node((from, to), nodes).await;
-        assert_eq!(found, Some(4));
+        let (_accepted, from) = server.accept().await.unwrap();
+        ask_for_inode(from, to).unwrap();
+        assert_eq!(find_node(from, to, &[(4, std::process::id())]), Some(4));
     }
 }

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::dialers::{Dialers, find_direct_connection};
+use crate::dialers::{find_direct_connection, find_node};
 use crate::gate::Gate;
 use crate::links::{End, Layout, NodeAddresses, Rule, Rules};
 use crate::ports::Ports;
@@ -53,7 +53,6 @@ impl State {
 #[derive(Debug, Default)]
 pub struct Proxies {
     state: Arc<watch::Sender<State>>,
-    dialers: Arc<Dialers>,
     links: JoinSet<()>,
     /// Keeps other runs from using the same ports.
     ports: Ports,
@@ -150,6 +149,11 @@ impl Proxies {
         self.state.send_modify(replace);
     }
 
+    /// Whether the node's process has begun to accept the connections of clients.
+    pub fn is_listening(&self, node: usize) -> bool {
+        self.state.borrow().listening.contains(&node)
+    }
+
     /// How many pieces [`Rule::SmallOnly`] has stopped so far.
     pub fn large_pieces(&self) -> u64 {
         self.state.borrow().large_pieces.load(Ordering::Relaxed)
@@ -202,7 +206,6 @@ impl Proxies {
             listen,
             target,
             state: self.state.clone(),
-            dialers: self.dialers.clone(),
             seed: self.seed ^ ((u64::from(listen.port())) << 32),
         };
         self.links.spawn(link.run());
@@ -216,7 +219,6 @@ struct Link {
     listen: SocketAddr,
     target: SocketAddr,
     state: Arc<watch::Sender<State>>,
-    dialers: Arc<Dialers>,
     seed: u64,
 }
 
@@ -315,9 +317,12 @@ impl Link {
         if self.dialler.is_some() {
             return self.dialler;
         }
-        let nodes = || Vec::from_iter(self.state.borrow().pids.clone());
-        let ends = (from.port(), self.listen.port());
-        self.dialers.find_node(ends, nodes).await.map(End::Node)
+        let (nodes, to) = (
+            Vec::from_iter(self.state.borrow().pids.clone()),
+            self.listen,
+        );
+        let found = tokio::task::spawn_blocking(move || find_node(from, to, &nodes));
+        found.await.ok()?.map(End::Node)
     }
 }
 
