@@ -127,8 +127,6 @@ impl Config {
             enable_pre_vote: Some(true),
             // A restarted leader waits like a follower, so that it does not disturb its successor.
             enable_leader_restore: Some(false),
-            // A follower whose disk went back in time stops counting for the lost entries, and gets them again.
-            allow_log_reversion: Some(true),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(
                 self.snapshot_after_entries.max(1),
             ),

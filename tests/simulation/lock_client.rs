@@ -1,4 +1,4 @@
-//! A client of the HTTP API that acquires, holds and releases locks, as `docs/internals/write-a-client.md` says. Where
+//! A client of the HTTP API that acquires, holds and releases locks, as `docs/reference/write-a-client.md` says. Where
 //! that page leaves a choice, the client chooses at random. It takes no safety margin from its local deadline.
 
 use std::sync::Arc;

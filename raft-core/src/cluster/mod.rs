@@ -7,8 +7,8 @@
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `free_space` watches the disk. `peer_requests` serves the other members, and `questions` the program on top.
 //!   `moved_members` finds members that have new addresses while there is no leader.
-//! - **When a disk has gone back in time:** `divergence` stops a node whose data contradicts the data of the others.
-//!   `checkpoints` gets the hashes of their states.
+//! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
+//!   `divergence` stops a node whose data contradicts the data of the others. `checkpoints` gets the hashes of their states.
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
@@ -30,5 +30,6 @@ mod membership_rules;
 pub(crate) mod moved_members;
 pub(crate) mod peer_requests;
 pub(crate) mod questions;
+pub(crate) mod rolled_back_follower;
 pub(crate) mod self_membership;
 pub(crate) mod survivor;

@@ -88,7 +88,7 @@ pub(crate) async fn take_over(
 }
 
 /// Lets openraft decide a vote without its own, much longer lease.
-async fn vote_by_term_and_log(
+pub(crate) async fn vote_by_term_and_log(
     raft: &Raft<TypeConfig, Applier>,
     vote: Vote,
     last_log_id: Option<LogId>,

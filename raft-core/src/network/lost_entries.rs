@@ -1,57 +1,32 @@
-//! Tells operators that a follower has lost entries that it had acknowledged in this term. openraft sends them again.
+//! Notices on the leader that a follower has lost entries that it had acknowledged in this term.
 
 use std::collections::BTreeMap;
 
-use metrics::{Counter, counter};
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use crate::metrics::ROLLED_BACK_FOLLOWERS;
 use crate::types::{NodeId, TypeConfig};
 
+/// A follower that lacks the entry at `index`, although it has acknowledged that entry to the leader of `term`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Loss {
+    pub follower: NodeId,
+    pub term: u64,
+    pub index: u64,
+}
+
+#[derive(Default)]
 pub(crate) struct LostEntries {
     /// For each follower, the newest term in which it has acknowledged entries, and the highest index in that term.
     acknowledged: Mutex<BTreeMap<NodeId, (u64, u64)>>,
-    rollbacks: Counter,
+    pub newest: watch::Sender<Option<Loss>>,
 }
 
 impl LostEntries {
-    pub fn new() -> Self {
-        let rollbacks = counter!(ROLLED_BACK_FOLLOWERS);
-        rollbacks.increment(0);
-        Self {
-            acknowledged: Mutex::default(),
-            rollbacks,
-        }
-    }
-
-    /// Looks at a follower's reply to an append that this node has sent as the leader of `term`.
-    pub fn observe(
-        &self,
-        follower: NodeId,
-        name: &str,
-        term: u64,
-        reply: &AppendResult<TypeConfig>,
-    ) {
-        if let Some(index) = self.find_loss(follower, term, reply) {
-            self.rollbacks.increment(1);
-            tracing::warn!(
-                peer = %follower,
-                name,
-                index,
-                "this member has lost log entries that it had stored: was its disk restored from a snapshot? It gets \
-                 them again"
-            );
-        }
-    }
-
-    /// Returns the index of an acknowledged entry that the follower lacks.
-    fn find_loss(
-        &self,
-        follower: NodeId,
-        term: u64,
-        reply: &AppendResult<TypeConfig>,
-    ) -> Option<u64> {
+    /// Looks at a follower's reply to an append that this node has sent as the leader of `term`. Returns whether it
+    /// shows a loss. openraft must not get such a reply, because a debug build would panic.
+    pub fn observe(&self, follower: NodeId, term: u64, reply: &AppendResult<TypeConfig>) -> bool {
         let mut acknowledged = self.acknowledged.lock();
         match reply {
             Ok(Some(matching)) => {
@@ -62,14 +37,18 @@ impl LostEntries {
                 let index = log_id.index;
                 let had_it = |(then, highest): &(u64, u64)| *then == term && index <= *highest;
                 if acknowledged.get(&follower).is_some_and(had_it) {
-                    // The search for the end of its log brings more conflicts, which belong to the same loss.
-                    acknowledged.remove(&follower);
-                    return Some(index);
+                    let loss = Loss {
+                        follower,
+                        term,
+                        index,
+                    };
+                    self.newest.send_replace(Some(loss));
+                    return true;
                 }
             }
             Ok(None) | Err(_) => {}
         }
-        None
+        false
     }
 }
 
@@ -79,7 +58,7 @@ mod tests {
     use crate::types::LogId;
 
     #[test]
-    fn find_loss_reports_a_conflict_in_acknowledged_entries_once() {
+    fn observe_reports_only_conflicts_in_acknowledged_entries() {
         let id = |index| LogId::new(1.into(), index);
         for (follower, term, index, is_loss) in [
             (2, 3, 10, true),
@@ -88,17 +67,17 @@ mod tests {
             (2, 4, 10, false),
             (5, 3, 10, false),
         ] {
-            let lost = LostEntries::new();
-            lost.find_loss(NodeId(2), 3, &Ok(Some(id(10))));
-            lost.find_loss(NodeId(2), 3, &Ok(Some(id(7))));
+            let lost = LostEntries::default();
+            lost.observe(NodeId(2), 3, &Ok(Some(id(10))));
+            lost.observe(NodeId(2), 3, &Ok(Some(id(7))));
             let conflict = Err(AppendError::Conflict {
                 log_id: id(index),
                 hint: None,
             });
-            let find = || lost.find_loss(NodeId(follower), term, &conflict);
+            assert_eq!(lost.observe(NodeId(follower), term, &conflict), is_loss);
             assert_eq!(
-                [find(), find()],
-                [is_loss.then_some(index), None],
+                lost.newest.borrow().is_some(),
+                is_loss,
                 "{follower} {term} {index}"
             );
         }

@@ -61,7 +61,6 @@ impl RaftNetworkFactory<C> for NetworkFactory {
     async fn new_client(&mut self, target: NodeId, node: &Member) -> Network {
         Network {
             target,
-            name: node.name.as_str().into(),
             shared: self.links.shared_link(target, &node.peer_address),
             replication: self.links.new_link(target, &node.peer_address),
             factory: self.clone(),
@@ -72,7 +71,6 @@ impl RaftNetworkFactory<C> for NetworkFactory {
 
 pub(crate) struct Network {
     target: NodeId,
-    name: Arc<str>,
     /// For votes. openraft makes a new `Network` for each election, and a connection may take longer
     /// to open than an election lasts.
     shared: Arc<PeerLink>,
@@ -163,12 +161,12 @@ impl RaftNetworkV2<C> for Network {
             let connected = node_stops.run_until_cancelled(self.connection()).await;
             let connection = connected.ok_or_else(|| unreachable_error("this node stops"))??;
             self.session += 1;
-            let (session, name) = (self.session, self.name.clone());
+            let session = self.session;
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
             let (silence, links) = (self.factory.silence.clone(), self.factory.links.clone());
             let replies = pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
-                let (term, name) = (request.vote.leader_id().term, name.clone());
+                let term = request.vote.leader_id().term;
                 let (is_silent, limit) = (silence.is_silent(term), links.reply_timeout(follower));
                 async move {
                     let sent = if is_silent {
@@ -179,8 +177,12 @@ impl RaftNetworkV2<C> for Network {
                         let sent = timeout(limit, connection.send(&request)).await;
                         sent.unwrap_or(Err(CallError::TimedOut(limit)))
                     };
-                    append_reply(sent, limit)
-                        .inspect_ok(move |reply| lost_entries.observe(follower, &name, term, reply))
+                    append_reply(sent, limit).and_then(move |reply| async move {
+                        if lost_entries.observe(follower, term, &reply) {
+                            return Err(unreachable_error("the follower has lost entries").into());
+                        }
+                        Ok(reply)
+                    })
                 }
             });
             Ok(replies.take_until(node_stops.cancelled_owned()).boxed())
@@ -227,7 +229,12 @@ impl RaftNetworkV2<C> for Network {
             Ok(_) => tracing::info!(%peer, index = last, "snapshot sent"),
             Err(error) => tracing::warn!(%peer, index = last, %error, "a snapshot was not sent"),
         }
-        Ok(sent?)
+        let response = sent?;
+        if response.vote == vote {
+            let (term, installed) = (vote.leader_id().term, Ok(snapshot.meta.last_log_id));
+            self.factory.lost_entries.observe(peer, term, &installed);
+        }
+        Ok(response)
     }
 
     async fn transfer_leader(

@@ -26,6 +26,7 @@ use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
 use crate::cluster::questions::Questions;
+use crate::cluster::rolled_back_follower::watch_for_rollbacks;
 use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
 use crate::consensus::admission::Admission;
@@ -188,6 +189,7 @@ async fn start_parts(
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
     let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
     let transfers = SnapshotTransfers::default();
+    let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
     let silence = Silence::default();
@@ -198,7 +200,7 @@ async fn start_parts(
         links: links.clone(),
         transfers: transfers.clone(),
         unanswered: Arc::default(),
-        lost_entries: Arc::new(LostEntries::new()),
+        lost_entries: lost_entries.clone(),
         silence: silence.clone(),
         node_stops: stops.token().clone(),
         leader_silent_for: Arc::new(move || contact.leader_silent_for()),
@@ -297,6 +299,7 @@ async fn start_parts(
         users,
         serve,
     ));
+    tasks.spawn(watch_for_rollbacks(coordinator.clone(), lost_entries));
     tasks.spawn(hashes.hash_states());
     tasks.spawn(divergence.clone().append_checkpoints());
     tasks.spawn(divergence.clone().check_hashes());

@@ -129,7 +129,7 @@ fn rolled_back_follower_is_reported_and_catches_up() {
 }
 
 #[test]
-fn rolled_back_follower_gets_purged_entries_under_load_without_an_election() {
+fn rolled_back_follower_gets_purged_entries_under_load_in_a_new_term() {
     script(3, async |cluster| {
         cluster.kill(NODES).await;
         for node in NODES {
@@ -155,7 +155,7 @@ fn rolled_back_follower_gets_purged_entries_under_load_without_an_election() {
         assert_tables_are_equal(cluster).await;
         // Gauges follow with a delay.
         sleep(seconds(2)).await;
-        assert_eq!(client.metric(raft_core::metrics::TERM).await, Some(term));
+        assert!(client.metric(raft_core::metrics::TERM).await > Some(term));
         let reports = cluster.log(leader).matches("has lost log entries").count();
         assert_eq!(reports, 1);
     });
