@@ -159,6 +159,13 @@ impl Cluster {
         self.members.iter().copied().filter(runs).collect()
     }
 
+    /// The running members, without those that are still starting.
+    pub(crate) fn listening_members(&self) -> Vec<usize> {
+        let mut members = self.running_members();
+        members.retain(|node| self.network.is_listening(*node));
+        members
+    }
+
     pub(crate) fn find_unused_node(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|node| !self.nodes[*node].process.log_file().exists())
     }

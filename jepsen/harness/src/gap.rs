@@ -25,6 +25,8 @@ pub(crate) enum GapKind {
     LongHoldInDoubt,
     /// Every check of the answers is excused.
     NoCheck,
+    /// A check has had none of the cases that it needs.
+    NothingToJudge,
     NodeDidNotServe,
     ClientsDidNotMeet,
 }

@@ -124,7 +124,10 @@ pub(crate) fn with_field(value: &Value, name: &str, field: Value) -> Value {
         Value::Map(fields) => fields.to_vec(),
         _ => Vec::new(),
     };
-    Value::map(fields.into_iter().chain([(Value::text(name), field)]))
+    let others = fields
+        .into_iter()
+        .filter(|(it, _)| it.as_str() != Some(name));
+    Value::map(others.chain([(Value::text(name), field)]))
 }
 
 pub(crate) fn number(number: u64) -> Value {

@@ -208,7 +208,14 @@ pub(crate) struct CheckResult {
     pub(crate) verdict: RunVerdict,
     /// Whether the check affects the verdict on the run. False if, for example, a fault breaks its preconditions.
     pub(crate) counts: bool,
+    /// The cases without which the check cannot pass: `reads of a held lock`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) needs: Option<String>,
+    /// How many such cases the run had.
     pub(crate) examined: u64,
+    /// If the check has failed, what has happened, in plain words. Results of 0.4.0 and earlier do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) violation: Option<String>,
     /// The conclusion, for people. The first line is a summary.
     pub(crate) explanation: String,
     /// The evidence. If there are many findings, only the first ones are kept.
@@ -219,13 +226,31 @@ pub(crate) struct CheckResult {
 }
 
 impl CheckResult {
+    pub(crate) fn new(name: &str, promise: &str, verdict: RunVerdict, explanation: String) -> Self {
+        CheckResult {
+            check: name.to_owned(),
+            promise: promise.to_owned(),
+            verdict,
+            counts: true,
+            needs: None,
+            examined: 0,
+            violation: None,
+            explanation,
+            findings: Vec::new(),
+            gap: None,
+        }
+    }
+
     pub(crate) fn invalidates_run(&self) -> bool {
         self.counts && self.verdict == RunVerdict::Invalid
     }
 
-    /// Returns the clause that names two holders of a lock, if the first finding has it.
-    pub(crate) fn describe_two_holders(&self) -> Option<&str> {
-        self.findings.first()?.two_holders.as_deref()
+    /// Puts a new first line before the explanation.
+    pub(crate) fn set_summary(&mut self, summary: String) {
+        self.explanation = match &*self.explanation {
+            "" => summary,
+            rest => format!("{summary}\n{rest}"),
+        };
     }
 
     /// Returns the first line of the explanation, without the verdict at its start.
@@ -250,9 +275,6 @@ pub(crate) struct FindingRecord {
     pub(crate) words: String,
     /// The numbers of the lines in `history.jsonl` that show the finding.
     pub(crate) lines: Vec<u64>,
-    /// If a lock had two holders, the clause that names the lock and their clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) two_holders: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

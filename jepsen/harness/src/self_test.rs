@@ -193,7 +193,7 @@ impl Tester<'_> {
             outcome.seconds = began.elapsed().as_secs();
             if results.verdict == RunVerdict::Invalid {
                 for check in results.checks.iter().filter(|it| it.invalidates_run()) {
-                    let summary = check.summary();
+                    let summary = check.violation.as_deref().unwrap_or(check.summary());
                     outcome.evidence.get_or_insert_with(|| summary.to_owned());
                     outcome.found_by.push(check.check.clone());
                 }

@@ -22,7 +22,7 @@ pub struct Recovery {
 }
 
 /// Checks the operations that begin more than `within_ms` after all faults were healed. Each must be answered, and each
-/// function must succeed at least once. A failure counts as an answer, because the lock may be held.
+/// function must succeed at least once. The error `lock_held` counts as a success, because the system has served.
 ///
 /// An unknown outcome may have been a success, so it never fails the check. But it proves nothing either: if a
 /// function, a node or a key shows no recovery, the conclusion is unknown.
@@ -50,7 +50,12 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         report.examined += 1;
         let (operations, has_succeeded) = functions.entry(&operation.function).or_default();
         operations.push(operation.id);
-        *has_succeeded |= operation.answer().is_some();
+        let code = history
+            .error(operation)
+            .map(|it| it.field("code").unwrap_or(it));
+        let is_held = matches!(operation.outcome, OperationOutcome::Fail(_))
+            && code.and_then(Value::as_str) == Some("lock_held");
+        *has_succeeded |= is_held || operation.answer().is_some();
         late.push(operation);
         if operation.completion.is_none() {
             let words = format!(
@@ -187,6 +192,11 @@ mod tests {
     const CASES: &str = "
         # works => 2
             3 acquire a nil -> 1
+            4 acquire a nil
+            4 fail lock_held
+        # the lock is always held => 2
+            3 acquire a nil
+            3 fail lock_held
             4 acquire a nil
             4 fail lock_held
         # one is unanswered => it was never answered

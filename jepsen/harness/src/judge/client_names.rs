@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use jepsen_checker::History;
 use jepsen_checker::lock_checks::{GrantHistory, Overlaps};
 
-use super::record_report;
 use crate::run_directory::CheckResult;
 use crate::system::RENEW_HAS_NO_KEY;
 
@@ -32,14 +31,15 @@ pub(super) fn name_clients(history: &History, clients: u64, checks: &mut [CheckR
     }
 }
 
-/// Like [`record_report`], but each finding begins with the lock and the clients that held it.
-pub(super) fn record_overlaps(
+/// Lets each finding of a check of overlaps begin with the lock and the clients that held it.
+pub(super) fn name_holders(
+    check: &mut CheckResult,
     record: &GrantHistory<'_>,
     overlaps: &Overlaps<'_>,
     clients: u64,
     is_adapter: bool,
-) -> CheckResult {
-    let mut check = record_report(record.history, &overlaps.report);
+) {
+    check.violation = None;
     for (finding, grants @ [first, _]) in check.findings.iter_mut().zip(&overlaps.grants) {
         let [one, other] = grants.map(|it| record.history.operation(it.operation).client % clients);
         let lock = &first.lock;
@@ -49,13 +49,12 @@ pub(super) fn record_overlaps(
             format!("two clients held the lock {lock} at once: client {one} and client {other}")
         };
         finding.words = format!("{holders}; {}", finding.words);
-        finding.two_holders = Some(holders);
+        check.violation.get_or_insert(holders);
         if is_adapter && record.renewals.iter().any(|it| it.holder == first.holder) {
             finding.words +=
                 &format!(". The first lease was renewed. Note that {RENEW_HAS_NO_KEY}");
         }
     }
-    check
 }
 
 /// Replaces each id of a lease by its first digits and its client.
@@ -72,6 +71,7 @@ fn shorten_leases(text: &str, owners: &HashMap<&str, u64>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::catalog::Check;
     use super::super::test_histories::story;
     use super::*;
 
@@ -86,10 +86,11 @@ mod tests {
         let history = story("lock/3", &lines);
         let record = GrantHistory::read(&history).unwrap();
         let overlaps = Overlaps::of_beliefs(&record);
-        let mut checks = [record_overlaps(&record, &overlaps, 10, true)];
+        let mut checks = [Check::HolderOverlap.record(&history, &overlaps.report, &[])];
+        name_holders(&mut checks[0], &record, &overlaps, 10, true);
         name_clients(&history, 10, &mut checks);
         let expected = r#"two clients held the lock "lock/3" at once: client 2 and client 7"#;
-        assert_eq!(checks[0].describe_two_holders(), Some(expected));
+        assert_eq!(checks[0].violation.as_deref(), Some(expected));
         let words = checks[0].first_finding();
         assert!(
             words.contains("went to lease b2b2b2… of client 7 by"),

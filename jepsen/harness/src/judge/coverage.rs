@@ -4,7 +4,7 @@
 use itertools::Itertools;
 use jepsen_checker::Malformed;
 
-use super::{RunRecord, new_result};
+use super::{RunRecord, chosen_ids};
 use crate::gap::{Gap, GapKind};
 use crate::nemesis::BY_HAND;
 use crate::run_directory::{COVERAGE_CHECK, CheckResult, FaultOutcome, FaultRecord, RunVerdict};
@@ -20,7 +20,7 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
     for name in run.expected_faults {
         // Any fault of a group is enough.
         let is_expected = |fault: &&FaultRecord| fault.group == *name || fault.fault == *name;
-        let mut expected = recorded.faults.iter().filter(is_expected);
+        let mut expected = recorded.scope.faults.iter().filter(is_expected);
         let is_installed = |fault: &&FaultRecord| fault.outcome == FaultOutcome::Installed;
         let installed: Vec<&FaultRecord> = expected.clone().filter(is_installed).collect();
         if installed.is_empty() {
@@ -42,10 +42,15 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
         let words = format!("no fault {names} counted:{why}");
         missing.push(Gap::new(GapKind::FaultNotCounted, words));
     }
-    missing.extend(recorded.reach.find_gaps(run.history)?);
+    missing.extend(
+        recorded
+            .scope
+            .reach
+            .find_gaps(&chosen_ids::fill_in(run.history)?)?,
+    );
     let promise = "the run could have failed: locks or keys were used before and after the planned faults, every node \
-                   served, and clients met each other";
-    let faults = &recorded.faults;
+                   served, and the nodes shared locks or keys";
+    let faults = &recorded.scope.faults;
     let counted = faults.iter().filter(|it| recorded.is_counted(it)).count();
     let (verdict, mut explanation) = if missing.is_empty() {
         (
@@ -59,7 +64,7 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
     if absent.len() > 1 {
         explanation.extend(details.iter().map(|(name, why)| format!("\n{name}: {why}")));
     }
-    let mut result = new_result(COVERAGE_CHECK, promise, verdict, explanation);
+    let mut result = CheckResult::new(COVERAGE_CHECK, promise, verdict, explanation);
     result.examined = faults.len() as u64;
     result.gap = missing.first().map(|gap| gap.kind);
     Ok(result)

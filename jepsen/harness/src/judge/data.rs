@@ -6,48 +6,74 @@ use jepsen_checker::models::{AnyModel, Data};
 use jepsen_checker::transactions::{Isolation, check_transactions};
 use jepsen_checker::{CheckReport, Conclusion, FailMeaning, History, Malformed, lost_elements};
 
-use super::search::search;
-use super::{RunRecord, keep_workloads, new_finding, new_result, record_report};
+use super::catalog::{Check, new_finding};
+use super::search::Searches;
+use super::{Scope, keep_workloads};
 use crate::nemesis::HEALED;
 use crate::run_directory::{CheckResult, RunVerdict};
 use crate::workload::{DataCheck, Workload};
 
-/// Adds the checks of a workload on data. If the history is not linearizable, returns an HTML page that shows why.
-pub(super) fn judge_data(
-    run: &RunRecord<'_>,
-    workload: Workload,
-    data_check: &DataCheck,
-    checks: &mut Vec<CheckResult>,
-) -> Result<Option<String>, Malformed> {
-    let name = workload.into_str();
+fn keep_workload(history: &History, workload: Workload) -> Result<History, Malformed> {
     // Adapters report a failure only if there was no effect, and need not say why.
-    let history = keep_workloads(run.history, |it| it == name, FailMeaning::DidNotHappen)?;
-    match data_check {
-        DataCheck::Linearizable(data_type) => {
-            let model = AnyModel::Data(Data::new(*data_type));
+    keep_workloads(
+        history,
+        |it| it == workload.into_str(),
+        FailMeaning::DidNotHappen,
+    )
+}
+
+/// Runs the checks of a workload on data that need no search.
+pub(super) fn check_quickly(
+    scope: &Scope,
+    history: &History,
+    workload: Workload,
+) -> Result<Vec<CheckResult>, Malformed> {
+    let history = &keep_workload(history, workload)?;
+    Ok(match workload {
+        Workload::Set | Workload::List => {
+            vec![Check::LostElements.record(history, &lost_elements(history, HEALED), &[])]
+        }
+        Workload::Bank => {
+            let mut sums = bank(history)?;
+            sums.examined = scope.reach.count_seen_writes(history, workload);
+            let sees_newest = scope.isolation == Isolation::StrictSerializable;
+            let lost = lost_transfers(history, HEALED, sees_newest);
+            let record = |(check, report): (Check, CheckReport)| CheckResult {
+                // Below snapshot isolation, an application that reads a balance and then writes it may lose updates.
+                counts: scope.isolation >= Isolation::SnapshotIsolation,
+                ..check.record(history, &report, &[])
+            };
+            [(Check::Bank, sums), (Check::LostTransfers, lost)]
+                .map(record)
+                .into()
+        }
+        _ => Vec::new(),
+    })
+}
+
+/// Looks for an order of the workload's operations or transactions, if it has such a check.
+pub(super) fn check_order(
+    scope: &Scope,
+    history: &History,
+    workload: Workload,
+    searches: &mut Searches,
+) -> Result<Option<CheckResult>, Malformed> {
+    let history = &keep_workload(history, workload)?;
+    let (check, result) = match workload.data_check() {
+        Some(DataCheck::Linearizable(data_type)) => {
+            let model = AnyModel::Data(Data::new(data_type));
             let promise = "all answers are those of one copy that processes one request at a time";
-            let searched = search(&model, name, promise, &history, run.search_until, &[])?;
-            checks.push(searched.0);
-            if matches!(workload, Workload::Set | Workload::List) {
-                let mut lost = record_report(&history, &lost_elements(&history, HEALED));
-                lost.counts = lost.verdict != RunVerdict::Unknown;
-                checks.push(lost);
-            }
-            return Ok(searched.1);
+            let searched = searches.run(&model, workload.into_str(), promise, history, &[])?;
+            (Check::Data, searched)
         }
-        DataCheck::Transactions => checks.push(transactions(&history, run.isolation)?),
-        DataCheck::Bank => {
-            let mut judged = record_report(&history, &bank(&history)?);
-            // Below snapshot isolation, an application that reads a balance and then writes it may lose updates.
-            judged.counts = run.isolation >= Isolation::SnapshotIsolation;
-            let sees_newest = run.isolation == Isolation::StrictSerializable;
-            let lost = lost_transfers(&history, HEALED, sees_newest);
-            let mut lost = record_report(&history, &lost);
-            lost.counts = judged.counts && lost.verdict != RunVerdict::Unknown;
-            checks.extend([judged, lost]);
+        Some(DataCheck::Transactions) => {
+            (Check::Transactions, transactions(history, scope.isolation)?)
         }
-    }
-    Ok(None)
+        Some(DataCheck::Bank) | None => return Ok(None),
+    };
+    searches.note_result(&result);
+    let cases = scope.reach.count_seen_writes(history, workload);
+    Ok(Some(check.conclude(result, cases, &[])))
 }
 
 /// Looks for anomalies that the isolation level forbids. The explanation also lists the allowed anomalies.
@@ -64,8 +90,7 @@ fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, 
     };
     let promise = "transactions that run at the same time disturb each other no more than their isolation allows";
     let explanation = transactions_text(history, &report, isolation);
-    let mut judged = new_result("transactions", promise, verdict, explanation);
-    judged.examined = report.transactions as u64;
+    let mut judged = CheckResult::new("transactions", promise, verdict, explanation);
     let findings = forbidden
         .iter()
         .map(|anomaly| new_finding(history, anomaly_text(history, anomaly), &anomaly.operations));

@@ -21,12 +21,10 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
         else {
             continue;
         };
-        report.examined += 1;
         let mut of_lock = grants.get(lock).into_iter().flatten();
-        if verdict == "current"
-            && let Some(later) = of_lock
-                .find(|grant| grant.token > Some(token) && grant.completed < check.invocation)
-        {
+        let later = of_lock.find(|it| it.token > Some(token) && it.completed < check.invocation);
+        report.examined += usize::from(later.is_some());
+        if let ("current", Some(later)) = (verdict, later) {
             let node = record.history.event(check.invocation).node.as_deref();
             let (node, holder) = (node.unwrap_or("a node"), &later.holder);
             let words = format!(
@@ -35,7 +33,7 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
             report.find([later.operation, check.id], words);
         }
     }
-    report.conclude("no check of a fencing token was answered")
+    report.conclude("no check of a superseded fencing token was answered")
 }
 
 #[cfg(test)]
@@ -48,11 +46,11 @@ mod tests {
     #[test]
     fn check_finds_a_superseded_token_called_current() {
         // The fencing token 7 is granted between the seconds 2 and 4.
-        for (asked, token, verdict, findings) in [
-            (5, 6, "current", 1),
-            (3, 6, "current", 0),
-            (5, 7, "current", 0),
-            (5, 6, "superseded", 0),
+        for (asked, token, verdict, expected) in [
+            (5, 6, "current", (1, 1)),
+            (3, 6, "current", (0, 0)),
+            (5, 7, "current", (0, 0)),
+            (5, 6, "superseded", (1, 0)),
         ] {
             let history = history(&[
                 (2, 4, json!({}), json!({"value": {"token": 7}})),
@@ -66,7 +64,7 @@ mod tests {
             let report = check(&GrantHistory::read(&history).unwrap());
             assert_eq!(
                 (report.examined, report.findings_in_all),
-                (1, findings),
+                expected,
                 "{report:?}"
             );
         }

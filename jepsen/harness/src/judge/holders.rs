@@ -6,6 +6,8 @@ use jepsen_checker::lock_checks::GrantHistory;
 use jepsen_checker::lock_operation::{Holder, shortest_life_ns};
 use jepsen_checker::{CheckReport, Operation, Value};
 
+const NO_CASE: &str = "no lock was read while it was certainly held";
+
 /// Checks that a read names each lease that held the lock during the whole read. The lock models check only the holders
 /// that a read names, so they accept a stale read that names nobody.
 pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
@@ -22,7 +24,7 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
         else {
             continue;
         };
-        report.examined += 1;
+        let mut is_held = false;
         let holders = answer.as_list().unwrap_or_default();
         for grant in grants.get(lock).into_iter().flatten() {
             let Holder::Lease(lease) = &grant.holder else {
@@ -39,6 +41,7 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
                 && record
                     .releases_of(grant)
                     .all(|release| release.invoked > end);
+            is_held |= holds;
             if holds && !holders.iter().any(|it| it.field("lease") == Some(lease)) {
                 let words = format!(
                     "read {lock} -> {answer} misses {}, which had been granted the lock and still held it",
@@ -47,8 +50,9 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
                 report.find([grant.operation, read.id], words);
             }
         }
+        report.examined += usize::from(is_held);
     }
-    report.conclude("no read of a lock succeeded")
+    report.conclude(NO_CASE)
 }
 
 #[cfg(test)]
@@ -64,7 +68,7 @@ mod tests {
             (r#"[{"lease":"x"}]"#, "4", Conclusion::Pass),
             ("[]", "4", Conclusion::Fail),
             // The lease may have expired.
-            ("[]", "2000000000", Conclusion::Pass),
+            ("[]", "2000000000", Conclusion::Unknown(NO_CASE.to_owned())),
         ] {
             let text = r#"{"process":0,"type":"invoke","f":"acquire","key":"a","value":{"lease":"x","ttl_ms":2000},"time":1}
 {"process":0,"type":"ok","f":"acquire","key":"a","value":{"token":7},"time":2}

@@ -1,10 +1,14 @@
-//! Judges a run: decides which checks apply, and combines their conclusions. The checks themselves are in the crate
-//! `jepsen-checker` and, for Palisade's log, in [`log`]. A run is valid only if it also has its [`coverage`].
+//! Judges a run: runs the checks that apply, and combines their conclusions. The [`quick`] checks come first, then those of
+//! Palisade's [`log`], or the searches. A run is valid only if each check of the [`catalog`] had something to judge, and
+//! if the run has its [`coverage`].
 
+mod catalog;
 mod chosen_ids;
 mod client_names;
+mod contention;
 mod coverage;
 mod data;
+mod expiry;
 mod fence;
 mod holders;
 mod locks;
@@ -12,6 +16,7 @@ mod log;
 mod once;
 mod one_of;
 mod queue_order;
+mod quick;
 mod rare_states;
 mod reach;
 mod recovery;
@@ -24,35 +29,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
-use jepsen_checker::lock_checks::{
-    GrantHistory, Overlaps, TokenScope, fencing, guarded_resource, unguarded_resource,
-};
 use jepsen_checker::models::{AnyModel, Locks};
-use jepsen_checker::transactions::Isolation;
-use jepsen_checker::{
-    CheckReport, Conclusion, EventIndex, FailMeaning, History, Malformed, OperationId,
-};
+use jepsen_checker::{EventIndex, FailMeaning, History, Malformed, Operation};
 use lock_specification::AppliedLog;
 
 use crate::gap::{Gap, GapKind};
 use crate::history::{Recorder, count_operations, workload_of};
 use crate::nemesis::Fault;
 use crate::run_directory::{
-    ADAPTER_CHECK, CheckResult, ClusterSample, FaultCount, FaultOutcome, FaultRecord,
-    FindingRecord, NODES_CHECK, Results, RunVerdict,
+    ADAPTER_CHECK, COVERAGE_CHECK, CheckResult, ClusterSample, FaultCount, FaultOutcome,
+    FaultRecord, NODES_CHECK, Results, RunVerdict,
 };
 use crate::system::{Feature, LockEvent};
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
+use catalog::Check;
+pub(crate) use quick::Scope;
 pub(crate) use reach::Reach;
-use search::search;
+use search::Searches;
 
 /// How long operations may fail after everything is healed.
 pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
-    pub(crate) reach: Reach,
-    pub(crate) faults: Vec<FaultRecord>,
+    pub(crate) scope: Scope,
     pub(crate) uncovered: Uncovered,
     /// Set if clients ran the workload `long-holds`.
     pub(crate) long_holds: Option<LongHoldsOutcome>,
@@ -85,16 +85,10 @@ pub(crate) struct RunRecord<'a> {
     /// The log that Palisade's nodes applied. Other systems have none.
     pub(crate) applied: Option<&'a AppliedLog>,
     pub(crate) samples: &'a [ClusterSample],
-    pub(crate) workloads: &'a [Workload],
     /// Faults, or groups of faults, that must have occurred.
     pub(crate) expected_faults: &'a [String],
-    pub(crate) features: &'a [Feature],
-    pub(crate) isolation: Isolation,
     /// The deadline of all searches for a linearization.
     pub(crate) search_until: Instant,
-    /// Whether the cluster already ran, so that the harness has seen only what clients saw.
-    pub(crate) is_remote: bool,
-    pub(crate) is_adapter: bool,
 }
 
 pub(crate) struct Judged {
@@ -108,52 +102,37 @@ pub(crate) struct Judged {
 pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     let started = Instant::now();
     let (history, recorded) = (&chosen_ids::fill_in(run.history)?, run.recorded);
-    let faults = &recorded.faults;
-    let mut checks = Vec::new();
-    let mut violation = None;
-    // Each workload on data has a check of its own. All workloads with locks are judged together.
-    let mut with_locks = Vec::new();
-    for workload in run.workloads {
-        if let Some(check) = workload.data_check() {
-            let page = data::judge_data(run, *workload, &check, &mut checks)?;
-            violation = violation.or(page);
-        } else {
-            with_locks.push(workload.into_str());
-        }
-    }
+    let (scope, faults) = (&recorded.scope, &recorded.scope.faults);
     let mut cut_short = recorded.cut_short.clone();
-    if let Some(outcome @ (LongHoldsOutcome::TtlIgnored | LongHoldsOutcome::InDoubt)) =
-        recorded.long_holds
-    {
-        with_locks.retain(|name| *name != Workload::LongHolds.into_str());
-        if outcome == LongHoldsOutcome::InDoubt {
-            let why = outcome.describe();
-            cut_short.extend(why.map(|why| Gap::new(GapKind::LongHoldInDoubt, why)));
-        }
+    if let Some(outcome @ LongHoldsOutcome::InDoubt) = recorded.long_holds {
+        let why = outcome.describe();
+        cut_short.extend(why.map(|why| Gap::new(GapKind::LongHoldInDoubt, why)));
+    }
+    let mut checks = scope.check_quickly(history)?;
+    let of_cluster = check_cluster(run, history, &mut cut_short)?;
+    let mut searches = Searches::new(run.search_until);
+    checks
+        .iter()
+        .chain(&of_cluster)
+        .for_each(|check| searches.note_result(check));
+    for workload in scope.workloads_on_data() {
+        checks.extend(data::check_order(scope, history, workload, &mut searches)?);
     }
     let mut locks = None;
-    if !with_locks.is_empty() {
-        let of_locks = |workload: &str| workload.is_empty() || with_locks.contains(&workload);
-        let history = keep_workloads(history, of_locks, history.fail_meaning())?;
-        let (judged, page) = judge_locks(run, &history, &mut checks)?;
-        locks = judged;
-        violation = violation.or(page);
-    }
-    let judges_answers = checks.iter().any(|check| check.counts);
-    // The checks of what clients saw stay before this check, because they interest readers most.
-    if !run.is_remote {
-        checks.push(check_nodes(run));
-    }
-    // A run that was cut short does not show whether the system recovers.
-    let is_patient = |workload: &Workload| *workload != Workload::BlindRetries;
-    if run.workloads.iter().any(is_patient) && cut_short.is_empty() {
-        let check = recovery::check(run, history)?;
-        match recovery::find_excuse(run, history, &check) {
-            Some(excuse) => cut_short.push(excuse),
-            None if run.is_remote => checks.push(recovery::weaken_for_remote(check)),
-            None => checks.push(check),
+    match (scope.keep_locks(history)?, run.applied) {
+        // A restore begins a new log, and forgets leases and requests. So only what clients were told can be judged.
+        _ if scope.may_have_had(Fault::Restore) => {}
+        (None, _) => {}
+        (Some(history), Some(applied)) => checks.extend(check_log(run, &history, applied)?),
+        (Some(history), None) => {
+            let (check, searched) = search_locks(scope, &history, &mut searches)?;
+            checks.push(check);
+            locks = Some(searched);
         }
     }
+    let judges_answers = checks.iter().any(|check| check.counts);
+    // The checks of what clients saw stay before these, because they interest readers most.
+    checks.extend(of_cluster);
     if !judges_answers {
         let why = "no check of the answers applies at this isolation level or under these faults";
         cut_short.push(Gap::new(GapKind::NoCheck, why));
@@ -176,10 +155,10 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         let why = format!("this is the adapter's mistake: {mistake}");
         checks.push(CheckResult {
             gap: Some(GapKind::AdapterMistake),
-            ..new_result(ADAPTER_CHECK, promise, RunVerdict::Unknown, why)
+            ..CheckResult::new(ADAPTER_CHECK, promise, RunVerdict::Unknown, why)
         });
     }
-    client_names::name_clients(history, recorded.reach.clients, &mut checks);
+    client_names::name_clients(history, scope.reach.clients, &mut checks);
     let survived = describe_faults(faults, |fault| recorded.is_counted(fault));
     let (verdict, why) = combine_verdicts(&checks, &survived);
     let results = Results {
@@ -194,100 +173,77 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     Ok(Judged {
         results,
         locks,
-        violation,
+        violation: searches.violation_page,
     })
 }
 
-/// Adds the checks on locks. For a system without an applied log, the lock models search for an order that explains all
-/// answers. In that case, returns the history that the models judged, and an HTML page if they found a violation.
-fn judge_locks(
+/// Checks that the nodes have not crashed, and serve again. Adds to `cut_short` why the run cannot show a recovery.
+fn check_cluster(
     run: &RunRecord<'_>,
     history: &History,
-    checks: &mut Vec<CheckResult>,
-) -> Result<(Option<History>, Option<String>), Malformed> {
-    let record = GrantHistory::read(history)?;
-    let has = |feature| run.features.contains(&feature);
-    let runs = |workload| run.workloads.contains(&workload);
-    let result_of = |report: CheckReport| record_report(history, &report);
-    let (mut judged, mut violation) = (None, None);
-    let faults = &run.recorded.faults;
-    let may_have_had = |kind: Fault| {
-        faults
-            .iter()
-            .any(|it| it.fault == kind.into_str() && it.outcome != FaultOutcome::Skipped)
-    };
-    let is_restored = may_have_had(Fault::Restore);
-    // Leases promise nothing when clocks drift too much, so checks that depend on time do not count then.
-    let by_time = |check| CheckResult {
-        counts: !may_have_had(Fault::ClockDrift),
-        ..check
-    };
-    if is_restored {
-        // A restore begins a new log, and forgets leases and requests. So only what clients were told can be judged.
-        checks.push(result_of(fencing(&record, TokenScope::Cluster)));
-    } else if let Some(applied) = run.applied {
-        checks.extend(log::judge_log(history, applied)?.into_iter().map(result_of));
-        let order = queue_order::check(history, faults, run.samples)?;
-        // Most workloads hardly wait, and most faults excuse the order.
-        checks.extend((order.examined > 0).then(|| result_of(order)));
-        checks.push(result_of(log::check_terms(applied, run.samples)));
-        if runs(Workload::Events) {
-            checks.push(result_of(log::check_events(applied, &run.recorded.streams)));
+    cut_short: &mut Vec<Gap>,
+) -> Result<Vec<CheckResult>, Malformed> {
+    let scope = &run.recorded.scope;
+    let mut checks = Vec::from_iter((!scope.is_remote).then(|| check_nodes(run)));
+    // A run that was cut short does not show whether the system recovers.
+    let is_patient = |workload: &Workload| *workload != Workload::BlindRetries;
+    if scope.reach.workloads.iter().any(is_patient) && cut_short.is_empty() {
+        let check = recovery::check(run, history)?;
+        match recovery::find_excuse(run, history, &check) {
+            Some(excuse) => cut_short.push(excuse),
+            None if scope.is_remote => checks.push(recovery::weaken_for_remote(check)),
+            None => checks.push(check),
         }
-    } else {
-        let model = AnyModel::Locks(Locks::LeaseLock);
-        let promise =
-            "locks, leases and tokens behave as if one node processed one request at a time";
-        let merged = has(Feature::RequestIds).then(|| repeats::merge_repeats(history));
-        let locks = locks::lock_history(merged.transpose()?.as_ref().unwrap_or(history))?;
-        let shown = "as acquires that fail with already_held".to_owned();
-        let facts = [("reads of holders", shown)];
-        let name = "linearizability";
-        let searched = search(&model, name, promise, &locks, run.search_until, &facts)?;
-        checks.push(by_time(searched.0));
-        (judged, violation) = (Some(locks), searched.1);
-        if has(Feature::Tokens) {
-            checks.push(result_of(fencing(&record, TokenScope::Lock)));
-        }
-        let reads = holders::check(&record);
-        checks.extend((reads.examined > 0).then(|| by_time(result_of(reads))));
     }
-    // After a restore, a lease can be made anew. `early_expiry` would take that for a renewal of its old locks.
-    let early_expiry = (!is_restored).then(|| Overlaps::of_leases(&record));
-    let holder_overlap = Overlaps::of_beliefs(&record);
-    for overlaps in early_expiry.into_iter().chain([holder_overlap]) {
-        let clients = run.recorded.reach.clients;
-        let check = client_names::record_overlaps(&record, &overlaps, clients, run.is_adapter);
-        checks.push(by_time(check));
-    }
-    if runs(Workload::FenceChecks) {
-        checks.push(result_of(fence::check(&record)));
-    }
-    if runs(Workload::OneOf) {
-        checks.push(result_of(one_of::check(history, is_restored)?));
-    }
-    // A restore forgets the runs that have succeeded since its backup.
-    if runs(Workload::Once) && !is_restored {
-        checks.push(result_of(once::check(history)?));
-    }
-    let with_resources = [
-        Workload::FencedCounter,
-        Workload::SeveralLocks,
-        Workload::OneOf,
+    Ok(checks)
+}
+
+fn check_log(
+    run: &RunRecord<'_>,
+    history: &History,
+    applied: &AppliedLog,
+) -> Result<Vec<CheckResult>, Malformed> {
+    let scope = &run.recorded.scope;
+    let workloads = scope.contended_workloads();
+    let [specification, answers] = log::judge_log(history, applied)?;
+    let mut reports = vec![
+        (Check::Specification, specification),
+        (Check::Answers, answers),
+        (
+            Check::QueueOrder,
+            queue_order::check(history, &scope.faults, run.samples)?,
+        ),
+        (Check::Terms, log::check_terms(applied, run.samples)),
     ];
-    if has(Feature::Tokens) && with_resources.into_iter().any(runs) {
-        checks.push(result_of(guarded_resource(history)?));
+    if scope.reach.workloads.contains(&Workload::Events) {
+        reports.push((
+            Check::Events,
+            log::check_events(applied, &run.recorded.streams),
+        ));
     }
-    let paused_clients = run.recorded.faults.iter().any(|fault| {
-        fault.fault == Fault::PauseClients.into_str() && fault.outcome == FaultOutcome::Installed
-    });
-    if runs(Workload::FencedCounter) && paused_clients {
-        let mut control = result_of(unguarded_resource(history)?);
-        // This control shows why fencing is needed. Beside other workloads, a pause may miss all users of the resource.
-        control.counts = control.verdict != RunVerdict::Unknown || run.workloads.len() == 1;
-        checks.push(control);
-    }
-    Ok((judged, violation))
+    let checks = reports
+        .iter()
+        .map(|(check, report)| check.record(history, report, &workloads));
+    Ok(checks.collect())
+}
+
+/// Searches for an order that explains all answers about locks. Also returns the history that the lock model judged.
+fn search_locks(
+    scope: &Scope,
+    history: &History,
+    searches: &mut Searches,
+) -> Result<(CheckResult, History), Malformed> {
+    let model = AnyModel::Locks(Locks::LeaseLock);
+    let promise = "locks, leases and tokens behave as if one node processed one request at a time";
+    let has_repeats = scope.features.contains(&Feature::RequestIds);
+    let merged = has_repeats.then(|| repeats::merge_repeats(history));
+    let locks = locks::lock_history(merged.transpose()?.as_ref().unwrap_or(history))?;
+    let shown = "as acquires that fail with already_held".to_owned();
+    let facts = [("reads of holders", shown)];
+    let searched = searches.run(&model, "linearizability", promise, &locks, &facts)?;
+    let successes = locks.operations().iter().filter_map(|it| it.answer());
+    let check = Check::Locks.conclude(searched, successes.count(), &[]);
+    Ok((scope.excuse_drift(check), locks))
 }
 
 /// Returns the worst verdict of the checks that count, and the reason. `survived` is appended to a valid run's reason.
@@ -302,16 +258,18 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
     let unknown = with_verdict(RunVerdict::Unknown);
     if !invalid.is_empty() {
         let names = invalid.iter().map(|check| &*check.check).join(", ");
-        let two_holders = invalid
-            .iter()
-            .find_map(|check| check.describe_two_holders());
-        let two_holders = two_holders.map(|words| format!("; {words}"));
-        let why = format!("failed: {names}{}", two_holders.unwrap_or_default());
+        let violation = invalid.iter().find_map(|check| check.violation.as_ref());
+        let violation = violation.map(|words| format!("; {words}"));
+        let why = format!("failed: {names}{}", violation.unwrap_or_default());
         return (RunVerdict::Invalid, why);
     }
     if !unknown.is_empty() {
         let reason = |check: &&CheckResult| format!("{}: {}", check.check, check.summary());
-        let reasons = unknown.iter().map(reason).join("; ");
+        // The coverage says why a run was cut short, which is why other checks have seen too little.
+        let unknown = unknown
+            .iter()
+            .sorted_by_key(|it| it.check != COVERAGE_CHECK);
+        let reasons = unknown.map(reason).join("; ");
         return (RunVerdict::Unknown, reasons);
     }
     let passed = with_verdict(RunVerdict::Valid).len();
@@ -347,19 +305,6 @@ fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
     }
 }
 
-fn new_result(name: &str, promise: &str, verdict: RunVerdict, explanation: String) -> CheckResult {
-    CheckResult {
-        check: name.to_owned(),
-        promise: promise.to_owned(),
-        verdict,
-        counts: true,
-        examined: 0,
-        explanation,
-        findings: Vec::new(),
-        gap: None,
-    }
-}
-
 fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
     let promise = "no node panics or exits unexpectedly, and all recover once everything is healed";
     let (mut words, mut verdict) = (run.recorded.failures.clone(), RunVerdict::Invalid);
@@ -368,50 +313,11 @@ fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
     }
     // The exit statuses are only listed. They do not change the verdict.
     words.extend_from_slice(&run.recorded.exit_statuses);
-    new_result(NODES_CHECK, promise, verdict, words.join("; "))
-}
-
-fn new_finding(history: &History, words: String, operations: &[OperationId]) -> FindingRecord {
-    let lines = operations
-        .iter()
-        .flat_map(|id| history.operation(*id).events())
-        .map(|event| history.event(event).line)
-        .collect();
-    FindingRecord {
-        words,
-        lines,
-        two_holders: None,
+    let violation = "a node crashed, or did not start again";
+    CheckResult {
+        violation: (verdict == RunVerdict::Invalid).then(|| violation.to_owned()),
+        ..CheckResult::new(NODES_CHECK, promise, verdict, words.join("; "))
     }
-}
-
-fn record_report(history: &History, report: &CheckReport) -> CheckResult {
-    let found = report.findings_in_all;
-    let examined = format!("{} examined", report.examined);
-    let (verdict, explanation) = match &report.conclusion {
-        Conclusion::Pass if found == 0 => (RunVerdict::Valid, examined),
-        // The check of unguarded resources passes if it finds lost updates.
-        Conclusion::Pass => (
-            RunVerdict::Valid,
-            format!("{examined}; found {found}, as expected"),
-        ),
-        Conclusion::Fail => {
-            let findings = report
-                .findings
-                .iter()
-                .map(|finding| format!("\n  {}", finding.words))
-                .collect::<String>();
-            let words = format!("{found} found ({examined}){findings}");
-            (RunVerdict::Invalid, words)
-        }
-        Conclusion::Unknown(why) => (RunVerdict::Unknown, why.clone()),
-    };
-    let mut result = new_result(report.name, report.promise, verdict, explanation);
-    result.examined = report.examined as u64;
-    let findings = report.findings.iter();
-    result.findings = findings
-        .map(|finding| new_finding(history, finding.words.clone(), &finding.operations))
-        .collect();
-    result
 }
 
 /// Returns a copy of the history with only the kept workloads, and with the nemesis's events. An operation without a
@@ -421,10 +327,19 @@ fn keep_workloads(
     is_kept: impl Fn(&str) -> bool,
     fail_meaning: FailMeaning,
 ) -> Result<History, Malformed> {
+    let is_kept = |it: &Operation| is_kept(workload_of(it).unwrap_or_default());
+    keep_operations(history, is_kept, fail_meaning)
+}
+
+fn keep_operations(
+    history: &History,
+    is_kept: impl Fn(&Operation) -> bool,
+    fail_meaning: FailMeaning,
+) -> Result<History, Malformed> {
     let ignored: BTreeSet<_> = history
         .operations()
         .iter()
-        .filter(|it| !is_kept(workload_of(it).unwrap_or_default()))
+        .filter(|it| !is_kept(it))
         .flat_map(|operation| operation.events())
         .collect();
     let events = (0..)
@@ -436,7 +351,7 @@ fn keep_workloads(
 
 fn count_faults(recorded: &Recorded) -> Vec<FaultCount> {
     let mut counts: BTreeMap<(&str, &str), FaultCount> = BTreeMap::new();
-    for fault in &recorded.faults {
+    for fault in &recorded.scope.faults {
         let key = (&*fault.group, &*fault.fault);
         let count = counts.entry(key).or_insert_with(|| FaultCount {
             fault: fault.fault.clone(),

@@ -13,7 +13,7 @@ use lock_specification::{
 use strum::{IntoStaticStr, VariantArray};
 
 use super::log::position_of_known_answer;
-use super::{new_result, queue_order};
+use super::queue_order;
 use crate::run_directory::{CheckResult, ClusterSample, FaultOutcome, FaultRecord, RunVerdict};
 use crate::system::palisade::applied_log::position;
 
@@ -97,7 +97,7 @@ pub(super) fn describe(counts: &BTreeMap<String, u64>) -> CheckResult {
     CheckResult {
         counts: false,
         examined: counts.len() as u64,
-        ..new_result("rare states", promise, verdict, words)
+        ..CheckResult::new("rare states", promise, verdict, words)
     }
 }
 

@@ -1,27 +1,18 @@
 //! Asks whether the clients have used the system so that a wrong one would have shown: whether they reached every node,
 //! and met each other there. A run with a gap is not valid.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use itertools::Itertools;
 use jepsen_checker::bank::INITIAL_BALANCE;
-use jepsen_checker::lock_checks::{Grant, GrantHistory};
-use jepsen_checker::lock_operation::Mode;
+use jepsen_checker::lock_checks::GrantHistory;
 use jepsen_checker::{History, Malformed, Operation, OperationOutcome, Value};
 
-use super::chosen_ids;
+use super::contention;
 use crate::gap::{Gap, GapKind};
-use crate::history::{locks_of, steps_of, workload_of};
+use crate::history::{steps_of, workload_of};
 use crate::nemesis::HEALED;
 use crate::workload::Workload;
-
-/// Errors that say that a request has not reached the lock.
-const NOT_SERVED: [&str; 4] = [
-    "no_leader",
-    "connection_refused",
-    "overloaded",
-    "unauthenticated",
-];
 
 /// What a run must reach.
 pub(crate) struct Reach {
@@ -43,10 +34,8 @@ struct Use<'h> {
     requests: Vec<&'h Operation>,
     /// Nodes that used a key after another node had changed it, and these other nodes.
     sharing: Nodes<'h>,
-    /// Nodes that answered reads, and so must be among `meeting`.
-    reading: Nodes<'h>,
-    /// Nodes at which a client saw another client's write, or asked for another client's lock.
-    meeting: Nodes<'h>,
+    /// For each node that answered reads, how many of them showed a write of another client.
+    seen_writes: BTreeMap<&'h str, usize>,
 }
 
 impl Reach {
@@ -61,16 +50,22 @@ impl Reach {
             let name = workload.into_str();
             let words = [
                 format!("no request of `{name}` succeeded"),
-                format!("no read of `{name}` saw a write of another client"),
                 format!("no key of `{name}` was written at one node and then read at another"),
             ];
-            gaps.extend(self.describe_gap(history, &self.use_of_data(history, workload), words));
+            let used = self.use_of_data(history, workload);
+            let blind = self.name_nodes(|node| {
+                !self.some_nodes_refuse && used.seen_writes.get(node) == Some(&0)
+            });
+            let blind = blind.map(|nodes| {
+                let words =
+                    format!("at {nodes}, no read of `{name}` saw a write of another client");
+                Gap::new(GapKind::ClientsDidNotMeet, words)
+            });
+            gaps.extend(self.describe_gap(history, &used, words).or(blind));
         }
         if !on_locks.is_empty() {
-            let history = &chosen_ids::fill_in(history)?;
             let words = [
                 "no lock was granted",
-                "no client asked for a lock that another client held",
                 "no lock was held through one node and asked for at another",
             ];
             let used = self.use_of_locks(history)?;
@@ -79,12 +74,25 @@ impl Reach {
         Ok(gaps)
     }
 
+    /// Counts the reads of a workload on data that showed a write of another client.
+    pub(super) fn count_seen_writes(&self, history: &History, workload: Workload) -> usize {
+        self.use_of_data(history, workload)
+            .seen_writes
+            .values()
+            .sum()
+    }
+
+    fn name_nodes(&self, is_wanted: impl Fn(&str) -> bool) -> Option<String> {
+        let wanted = self.nodes.iter().filter(|(node, _)| is_wanted(node));
+        Some(wanted.map(|(_, shown)| shown).join(", ")).filter(|names| !names.is_empty())
+    }
+
     /// Describes the first gap, because it explains the later ones.
     fn describe_gap(
         &self,
         history: &History,
         used: &Use<'_>,
-        [unserved, unmet, unshared]: [String; 3],
+        [unserved, unshared]: [String; 2],
     ) -> Option<Gap> {
         let not_served = |words: String| Gap::new(GapKind::NodeDidNotServe, words);
         let not_met = |words: String| Gap::new(GapKind::ClientsDidNotMeet, words);
@@ -93,36 +101,23 @@ impl Reach {
             let wanted = used.requests.iter().filter(|it| is_wanted(it));
             wanted.map(|it| node_of(history, it)).collect()
         };
-        let name = |is_missing: &dyn Fn(&str) -> bool| {
-            let missing = self.nodes.iter().filter(|(node, _)| is_missing(node));
-            Some(missing.map(|(_, shown)| shown).join(", ")).filter(|names| !names.is_empty())
-        };
         let asked = nodes_with(&|it| it.outcome != OperationOutcome::Info);
         let served = nodes_with(&|it| it.answer().is_some());
         let recovered = nodes_with(&|it| it.answer().is_some() && Some(it.invocation) > healed);
         if self.some_nodes_refuse {
-            let silent = name(&|node| !asked.contains(node));
+            let silent = self.name_nodes(|node| !asked.contains(node));
             let silent = silent.map(|nodes| format!("{unserved} or was refused at {nodes}"));
-            return silent
-                .map(not_served)
-                .or(used.meeting.is_empty().then(|| not_met(unmet)));
+            return silent.map(not_served);
         }
-        if let Some(nodes) = name(&|node| !served.contains(node)) {
+        if let Some(nodes) = self.name_nodes(|node| !served.contains(node)) {
             return Some(not_served(format!("{unserved} at {nodes}")));
         }
-        if let Some(nodes) = name(&|node| !recovered.contains(node)) {
+        if let Some(nodes) = self.name_nodes(|node| !recovered.contains(node)) {
             return Some(not_served(format!(
                 "{unserved} at {nodes} after everything was healed"
             )));
         }
-        if used.meeting.is_empty() {
-            return Some(not_met(unmet));
-        }
-        let blind = name(&|node| used.reading.contains(node) && !used.meeting.contains(node));
-        if let Some(nodes) = blind {
-            return Some(not_met(format!("at {nodes}, {unmet}")));
-        }
-        let alone = name(&|node| self.nodes.len() > 1 && !used.sharing.contains(node));
+        let alone = self.name_nodes(|node| self.nodes.len() > 1 && !used.sharing.contains(node));
         alone.map(|nodes| not_met(format!("for {nodes}, {unshared}")))
     }
 
@@ -150,7 +145,6 @@ impl Reach {
             let node = node_of(history, read);
             let is_of_other = |write: &&Operation| self.are_of_different_clients(write, read);
             for (object, answer) in reads_of(read) {
-                used.reading.insert(node);
                 let writes = acknowledged.get(object).map_or(&[][..], Vec::as_slice);
                 let before = writes.partition_point(|it| it.completion < Some(read.invocation));
                 let last = writes[..before].last();
@@ -169,7 +163,7 @@ impl Reach {
                         values.iter().filter_map(writer).any(is_of_other)
                     }
                 };
-                used.meeting.extend(has_seen.then_some(node));
+                *used.seen_writes.entry(node).or_default() += usize::from(has_seen);
             }
         }
         used
@@ -182,20 +176,10 @@ impl Reach {
             ..Use::default()
         };
         let record = GrantHistory::read(history)?;
-        let grants = record.grants.iter().into_group_map_by(|grant| &grant.lock);
-        for acquire in used.requests.iter().filter(|it| is_decided(history, it)) {
-            let locks = locks_of(acquire.key.as_ref(), &acquire.input);
-            for grant in locks.iter().filter_map(|it| grants.get(it)).flatten() {
-                let holder = history.operation(grant.operation);
-                if self.are_of_different_clients(holder, acquire)
-                    && is_in_the_way(&record, grant, acquire)
-                {
-                    let nodes = [acquire, holder].map(|it| node_of(history, it));
-                    used.meeting.insert(nodes[0]);
-                    if nodes[0] != nodes[1] {
-                        used.sharing.extend(nodes);
-                    }
-                }
+        for contention in contention::find_all(&record, self.clients) {
+            let nodes = [contention.acquire, contention.holder].map(|it| node_of(history, it));
+            if nodes[0] != nodes[1] {
+                used.sharing.extend(nodes);
             }
         }
         Ok(used)
@@ -235,25 +219,6 @@ fn has_changed(answer: &Value) -> bool {
             .any(|(_, balance)| balance.as_integer() != Some(INITIAL_BALANCE)),
         sum => sum.as_integer().is_some_and(|sum| sum != 0),
     }
-}
-
-fn is_decided(history: &History, acquire: &Operation) -> bool {
-    let error = history.error(acquire);
-    let code = error.and_then(|error| error.field("code")?.as_str());
-    acquire.outcome != OperationOutcome::Info && code.is_none_or(|it| !NOT_SERVED.contains(&it))
-}
-
-/// Whether the grant was held when the acquire began, in a mode that can make the acquire wait.
-fn is_in_the_way(record: &GrantHistory<'_>, grant: &Grant, acquire: &Operation) -> bool {
-    let is_shared = acquire.input.field("mode").and_then(Value::as_str) == Some("shared");
-    let time_ms = |event| record.history.time_ns(event).unwrap_or(0) / 1_000_000;
-    let ends_ms = grant.ttl_ms.map(|ttl_ms| time_ms(grant.completed) + ttl_ms);
-    grant.completed < acquire.invocation
-        && !(is_shared && grant.mode == Mode::Shared)
-        && ends_ms.is_none_or(|ends_ms| time_ms(acquire.invocation) < ends_ms)
-        && record
-            .releases_of(grant)
-            .all(|release| release.invoked > acquire.invocation)
 }
 
 #[cfg(test)]
@@ -318,16 +283,6 @@ mod tests {
         # lock => no lock was granted at n2
             0 n1 acquire {} -> null
             1 n2 acquire {} -> fail
-        # lock => no client asked
-            0 n1 acquire {} -> null
-            0 n1 release {} -> null
-            1 n2 acquire {} -> null
-        # lock => no client asked
-            0 n1 acquire {"ttl_ms":500} -> null
-            1 n2 acquire {} -> null
-        # lock => no client asked
-            0 n1 acquire {"mode":"shared"} -> null
-            1 n2 acquire {"mode":"shared"} -> null
         # lock => for n1, n2, no lock was held
             0 n1 acquire {} -> null
             1 n1 acquire {} -> fail

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use jepsen_checker::lock_checks::{Recovery, recovery};
 use jepsen_checker::{History, Malformed, Operation, OperationOutcome};
 
-use super::{RECOVERY_WITHIN, RunRecord, keep_workloads, record_report};
+use super::catalog::Check;
+use super::{RECOVERY_WITHIN, RunRecord, keep_workloads};
 use crate::gap::{Gap, GapKind};
 use crate::nemesis::HEALED;
 use crate::run_directory::{CheckResult, RunVerdict};
@@ -24,7 +25,7 @@ pub(super) fn check(run: &RunRecord<'_>, history: &History) -> Result<CheckResul
         least_of_each: 5,
         knows_all_outcomes: run.applied.is_some(),
     };
-    let mut check = record_report(&patient, &recovery(&patient, rules));
+    let mut check = Check::Recovery.record(&patient, &recovery(&patient, rules), &[]);
     check.gap = (check.verdict == RunVerdict::Unknown).then_some(GapKind::NotRecovered);
     Ok(check)
 }
@@ -56,6 +57,7 @@ pub(super) fn find_excuse(
 pub(super) fn weaken_for_remote(mut check: CheckResult) -> CheckResult {
     if check.verdict == RunVerdict::Invalid {
         check.verdict = RunVerdict::Unknown;
+        check.violation = None;
         check.gap = Some(GapKind::NotRecovered);
         check.explanation = format!(
             "requests still failed after all faults were healed, in the cluster or on the way to it\n{}",
@@ -70,7 +72,7 @@ fn may_wait_for_long_leases(run: &RunRecord<'_>) -> bool {
     let is_late_grant = |it: &Operation| {
         &*it.function == "acquire" && it.answer().is_some() && Some(it.invocation) > healed
     };
-    run.is_adapter
+    run.recorded.scope.is_adapter
         && run.recorded.long_holds == Some(LongHoldsOutcome::Usable)
         && !run.history.operations().iter().any(is_late_grant)
 }

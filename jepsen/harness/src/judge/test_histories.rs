@@ -32,21 +32,23 @@ pub(super) fn history(operations: &[(u64, u64, Json, Json)]) -> History {
 }
 
 /// Operations on one key, one after the other, a second apart. A line is `PROCESS NODE F VALUE -> ANSWER`, with the values
-/// in JSON, or else an event of the nemesis. The answer `fail` is a failure.
+/// in JSON, or else an event of the nemesis. The answers `fail` and `lock_held` are failures, and `info` is unknown.
 pub(super) fn story(key: &str, lines: &str) -> History {
     let mut text = String::new();
     for (second, line) in (0..).zip(lines.trim().lines()) {
         let mut add = |process: &str, kind: &str, f: &str, node: &str, value: &str| {
             let value: Json = serde_json::from_str(value).unwrap();
+            let error = (kind == "fail" && line.ends_with("lock_held")).then_some("lock_held");
             let event = json!({"process": process, "type": kind, "f": f, "key": key, "node": node, "value": value,
-                "time": second * SECOND_NS});
+                "error": error, "time": second * SECOND_NS});
             text += &format!("{event}\n");
         };
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             [process, node, f, value, "->", answer] => {
                 add(process, "invoke", f, node, value);
                 match answer {
-                    "fail" => add(process, "fail", f, node, "null"),
+                    "fail" | "lock_held" => add(process, "fail", f, node, "null"),
+                    "info" => add(process, "info", f, node, "null"),
                     answer => add(process, "ok", f, node, answer),
                 }
             }

@@ -13,23 +13,35 @@ use crate::command::error_text;
 const READY_LIMIT: Duration = Duration::from_secs(5);
 
 impl Injector<'_> {
-    /// Sets the wall clocks of all members, each by a different offset.
+    /// Sets the wall clocks of all members, each by a different offset. The first jump goes hours ahead.
     pub(super) fn clock_jump(&mut self) -> Result<Injected> {
-        let mut nodes = self.members(1)?;
+        let mut nodes = self.members();
         nodes.retain(|node| self.cluster.nodes[*node].preload.clock_rate.is_none());
         if nodes.is_empty() {
             bail!("the clocks of all nodes already run at a wrong rate");
         }
         let mut offsets = Vec::new();
         for node in &nodes {
-            let most = 10i64.pow(self.rng.random_range(0..6)).min(86_400);
-            let seconds = self.rng.random_range(-most..=most);
+            let exponent = if self.has_jumped_far {
+                self.rng.random_range(0..6)
+            } else {
+                5
+            };
+            let most = 10i64.pow(exponent).min(86_400);
+            let distance = self.rng.random_range(most / 10 + 1..=most);
+            let is_backwards = self.has_jumped_far && self.rng.random_bool(0.5);
+            let seconds = if is_backwards { -distance } else { distance };
             let preload = &self.cluster.nodes[*node].preload;
             preload.set_clock_offset(seconds)?;
             offsets.push(format!("{} by {seconds:+} s", self.cluster.name(*node)));
         }
+        let members = self.cluster.members.len();
+        self.has_jumped_far |=
+            nodes.len() == members && self.cluster.listening_members().len() == members;
+        // Perhaps only the leader's clock matters.
+        let missed = (!self.has_jumped_far).then(|| "it did not reach every node".to_owned());
         Ok(Injected {
-            doubt: self.check_clocks(&nodes).err().map(error_text),
+            doubt: self.check_clocks(&nodes).err().map(error_text).or(missed),
             ..Injected::new(offsets.join(", "), nodes, Heal::ClockOffsets)
         })
     }

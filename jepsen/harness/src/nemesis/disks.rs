@@ -163,7 +163,7 @@ impl Injector<'_> {
     }
 
     pub(super) fn slow_syncs(&mut self) -> Result<Injected> {
-        let mut nodes = self.members(1)?;
+        let mut nodes = self.members();
         nodes.truncate(self.rng.random_range(1..=nodes.len()));
         let pause = Duration::from_millis(self.rng.random_range(10..250));
         let before = self.sum(&nodes, Cut::disturbed_syncs)?;

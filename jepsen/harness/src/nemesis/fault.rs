@@ -106,7 +106,8 @@ faults! {
     Transfer "transfer" Operations 0..0 [Transfer] "transfers the leadership";
     ReplaceMember "membership" Processes 0..0 [Membership] "adds a new node and removes a member";
     SnapshotStorm "snapshot" Operations 1000..4000 [Snapshots] "takes snapshots on all nodes, again and again";
-    ClockJump "clock" Operations 1000..4000 [LibcClocks] "wall clocks jump by up to a day, forwards or backwards";
+    // libfaketime takes up to 2 s to notice a new offset.
+    ClockJump "clock" Operations 3000..5000 [LibcClocks] "wall clocks jump by up to a day, forwards or backwards";
     ClockRate "clock" Processes 2000..6000 [LibcClocks] "some nodes restart with clocks that are up to 0.45% fast or slow, which leases must tolerate";
     ClockDrift "drift" Processes 3000..8000 [LibcClocks] "some nodes restart with clocks that are 5 to 50% fast or slow: leases may fail, tokens may not (not in `all`)";
     PowerCutOne "power" Processes 100..1500 [Durable] "one node loses power, and with it data that was not synced";
@@ -133,6 +134,16 @@ impl Fault {
     /// Whether this is the name of the fault, or of its group.
     pub(crate) fn has_name(self, name: &str) -> bool {
         self.into_str() == name || self.group() == name
+    }
+
+    pub(crate) fn least_nodes(self) -> usize {
+        match self {
+            Fault::PartitionMajorityRing => 4,
+            Fault::PartitionBridge | Fault::ReplaceMember => 3,
+            Fault::LateReplies | Fault::LateStop | Fault::SmallMessages => 2,
+            _ if self.group() == "partition" => 2,
+            _ => 1,
+        }
     }
 
     pub(crate) fn library(self) -> Option<Library> {

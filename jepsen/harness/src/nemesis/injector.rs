@@ -82,6 +82,8 @@ pub(super) struct Injector<'r> {
     pub(super) deadline: Instant,
     /// The kinds of power cut that have already discarded all unsynced data of nodes that clients were using.
     pub(super) has_cut_all: BTreeSet<Fault>,
+    /// Whether the clocks of all members have jumped past every lease while these members ran.
+    pub(super) has_jumped_far: bool,
 }
 
 impl Injector<'_> {
@@ -209,15 +211,11 @@ impl Injector<'_> {
         self.issue_access_tokens_until(deadline).await
     }
 
-    /// Returns the members in random order. Fails if there are fewer than `least`.
-    pub(super) fn members(&mut self, least: usize) -> Result<Vec<usize>> {
+    /// Returns the members in random order. There are at least [`Fault::least_nodes`].
+    pub(super) fn members(&mut self) -> Vec<usize> {
         let mut members = self.cluster.members.clone();
         members.shuffle(&mut self.rng);
-        if members.len() < least {
-            Err(anyhow!("this fault needs {least} nodes"))
-        } else {
-            Ok(members)
-        }
+        members
     }
 
     pub(super) async fn leader(&self) -> Result<usize> {

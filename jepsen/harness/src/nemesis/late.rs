@@ -24,7 +24,6 @@ impl Injector<'_> {
     /// First only the way to the node fails, so that replies pile up. Then the node is cut off, until another node has
     /// led for a moment. Then its connections come back in any order, mostly before their requests have timed out.
     pub(super) async fn hold_replies(&mut self) -> Result<Injected> {
-        self.members(2)?;
         let node = self.leader_or_any(0.85).await?;
         let doubt = self.describe_direct_connection().await;
         let [outward, inward] = self.links_of(node);
@@ -55,7 +54,7 @@ impl Injector<'_> {
 
     /// The requests that are on their way when the fault ends still arrive late.
     pub(super) fn delay_requests(&mut self) -> Result<Injected> {
-        let mut nodes = self.members(1)?;
+        let mut nodes = self.members();
         nodes.truncate(self.minority());
         let (least, jitter) = (self.random_ms(2_500, 4_000), Duration::from_secs(2));
         let links = iproduct!(0..self.shared.processes.len(), &nodes)
@@ -69,7 +68,6 @@ impl Injector<'_> {
 
     /// What the node sends while it stops arrives after it has answered its clients.
     pub(super) async fn stop_behind_slow_link(&mut self) -> Result<Injected> {
-        self.members(2)?;
         let node = self.running_members()?[0];
         let doubt = self.describe_direct_connection().await;
         let [outward, _] = self.links_of(node);

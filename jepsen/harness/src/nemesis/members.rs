@@ -23,7 +23,7 @@ impl Injector<'_> {
         let mut replacement = match self.cluster.unfinished_replacement.take() {
             Some(unfinished) => unfinished,
             None => Replacement {
-                leaving: self.members(3)?[0],
+                leaving: self.members()[0],
                 spare: self
                     .cluster
                     .find_unused_node()

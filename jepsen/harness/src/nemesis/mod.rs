@@ -13,37 +13,38 @@ mod members;
 mod network;
 mod old_data;
 mod processes;
+mod schedule;
 mod shell;
 mod user_faults;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use itertools::Itertools;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 pub(crate) use fault::{Fault, Library, select};
 use injector::{Heal, Injector};
+use schedule::Schedule;
 pub(crate) use user_faults::{BY_HAND, UserFaults, expected_user_faults};
 
 use crate::cluster::Cluster;
 use crate::command::error_text;
 use crate::run_directory::{FaultOutcome, FaultRecord, LinesWriter};
+use crate::system::Feature;
 use crate::workload::Shared;
 
 /// The event in the history that says that everything is healed.
 pub(crate) const HEALED: &str = "heal-all";
-const MAX_ACTIVE_FAULTS: usize = 2;
-/// How many later faults may overtake a queued fault that is incompatible with the active faults.
-const MAX_OVERTAKES: usize = 2;
 /// How long injecting or healing one fault may wait for nodes. Meanwhile, no other fault begins or ends.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How long the next fault waits for the successes that make the last one count.
 const COVERAGE_LIMIT: Duration = Duration::from_secs(40);
+/// How often the nemesis tries to give access tokens to clients that a fault has left without one.
+const ACCESS_TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 
 struct ActiveFault {
     fault: Fault,
@@ -56,15 +57,13 @@ struct ActiveFault {
 pub(crate) struct Nemesis<'r> {
     injector: Injector<'r>,
     out: LinesWriter,
-    faults: Vec<Fault>,
-    /// The faults and groups that a valid run needs. They have their turn before the others.
-    expected: &'r [String],
-    queue: VecDeque<Fault>,
-    /// How many faults have overtaken the first fault of the queue.
-    overtaken: usize,
+    schedule: Schedule,
+    /// Whether the planned time is over, so that only the faults run that a valid run still needs.
+    is_overtime: bool,
     rng: StdRng,
     active: Vec<ActiveFault>,
     next: Instant,
+    next_access_tokens: Instant,
     /// When the last fault ended, and how long the system is left alone once that fault counts.
     last_end: (Instant, Duration),
     begun: u64,
@@ -80,7 +79,7 @@ impl<'r> Nemesis<'r> {
         cluster: &'r mut Cluster,
         shared: &'r Shared,
         out: LinesWriter,
-        (faults, expected): (Vec<Fault>, &'r [String]),
+        (faults, expected): (&[Fault], &[String]),
         seed: u64,
         deadline: Instant,
     ) -> Self {
@@ -91,13 +90,13 @@ impl<'r> Nemesis<'r> {
                 rng: StdRng::seed_from_u64(!seed),
                 deadline,
                 has_cut_all: BTreeSet::new(),
+                has_jumped_far: false,
             },
             out,
-            faults,
-            expected,
+            schedule: Schedule::new(faults, expected),
+            is_overtime: false,
+            next_access_tokens: Instant::now(),
             last_end: (Instant::now(), Duration::ZERO),
-            queue: VecDeque::new(),
-            overtaken: 0,
             rng: StdRng::seed_from_u64(seed),
             active: Vec::new(),
             next: Instant::now() + Duration::from_millis(500),
@@ -118,6 +117,17 @@ impl<'r> Nemesis<'r> {
 
     pub(crate) fn stop_waiting_at(&mut self, last_wait: Instant) {
         self.last_wait = last_wait;
+    }
+
+    /// From now on, injects only the faults that a valid run still needs.
+    pub(crate) fn begin_overtime(&mut self, deadline: Instant) {
+        self.is_overtime = true;
+        self.schedule.begin_overtime();
+        self.injector.deadline = deadline;
+    }
+
+    pub(crate) fn has_missing_faults(&self) -> bool {
+        self.schedule.find_missing(&[]).is_some()
     }
 
     /// Whether [`Self::run`] was cancelled while it injected or healed a fault. Then only [`Self::abandon`] is safe.
@@ -157,32 +167,38 @@ impl<'r> Nemesis<'r> {
         self.injector.cluster.patience_ends = None;
     }
 
-    /// Removes from the queue the first fault that is compatible with the active faults.
     fn next_fault(&mut self) -> Option<Fault> {
-        if self.queue.is_empty() {
-            self.queue = shuffle_faults(&self.faults, self.expected, &mut self.rng);
-        }
-        let is_replacing = self.injector.cluster.unfinished_replacement.is_some();
-        let is_compatible = |fault: &Fault| {
-            // Another fault may have kept the replacement from finishing, so it continues alone.
-            if is_replacing && *fault == Fault::ReplaceMember {
-                return self.active.is_empty();
-            }
-            self.active
-                .iter()
-                .map(|active| active.fault.class())
-                .all(|class| fault.class().is_compatible_with(class))
-        };
-        let at = self.queue.iter().position(is_compatible)?;
-        if at == 0 {
-            self.overtaken = 0;
-        } else if self.overtaken < MAX_OVERTAKES {
-            self.overtaken += 1;
+        let active = self.active.iter().map(|it| it.fault).collect_vec();
+        if self.injector.cluster.listening_members().is_empty() {
+            None
+        } else if self.is_overtime {
+            self.schedule.find_missing(&active)
         } else {
-            // Otherwise a fault that is compatible with few others might never run.
-            return None;
+            self.schedule.take_next(&active, &mut self.rng)
         }
-        self.queue.remove(at)
+    }
+
+    async fn issue_missing_access_tokens(&mut self) {
+        let are_withheld = self
+            .active
+            .iter()
+            .any(|it| matches!(it.heal, Heal::AccessTokens));
+        if !are_withheld && Instant::now() >= self.next_access_tokens {
+            // A fault may prevent it again. `heal_all` reports an error that lasts.
+            let _ = self.injector.issue_access_tokens().await;
+            self.next_access_tokens = Instant::now() + ACCESS_TOKEN_INTERVAL;
+        }
+    }
+
+    /// Every second restart of a group gets a solo of one client, and the others meet all clients at work. Palisade
+    /// needs none, because its log shows the fencing tokens of all locks in order.
+    fn wants_solo(&self, fault: Fault) -> bool {
+        let earlier = self.records.iter().filter(|it| it.group == fault.group());
+        matches!(fault.group(), "kill" | "restart" | "power")
+            && earlier.count() % 2 == 0
+            && self.injector.cluster.has_adapter()
+            && self.injector.shared.features.contains(&Feature::Tokens)
+            && self.injector.shared.coverage.lock().has_locks()
     }
 
     /// Injects and heals faults until the given time. Fails if a node exits unexpectedly.
@@ -202,12 +218,13 @@ impl<'r> Nemesis<'r> {
                 && self.injector.shared.coverage.lock().is_waiting()
             {
                 self.next = self.next.max(now + self.last_end.1);
-            } else if now >= self.next && self.active.len() < MAX_ACTIVE_FAULTS {
+            } else if now >= self.next {
                 if let Some(fault) = self.next_fault() {
                     self.inject(fault).await;
                 }
                 self.next = Instant::now() + self.random_ms(300, 1_200);
             }
+            self.issue_missing_access_tokens().await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
@@ -220,6 +237,10 @@ impl<'r> Nemesis<'r> {
     async fn inject(&mut self, fault: Fault) {
         let (least_ms, most_ms) = fault.duration_ms();
         let duration = self.random_ms(least_ms, most_ms);
+        let solo = self.wants_solo(fault).then_some(&self.injector.shared.solo);
+        if let Some(solo) = solo {
+            solo.request().await;
+        }
         let begin_ns = self.injector.shared.recorder.now_ns();
         let mut record = FaultRecord {
             number: self.begun,
@@ -236,15 +257,24 @@ impl<'r> Nemesis<'r> {
         self.begun += 1;
         let coverage = &self.injector.shared.coverage;
         coverage.lock().begin_fault(record.number);
-        let was_replacing = self.injector.cluster.unfinished_replacement.is_some();
+        let listening = self.injector.cluster.listening_members();
         self.begin_change(&record);
         let injected = self.injector.inject(fault).await;
         self.end_change();
-        if !was_replacing && self.injector.cluster.unfinished_replacement.is_some() {
-            self.queue.push_front(fault);
+        if let Some(solo) = solo {
+            solo.note_fault();
         }
+        let replacement = self.injector.cluster.unfinished_replacement.as_ref();
+        self.schedule
+            .set_unfinished(replacement.map(|_| Fault::ReplaceMember));
         match injected {
-            Ok(injected) => {
+            Ok(mut injected) => {
+                let has_missed = injected.nodes.iter().all(|node| !listening.contains(node));
+                if has_missed && !injected.nodes.is_empty() {
+                    injected
+                        .doubt
+                        .get_or_insert("it reached no node that was running".to_owned());
+                }
                 let nodes = injected
                     .nodes
                     .iter()
@@ -267,6 +297,7 @@ impl<'r> Nemesis<'r> {
             }
             Err(why) => {
                 coverage.lock().skip_fault(record.number);
+                self.schedule.end_turn(fault, false);
                 record.outcome = FaultOutcome::Skipped;
                 record.reason = Some(error_text(why));
                 self.log(fault.into_str(), &record);
@@ -288,6 +319,8 @@ impl<'r> Nemesis<'r> {
                 record.reason = Some(error_text(why));
             }
         }
+        self.schedule
+            .end_turn(active.fault, record.outcome == FaultOutcome::Installed);
         let shared = self.injector.shared;
         record.end_ns = shared.recorder.now_ns();
         self.log(&format!("heal-{}", record.fault), &record);
@@ -322,48 +355,5 @@ impl<'r> Nemesis<'r> {
         let why = healed.as_ref().err().map(error_text);
         recorder.nemesis(HEALED, "everything", why.as_deref());
         healed
-    }
-}
-
-/// Shuffles the faults so that every group occurs once before any group occurs twice. In each round, the `expected`
-/// groups come first.
-fn shuffle_faults(faults: &[Fault], expected: &[String], rng: &mut StdRng) -> VecDeque<Fault> {
-    let mut faults = faults.to_vec();
-    faults.shuffle(rng);
-    let mut rounds: BTreeMap<&str, usize> = BTreeMap::new();
-    let order = faults
-        .into_iter()
-        .map(|fault| {
-            let round = rounds.entry(fault.group()).or_default();
-            *round += 1;
-            (*round, fault)
-        })
-        .sorted_by_key(|(round, fault)| {
-            (*round, !expected.iter().any(|name| fault.has_name(name)))
-        });
-    order.map(|(_, fault)| fault).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shuffle_faults_repeats_no_group_early() {
-        let order = |seed| {
-            shuffle_faults(
-                Fault::ALL,
-                &["kill".to_owned()],
-                &mut StdRng::seed_from_u64(seed),
-            )
-        };
-        assert_eq!(order(3), order(3));
-        assert_ne!(order(3), order(4));
-        let groups: BTreeSet<&str> = Fault::ALL.iter().map(|fault| fault.group()).collect();
-        let order = order(3);
-        assert_eq!(order.len(), Fault::ALL.len());
-        assert_eq!(order[0].group(), "kill");
-        let first = order.iter().take(groups.len());
-        assert!(first.map(|fault| fault.group()).all_unique());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use faults::{End, Rule, Rules};
 use itertools::iproduct;
 use rand::RngExt;
@@ -43,7 +43,6 @@ impl Injector<'_> {
     }
 
     pub(super) async fn drop_large_messages(&mut self) -> Result<Injected> {
-        self.members(2)?;
         let node = self.leader_or_any(0.5).await?;
         // Far below a real packet, because the workloads write only small values. Heartbeats still pass.
         let max_bytes = self.rng.random_range(100..300);
@@ -66,7 +65,7 @@ impl Injector<'_> {
     }
 
     pub(super) async fn partition(&mut self, fault: Fault) -> Result<Injected> {
-        let members = self.members(2)?;
+        let members = self.members();
         let isolated = match fault {
             Fault::PartitionLeader => self.leader().await?,
             _ => members[0],
@@ -89,9 +88,6 @@ impl Injector<'_> {
             }
             Fault::PartitionMajorityRing => {
                 let count = members.len();
-                if count < 4 {
-                    bail!("this fault needs 4 nodes");
-                }
                 // Each node reaches its nearest neighbours on both sides: just enough for a majority.
                 let reach = (count / 2).div_ceil(2);
                 for (one, other) in iproduct!(0..count, 0..count) {
@@ -114,9 +110,6 @@ impl Injector<'_> {
                 (target, one.to_vec())
             }
             _ => {
-                if members.len() < 3 {
-                    bail!("this fault needs 3 nodes");
-                }
                 let (bridge, rest) = members.split_at(1);
                 let (one, other) = rest.split_at(rest.len() / 2);
                 cut_both_ways(&mut rules, one, other);
@@ -149,7 +142,7 @@ impl Injector<'_> {
     }
 
     pub(super) fn break_links(&mut self, fault: Fault) -> Result<Injected> {
-        let members = self.members(1)?;
+        let members = self.members();
         let clients = 0..self.shared.processes.len();
         let (rule, nodes, target) = match fault {
             Fault::LinksDelayed => {

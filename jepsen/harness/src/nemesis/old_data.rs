@@ -52,7 +52,7 @@ async fn copy_folder(from: &Path, to: &Path) -> Result<()> {
 impl Injector<'_> {
     /// Follows docs/operating/backup.md.
     pub(super) async fn restore(&mut self) -> Result<Injected> {
-        let members = self.members(1)?;
+        let members = self.members();
         // The backup must have the harness's own access token.
         self.issue_access_tokens().await?;
         let first = &self.cluster.nodes[members[0]].spec;

@@ -139,7 +139,6 @@ impl Injector<'_> {
 
     /// Lets a spare node join the cluster, and then removes an old member permanently.
     pub(super) async fn replace_member(&mut self) -> Result<Injected> {
-        self.members(3)?;
         let spare = self
             .cluster
             .find_unused_node()

@@ -26,12 +26,7 @@ impl Headline {
             .iter()
             .filter(|check| check.counts && check.verdict == results.verdict)
             // The coverage says why a run was cut short, which is why other checks have seen too little.
-            .min_by_key(|check| {
-                (
-                    check.check != COVERAGE_CHECK,
-                    check.describe_two_holders().is_none(),
-                )
-            });
+            .min_by_key(|check| check.check != COVERAGE_CHECK);
         match (results.verdict, deciding) {
             (RunVerdict::Invalid, Some(check)) => Headline {
                 reason: sentence(&reason_if_invalid(check)),
@@ -62,8 +57,8 @@ fn first_clause(text: &str) -> &str {
 
 fn reason_if_invalid(check: &CheckResult) -> String {
     let finding = first_clause(check.first_finding());
-    match check.describe_two_holders() {
-        Some(holders) => holders.to_owned(),
+    match &check.violation {
+        Some(violation) => violation.clone(),
         None => format!("the check “{}” failed: {finding}", check.check),
     }
 }
@@ -72,6 +67,9 @@ fn reason_if_unknown(check: &CheckResult) -> String {
     let why = first_clause(check.summary());
     match &*check.check {
         COVERAGE_CHECK | ADAPTER_CHECK => why.to_owned(),
+        name if check.gap == Some(GapKind::NothingToJudge) => {
+            format!("the check “{name}” had {why}")
+        }
         name => format!("the check “{name}” could not decide: {why}"),
     }
 }
@@ -94,6 +92,10 @@ fn next_if_unknown(check: &CheckResult) -> &'static str {
         GapKind::ClientsDidNotMeet => {
             "Repeat the run with more --clients or a higher --rate. If that does not help, look at the \
              answers in history.jsonl."
+        }
+        GapKind::NothingToJudge => {
+            "Repeat the run with a longer --time or more --clients. If that does not help, look at the answers in \
+             history.jsonl: the system may never do what this check needs."
         }
         GapKind::NodeDidNotServe => {
             "See under “Details” why operations failed. If healthy nodes of this system refuse all \

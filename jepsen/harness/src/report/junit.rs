@@ -109,14 +109,8 @@ mod tests {
     #[test]
     fn junit_fails_a_case_for_a_broken_promise() {
         let check = |name: &str, verdict, counts| CheckResult {
-            check: name.to_owned(),
-            promise: String::new(),
-            verdict,
             counts,
-            examined: 1,
-            explanation: "1 < 2 & \u{1b}[1m".to_owned(),
-            findings: Vec::new(),
-            gap: None,
+            ..CheckResult::new(name, "", verdict, "1 < 2 & \u{1b}[1m".to_owned())
         };
         let results = Results {
             states: Default::default(),

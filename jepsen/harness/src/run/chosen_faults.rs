@@ -12,18 +12,19 @@ use crate::system::System;
 /// With `all` or without `--nemesis`, a valid run needs only these groups. A slow system has no time for all others.
 const MAIN_GROUPS: [&str; 3] = ["partition", "kill", "pause"];
 
-/// Returns the faults to inject, and the names of the faults and groups that must count. Adds notes to `left_out`.
+/// Returns the faults to inject, and the names of the faults and groups that must count. If `asked` names a group, each
+/// of its kinds must count. Adds notes to `left_out`.
 pub(super) fn choose_faults(
     asked: &[String],
     system: &System,
+    nodes: usize,
     left_out: &mut Vec<String>,
 ) -> Result<(Vec<Fault>, Vec<String>)> {
     let promised = system.faults.as_deref().map(select).transpose();
     let promised = promised.with_context(|| format!("the faults of {}", system.name))?;
     let offered = |fault: Fault| check_offered(fault, system, promised.as_deref());
     let is_named = |name: &&String| *name != "all" && *name != "none";
-    let mut expected: Vec<String> = asked.iter().filter(is_named).cloned().collect();
-    for name in &expected {
+    for name in asked.iter().filter(is_named) {
         let faults = select(std::slice::from_ref(name))?;
         let mut refused = faults.iter().map(|fault| offered(*fault).err());
         if let Some(Some(why)) = refused.next()
@@ -43,6 +44,7 @@ pub(super) fn choose_faults(
     faults.retain(|fault| {
         let why = match offered(*fault).and_then(|()| fault.check_library()) {
             Err(why) => error_text(why),
+            Ok(()) if nodes < fault.least_nodes() => format!("needs {} nodes", fault.least_nodes()),
             Ok(()) if asked.is_empty() && !fault.is_in_all() => {
                 "only --nemesis chooses faults under which systems may promise less".to_owned()
             }
@@ -53,6 +55,13 @@ pub(super) fn choose_faults(
     });
     let impossible = impossible.into_iter();
     left_out.extend(impossible.map(|(why, faults)| format!("{}: {why}", faults.join(", "))));
+    let mut expected = Vec::new();
+    for name in asked.iter().filter(is_named) {
+        let kinds = faults.iter().filter(|fault| fault.has_name(name));
+        // A name stays expected if none of its kinds is possible, so that the run is not valid.
+        let kinds = kinds.map(|fault| fault.into_str()).pad_using(1, |_| name);
+        expected.extend(kinds.map(String::from));
+    }
     if asked.is_empty() || asked.iter().any(|name| name == "all") {
         let groups = faults.iter().map(|fault| fault.group());
         let main = groups.clone().filter(|group| MAIN_GROUPS.contains(group));

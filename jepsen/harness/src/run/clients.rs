@@ -17,12 +17,12 @@ use super::{Plan, limit_start};
 use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
 use crate::judge::Recorded;
-use crate::run_directory::{HISTORY, RunDirectory};
+use crate::run_directory::{FaultRecord, HISTORY, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess};
 use crate::workload::{self, Client, Shared, Workload};
 
 /// How long the first fault waits for successful operations.
-pub(super) const SERVE_LIMIT: Duration = Duration::from_secs(20);
+const SERVE_LIMIT: Duration = Duration::from_secs(20);
 /// The time limits for all attempts at `setup` together, and for a single attempt.
 const SETUP_LIMIT: Duration = Duration::from_secs(60);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,10 +111,14 @@ impl Clients {
         self.wait_until(|| succeeded() >= wanted, deadline).await
     }
 
-    /// Waits until each workload has been granted a lock, or has changed data.
-    pub(super) async fn wait_for_all_workloads(&self, deadline: Instant) {
+    /// Waits until each client has started, and each workload has been granted a lock or has changed data.
+    pub(super) async fn wait_until_ready(&self) {
+        let deadline = self.limits.deadline(Phase::Start, self.limits.began);
+        let have_started = || self.shared.processes.iter().all(ClientHandle::has_answered);
+        self.wait_until(have_started, deadline).await;
         let is_ready = || self.shared.coverage.lock().is_ready_for_faults();
-        self.wait_until(is_ready, deadline).await;
+        self.wait_until(is_ready, deadline.min(Instant::now() + SERVE_LIMIT))
+            .await;
     }
 
     async fn wait_until(&self, is_so: impl Fn() -> bool, deadline: Instant) -> bool {
@@ -126,18 +130,28 @@ impl Clients {
 
     /// Lets the clients go on after everything is healed, to show the recovery. While they have not reached all that a
     /// valid run needs, they go on longer, with the time that is left until the deadline `healed_by`.
-    pub(super) async fn show_recovery(&self, plan: &Plan, healed_by: Instant) {
+    pub(super) async fn show_recovery(
+        &self,
+        plan: &Plan,
+        faults: &[FaultRecord],
+        healed_by: Instant,
+    ) {
         let until = healed_by.min(Instant::now() + EXTENSION_LIMIT) + RECOVERY;
         tokio::time::sleep(RECOVERY).await;
         // If the history is unusable, the judge says so.
-        let has_gaps = || {
-            let (reach, history) = (plan.reach(&self.shared), self.shared.recorder.history());
-            history.is_ok_and(|history| reach.find_gaps(&history).is_ok_and(|it| !it.is_empty()))
+        let needs_more = async || {
+            let (scope, recorder) = (
+                plan.scope(&self.shared, faults),
+                self.shared.recorder.clone(),
+            );
+            let judge = move || anyhow::Ok(scope.needs_more_requests(&recorder.history()?)?);
+            let judged = timeout_at(until - EXTENSION_STEP, tokio::task::spawn_blocking(judge));
+            matches!(judged.await, Ok(Ok(Ok(true))))
         };
         let is_waiting = || self.shared.coverage.lock().is_waiting();
         while Instant::now() + EXTENSION_STEP < until
             && self.are_all_running()
-            && (is_waiting() || has_gaps())
+            && (is_waiting() || needs_more().await)
         {
             tokio::time::sleep(EXTENSION_STEP).await;
         }
@@ -147,7 +161,12 @@ impl Clients {
 
     /// Stops the clients. If a client does not answer its last request, the run cannot be valid. `cut_short` has the
     /// reasons that are already known.
-    pub(super) async fn stop(mut self, plan: &Plan, mut cut_short: Vec<Gap>) -> Recorded {
+    pub(super) async fn stop(
+        mut self,
+        plan: &Plan,
+        faults: &[FaultRecord],
+        mut cut_short: Vec<Gap>,
+    ) -> Recorded {
         let of_client = |why: String| Gap::new(GapKind::ClientFailed, why);
         self.stop.send_replace(true);
         let deadline = self.limits.deadline(Phase::StopClients, Instant::now());
@@ -171,9 +190,8 @@ impl Clients {
             uncovered: shared.coverage.lock().uncovered(),
             long_holds: has_long_holds.then(|| shared.long_holds.conclude()),
             recorder: shared.recorder.clone(),
-            reach: plan.reach(shared),
+            scope: plan.scope(shared, faults),
             streams: shared.event_streams(),
-            faults: Vec::new(),
             failures: Vec::new(),
             exit_statuses: Vec::new(),
             cut_short,
@@ -256,9 +274,9 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
 async fn run_client(mut client: Client, hurry: Option<(watch::Receiver<bool>, ClientHandle)>) {
     let mut healed_nodes = client.shared.healed_nodes.subscribe();
     let repeat = async {
+        // The first answer shows that the client's process has started.
+        let mut pause = Duration::ZERO;
         while !client.should_stop() {
-            // One step of a workload makes about four requests.
-            let pause = client.pace.mul_f64(4.0 * client.rng.random_range(0.0..2.0));
             let has_healed = tokio::time::timeout(pause, healed_nodes.changed()).await;
             client.take_turn();
             if has_healed.is_ok() {
@@ -266,6 +284,8 @@ async fn run_client(mut client: Client, hurry: Option<(watch::Receiver<bool>, Cl
                 client.visit_healed_node(&nodes).await;
             }
             workload::step(&mut client).await;
+            // One step of a workload makes about four requests.
+            pause = client.pace.mul_f64(4.0 * client.rng.random_range(0.0..2.0));
         }
     };
     let is_idle_after_stop = async {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::clients::{Clients, SERVE_LIMIT, clear_progress};
+use super::clients::{Clients, clear_progress};
 use super::interrupt::Interrupt;
 use super::limits::Phase;
 use super::{Plan, limit_start};
@@ -14,7 +14,7 @@ use crate::command::{error_text, message};
 use crate::gap::{Gap, GapKind};
 use crate::history::Recorder;
 use crate::judge::Recorded;
-use crate::nemesis::Nemesis;
+use crate::nemesis::{Fault, Nemesis};
 use crate::run_directory::{CLUSTER, LinesWriter, NEMESIS, RunDirectory};
 
 /// How long members may take to serve after everything is healed.
@@ -61,28 +61,36 @@ async fn use_cluster(
     // may still have to elect a leader.
     let (mut failures, mut cut_short) = (Vec::new(), Vec::new());
     let mut interrupt = Interrupt::listen()?;
-    let serves_by = plan
-        .start_deadline()
-        .min(Instant::now() + SERVE_LIMIT.min(limits.time));
     tokio::select! {
-        () = clients.wait_for_all_workloads(serves_by) => {}
+        () = clients.wait_until_ready() => {}
         why = interrupt.wait() => cut_short.push(why),
     }
 
-    // Inject faults for the planned time, or until something ends the run early.
+    // Inject faults for the planned time and until each expected one has had its turn, unless something ends the run.
     let start = Instant::now();
-    let end = limits.deadline(Phase::Faults, start);
+    let mut end = limits.deadline(Phase::Faults, start);
+    // Only a jump shows leases in wall-clock time. It always gets its turn, but need not count: Go's clocks cannot jump.
+    let mut wanted = plan.expected_faults.clone();
+    wanted.push(Fault::ClockJump.into_str().to_owned());
     let mut nemesis = Nemesis::new(
         cluster,
         &shared,
         directory.lines(NEMESIS).with_context(folder)?,
-        (plan.faults.clone(), &plan.expected_faults),
+        (&plan.faults, &wanted),
         plan.seed,
         end,
     );
     nemesis.stop_waiting_at(limits.deadline(Phase::LastFault, end));
-    let mut now = start;
-    while now < end && failures.is_empty() && cut_short.is_empty() && clients.are_all_running() {
+    let (mut now, planned_end) = (start, end);
+    while failures.is_empty() && cut_short.is_empty() && clients.are_all_running() {
+        if now == planned_end {
+            end = limits.overtime_deadline(end);
+            nemesis.begin_overtime(end);
+            nemesis.stop_waiting_at(limits.deadline(Phase::LastFault, end));
+        }
+        if now >= end || now >= planned_end && !nemesis.has_missing_faults() {
+            break;
+        }
         now = (now + Duration::from_secs(1)).min(end);
         tokio::select! {
             result = nemesis.run(now) => failures.extend(result.err()),
@@ -93,9 +101,11 @@ async fn use_cluster(
         }
         clients.show_progress(start.elapsed(), &nemesis.active_faults());
     }
+    let end = end.min(Instant::now());
+    nemesis.stop_waiting_at(limits.deadline(Phase::LastFault, end));
     // Heal everything, and let the clients continue for a while: the system must work again.
     let mut is_abandoned = nemesis.is_in_the_middle_of_a_fault();
-    let healed_by = limits.deadline(Phase::Healing, end.min(Instant::now()));
+    let healed_by = limits.deadline(Phase::Healing, end);
     if !is_abandoned {
         match timeout_at(healed_by, nemesis.heal_all(HEAL_LIMIT)).await {
             Ok(healed) => failures.extend(healed.err()),
@@ -112,7 +122,7 @@ async fn use_cluster(
     drop(nemesis);
     if failures.is_empty() && cut_short.is_empty() && clients.are_all_running() {
         tokio::select! {
-            () = clients.show_recovery(plan, healed_by) => {}
+            () = clients.show_recovery(plan, &faults, healed_by) => {}
             why = interrupt.wait() => cut_short.push(why),
         }
     }
@@ -122,10 +132,9 @@ async fn use_cluster(
         let nodes = cluster.names(&starving);
         format!("this machine was too busy to show a recovery: {nodes} waited for a processor longer than they ran")
     });
-    let recorded = clients.stop(plan, cut_short).await;
+    let recorded = clients.stop(plan, &faults, cut_short).await;
     sampling.abort();
     Ok(Recorded {
-        faults,
         failures: failures.iter().map(error_text).collect(),
         was_too_busy,
         ..recorded

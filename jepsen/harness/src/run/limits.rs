@@ -1,5 +1,5 @@
 //! The time limits of a run. Each [`Phase`] has a limit of its own, which a busy machine does not extend. With
-//! `--within`, each phase must also leave time for the later phases. docs/internals/harness.md lists the limits.
+//! `--within`, each phase must also leave time for the later phases. docs/testing/details.md lists the limits.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
@@ -108,6 +108,12 @@ impl Limits {
             Some(within) => (from + limit).min(self.began + within - left_for_later),
             None => from + limit,
         }
+    }
+
+    /// How long faults that a valid run still needs may go on after `end`. They get what the start has left of its time.
+    pub(super) fn overtime_deadline(&self, end: Instant) -> Instant {
+        let latest_start = self.deadline(Phase::Start, self.began);
+        self.deadline(Phase::Faults, latest_start).max(end)
     }
 
     /// The longest time that the whole run can take.

@@ -27,12 +27,12 @@ use tokio::time::Instant;
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
 use crate::command::{message, printable, random_seed};
-use crate::judge::{Reach, Recorded, RunRecord, judge};
+use crate::judge::{Reach, Recorded, RunRecord, Scope, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
 use crate::run_directory::{
-    CHECKED, CLUSTER, EVENTS, HISTORY_EDN, RESULTS, RUN, Results, RunDescription, RunDirectory,
-    RunVerdict, VIOLATION,
+    CHECKED, CLUSTER, EVENTS, FaultRecord, HISTORY_EDN, RESULTS, RUN, Results, RunDescription,
+    RunDirectory, RunVerdict, VIOLATION,
 };
 use crate::system::palisade::applied_log;
 use crate::system::remote::Remote;
@@ -187,7 +187,7 @@ impl Plan {
                 Vec::new(),
                 nemesis::expected_user_faults(&arguments.remote)?,
             ),
-            None => choose_faults(&arguments.nemesis, &system, &mut left_out)?,
+            None => choose_faults(&arguments.nemesis, &system, nodes, &mut left_out)?,
         };
         let mut nemesis = arguments.nemesis.clone();
         if nemesis.is_empty() {
@@ -268,21 +268,41 @@ impl Plan {
 
     /// Notes what was planned and may be missing in a valid run, and has not taken place.
     fn describe_missed(&self, recorded: &Recorded) -> Vec<String> {
-        let had_turn = |group: &&str| recorded.faults.iter().any(|fault| fault.group == *group);
-        let is_expected =
-            |fault: &&Fault| self.expected_faults.iter().any(|name| fault.has_name(name));
-        let optional = self.faults.iter().filter(|fault| !is_expected(fault));
-        let groups = optional.map(|fault| fault.group()).dedup();
-        let groups = groups.filter(|group| !had_turn(group)).join(", ");
+        let had_turn = |kind: &&str| {
+            recorded
+                .scope
+                .faults
+                .iter()
+                .any(|fault| fault.fault == *kind)
+        };
+        let is_expected = |kind: &&str| self.expected_faults.iter().any(|name| name == kind);
+        let kinds = self.faults.iter().map(|fault| fault.into_str());
+        let kinds = kinds
+            .filter(|it| !had_turn(it) && !is_expected(it))
+            .join(", ");
         let faults =
-            (!groups.is_empty()).then(|| format!("{groups}: these faults need a longer --time"));
+            (!kinds.is_empty()).then(|| format!("{kinds}: these faults need a longer --time"));
         let long_holds = recorded.long_holds.and_then(LongHoldsOutcome::describe);
         let long_holds = long_holds.map(|why| format!("long-holds: {why}"));
         faults.into_iter().chain(long_holds).collect()
     }
 
-    fn start_deadline(&self) -> Instant {
-        self.limits.deadline(Phase::Start, self.limits.began)
+    fn scope(&self, shared: &Shared, faults: &[FaultRecord]) -> Scope {
+        Scope {
+            reach: self.reach(shared),
+            faults: faults.to_vec(),
+            features: self.system.features.clone(),
+            isolation: self
+                .system
+                .isolation
+                .unwrap_or(Isolation::StrictSerializable),
+            is_remote: self.remote.is_some(),
+            is_adapter: self.system.adapter().is_some(),
+            doubts_long_holds: matches!(
+                shared.long_holds.conclude(),
+                LongHoldsOutcome::TtlIgnored | LongHoldsOutcome::InDoubt
+            ),
+        }
     }
 
     /// What the clients must reach, with the members of this moment.
@@ -496,22 +516,16 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
     };
     let samples = directory.read_lines(CLUSTER).with_context(in_folder)?;
     // Judge the history, the logs of the nodes, and whether the faults happened.
-    let isolation = plan.system.isolation;
     let judged = judge(&RunRecord {
         history: &history,
         recorded: &recorded,
         applied: applied.as_ref(),
         samples: &samples,
-        workloads: &plan.workloads,
         expected_faults: &plan.expected_faults,
-        features: &plan.system.features,
-        isolation: isolation.unwrap_or(Isolation::StrictSerializable),
         search_until: plan
             .limits
             .deadline(Phase::Search, Instant::now())
             .into_std(),
-        is_remote: plan.remote.is_some(),
-        is_adapter: plan.system.adapter().is_some(),
     })
     .context("the history cannot be judged")?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.

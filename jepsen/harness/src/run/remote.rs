@@ -8,7 +8,7 @@ use jepsen_checker::History;
 use tokio::time::{Instant, timeout_at};
 
 use super::Plan;
-use super::clients::{Clients, SERVE_LIMIT, clear_progress};
+use super::clients::{Clients, clear_progress};
 use super::interrupt::Interrupt;
 use super::limits::Phase;
 use crate::arguments::RemoteArguments;
@@ -43,9 +43,8 @@ pub(super) async fn drive(
     let mut faults = UserFaults::new(arguments, remote, &shared, directory).with_context(folder)?;
 
     // Nothing is broken unless the cluster works at first.
-    let serves_by = plan.start_deadline().min(Instant::now() + SERVE_LIMIT);
     let serving = async {
-        clients.wait_for_all_workloads(serves_by).await;
+        clients.wait_until_ready().await;
         shared.recorder.counts().0 > 0
     };
     let served = tokio::select! {
@@ -58,8 +57,7 @@ pub(super) async fn drive(
         Err(ref why) => vec![why.clone()],
     };
     clear_progress();
-    let mut recorded = clients.stop(plan, cut_short).await;
-    recorded.faults = faults.into_records();
+    let recorded = clients.stop(plan, &faults.into_records(), cut_short).await;
     if let Kind::Palisade(palisade) = &plan.system.kind {
         let deadline = plan.limits.deadline(Phase::CleanUp, Instant::now());
         revoke_leases(remote, palisade, deadline).await;
@@ -112,7 +110,7 @@ async fn disturb(
         wait_until_healed(&plan.system, remote, clients, deadline).await?;
         clients.shared.end_faults();
         clients.shared.recorder.nemesis(HEALED, "everything", None);
-        clients.show_recovery(plan, deadline).await;
+        clients.show_recovery(plan, &[], deadline).await;
         Ok::<(), Gap>(())
     };
     tokio::select! {

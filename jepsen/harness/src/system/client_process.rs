@@ -8,6 +8,7 @@
 use std::io::{self, Write};
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -79,6 +80,7 @@ pub(crate) async fn serve() -> io::Result<()> {
 pub(crate) struct ClientHandle {
     state: Arc<Mutex<State>>,
     is_paused: watch::Sender<bool>,
+    has_answered: Arc<AtomicBool>,
     /// When the unanswered request was sent, and its text.
     pending: Arc<Mutex<Option<(Instant, String)>>>,
     /// Describes the first suspicious answer. If a check fails later, the adapter is blamed instead of the system.
@@ -140,6 +142,10 @@ impl ClientHandle {
         self.doubt.lock().clone()
     }
 
+    pub(crate) fn has_answered(&self) -> bool {
+        self.has_answered.load(Ordering::Relaxed)
+    }
+
     /// Whether a request has no answer yet.
     pub(crate) fn is_waiting(&self) -> bool {
         self.pending.lock().is_some()
@@ -192,6 +198,7 @@ impl ClientProcess {
             handle: ClientHandle {
                 state: Arc::new(Mutex::new(State::Running(process.pid))),
                 is_paused: watch::Sender::new(false),
+                has_answered: Arc::default(),
                 pending: Arc::default(),
                 doubt: Arc::default(),
             },
@@ -357,6 +364,9 @@ impl ClientProcess {
         };
         drop(answer);
         *self.handle.pending.lock() = None;
+        self.handle
+            .has_answered
+            .fetch_or(answered.is_ok(), Ordering::Relaxed);
         match answered.map(|line| read(&line)) {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(why)) => Err(self.fail(&error_text(why), true).await),

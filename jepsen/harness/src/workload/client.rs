@@ -1,5 +1,6 @@
 //! One client: makes requests, records them in the history, and makes the random choices of its workload.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,12 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
 use super::Workload;
-use super::grant::{Grant, TTL_MS};
+use super::grant::{Abandoned, Grant, TTL_MS};
 use super::shared::{Shared, StaleToken, Subscription};
 use super::slots::LOCKS_OF_LONG_HOLDS;
-use crate::history::{Completion, Invocation, map, number};
+use crate::history::{Completion, Invocation, map, number, with_field};
 use crate::system::client_process::ClientProcess;
-use crate::system::{Feature, Lease, LockRequest, WatchEnd, Watched};
+use crate::system::{Feature, Lease, LockRequest, WatchEnd, Watched, read_count};
 
 /// How long a client waits for a response, in addition to the `wait_ms` of the request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,6 +47,9 @@ pub(crate) struct Client {
     turn_ends: Instant,
     connection: ClientProcess,
     pub(super) timeout: Duration,
+    /// The TTL that the client asks for in this step.
+    pub(super) ttl_ms: u64,
+    pub(super) abandoned: VecDeque<Abandoned>,
     /// The time for one request, at the rate that the run aims for.
     pub(crate) pace: Duration,
     /// When a request last succeeded.
@@ -77,6 +81,8 @@ impl Client {
             turn_ends: Instant::now(),
             connection,
             timeout: TIMEOUT,
+            ttl_ms: TTL_MS,
+            abandoned: VecDeque::new(),
             rng,
             outages_seen: Some(0),
             succeeded: Instant::now(),
@@ -128,6 +134,16 @@ impl Client {
     pub(super) async fn pause(&mut self, least_ms: u64, most_ms: u64) {
         let pause_ms = self.rng.random_range(least_ms..=most_ms);
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+    }
+
+    /// Sometimes chooses another TTL than most clients. Palisade allows no shorter one. An adapter gets no longer one and
+    /// no fraction of a second, because it may give each lease the usual TTL, or round down.
+    pub(super) fn choose_ttl(&mut self) {
+        self.ttl_ms = match (self.chance(0.3), self.is_adapter()) {
+            (false, _) => TTL_MS,
+            (true, true) => TTL_MS / 2,
+            (true, false) => TTL_MS + self.rng.random_range(1..TTL_MS / 2),
+        };
     }
 
     /// Chooses one of the `count` locks that the workload currently uses.
@@ -254,13 +270,18 @@ impl Client {
         request_id: &str,
         mut more: Vec<(&'static str, Value)>,
     ) -> Acquired {
-        let wait_ms = if self.has(Feature::Wait) { wait_ms } else { 0 };
+        // The faults begin when each client has had an answer.
+        let may_wait = self.has(Feature::Wait) && self.shared.processes[self.number].has_answered();
+        let wait_ms = if may_wait { wait_ms } else { 0 };
         more.push(("wait_ms", number(wait_ms)));
         if more.iter().all(|(name, _)| *name != "ttl_ms") {
-            more.push(("ttl_ms", number(TTL_MS)));
+            more.push(("ttl_ms", number(self.ttl_ms)));
         }
-        let asked = Instant::now();
-        let answer = self.send(&lease.acquire(locks, request_id, more)).await;
+        let request = lease.acquire(locks, request_id, more);
+        let ttl_ms = read_count(&request.value, "ttl_ms").unwrap_or(self.ttl_ms);
+        self.shared.solo.pass(self.number).await;
+        let asked = (Instant::now(), ttl_ms);
+        let answer = self.send(&request).await;
         let waits = answer.value.field("granted") == Some(&Value::Bool(false));
         match answer.kind {
             EventKind::Fail if answer.code() == Some("run_done") => Acquired::Done,
@@ -273,26 +294,55 @@ impl Client {
         }
     }
 
+    /// Asks for an exclusive lock with a new lease, without waiting.
+    pub(super) async fn ask(&mut self, lock: &str, ttl_ms: u64) -> Acquired {
+        let (lease, request_id) = (Lease::random(&mut self.rng), self.shared.new_request_id());
+        let (locks, ttl) = ([LockRequest::exclusive(lock)], ("ttl_ms", number(ttl_ms)));
+        let acquired = self.try_acquire(&locks, &lease, 0, &request_id, vec![ttl]);
+        acquired.await
+    }
+
+    /// Asks for a lock without waiting, and gives it back at once.
+    pub(super) async fn try_lock(&mut self, lock: &str) -> Acquired {
+        let acquired = self.ask(lock, self.ttl_ms).await;
+        if let Acquired::Granted(grant) = &acquired {
+            self.release(grant).await;
+        }
+        acquired
+    }
+
     /// Renews a lease. Returns whether that is known to have succeeded. While no renewal of an adapter has succeeded, a
     /// failed one is repeated with the lock's name.
     pub(super) async fn renew(&mut self, grant: &Grant) -> bool {
-        let request = grant.lease.renew();
-        let is_renewed = self.send(&request).await.kind == EventKind::Ok;
+        let is_renewed = self.renew_once(grant, None).await;
         if self.shared.renewals.note_without_key(is_renewed) || !self.is_adapter() {
             return is_renewed;
         }
-        let with_key = Invocation {
-            key: Some(grant.locks[0].0.clone()),
-            ..request.clone()
-        };
-        if self.send(&with_key).await.kind != EventKind::Ok {
+        if !self.renew_once(grant, Some(&grant.locks[0].0)).await {
             return false;
         }
         // The first attempt may have met a fault.
-        let is_renewed = self.send(&request).await.kind == EventKind::Ok;
+        let is_renewed = self.renew_once(grant, None).await;
         self.shared.renewals.note_without_key(is_renewed);
         self.shared.renewals.note_success_with_key();
         true
+    }
+
+    /// An adapter may answer the usual TTL to every renewal. For a shorter lease, the history gets the lease's own TTL.
+    pub(super) async fn renew_once(&mut self, grant: &Grant, key: Option<&str>) -> bool {
+        let request = Invocation {
+            key: key.map(str::to_owned),
+            ..grant.lease.renew()
+        };
+        let shorten = |mut answer: Completion| {
+            if grant.requested_ttl_ms < TTL_MS
+                && read_count(&answer.value, "ttl_ms") == Some(TTL_MS)
+            {
+                answer.value = with_field(&answer.value, "ttl_ms", number(grant.requested_ttl_ms));
+            }
+            answer
+        };
+        self.send_and_amend(&request, shorten).await.kind == EventKind::Ok
     }
 
     /// Releases locks. If the outcome is unknown, may try again.
@@ -307,7 +357,7 @@ impl Client {
         let (request, is_adapter) = (grant.lease.release(&grant.locks), self.is_adapter());
         let doubt = |answer: Completion| {
             let is_bare = answer.kind == EventKind::Ok && answer.value.field("was_held").is_none();
-            if is_adapter && is_bare && grant.may_have_expired(TTL_MS) {
+            if is_adapter && is_bare && grant.may_have_expired(TTL_MS.min(grant.requested_ttl_ms)) {
                 Completion::unknown("the answer to a late release has no `was_held`")
             } else {
                 answer

@@ -65,6 +65,10 @@ impl FaultCoverage {
         self.epoch
     }
 
+    pub(crate) fn has_locks(&self) -> bool {
+        self.workloads.iter().any(|it| part_of(*it).is_none())
+    }
+
     /// Whether each workload has something that a fault could destroy.
     pub(crate) fn is_ready_for_faults(&self) -> bool {
         let has_begun = |workload| self.newest.keys().any(|(begun, _)| begun == workload);

@@ -16,16 +16,33 @@ pub(super) struct Grant {
     pub(super) locks: Vec<HeldLock>,
     /// When the request was sent.
     pub(super) asked: Instant,
+    pub(super) requested_ttl_ms: u64,
     /// The TTL that the answer names.
     pub(super) ttl_ms: Option<u64>,
 }
 
+/// A lock that a client has left to expire.
+#[derive(Debug)]
+pub(super) struct Abandoned {
+    pub(super) lock: String,
+    /// `None` if the client does not know which of its leases has the lock.
+    pub(super) grant: Option<Grant>,
+    /// When the client begins to ask for the lock again.
+    pub(super) due: Instant,
+}
+
 impl Grant {
-    pub(super) fn new(lease: Lease, locks: &[LockRequest], asked: Instant, answer: &Value) -> Self {
+    pub(super) fn new(
+        lease: Lease,
+        locks: &[LockRequest],
+        (asked, requested_ttl_ms): (Instant, u64),
+        answer: &Value,
+    ) -> Self {
         Grant {
             lease,
             locks: held_locks(locks, answer),
             asked,
+            requested_ttl_ms,
             ttl_ms: read_count(answer, "ttl_ms"),
         }
     }

@@ -1,5 +1,5 @@
 //! The workload `late-holders`: a lock is always held and always wanted. Most holders behave like a paused program: they
-//! let the lease expire, and renew and release it when another client has the lock.
+//! let the lease expire, and renew and release it when another client has the lock, or when they have it again themselves.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use rand::RngExt;
 use tokio::time::Instant;
 
 use super::Workload;
+use super::abandoned::{abandon, use_too_late};
 use super::client::{Acquired, Client};
 use super::grant::{Grant, TTL_MS};
 use crate::system::{Feature, Lease, LockRequest};
@@ -27,12 +28,19 @@ pub(super) async fn late_holders(client: &mut Client) {
         .lock()
         .insert(lock.clone(), lease.clone());
     // After the faults, renewals and releases must be seen to succeed.
-    let longest_ms = if shared.is_healed() { 100 } else { TTL_MS / 2 };
+    let longest_ms = if shared.is_healed() {
+        100
+    } else {
+        client.ttl_ms / 2
+    };
     if client.has(Feature::Renew) && client.chance(0.3) {
         client.pause(longest_ms / 2, longest_ms).await;
         client.renew(&grant).await;
     }
-    if client.chance(0.3) {
+    if client.chance(0.15) {
+        return abandon(client, grant);
+    }
+    if shared.is_healed() || client.chance(0.3) {
         client.pause(0, longest_ms).await;
         return client.release(&grant).await;
     }
@@ -41,10 +49,11 @@ pub(super) async fn late_holders(client: &mut Client) {
     while is_last() && Instant::now() < until && !shared.is_healed() && !client.should_stop() {
         client.pause(10, 10).await;
     }
-    if client.has(Feature::Renew) && !shared.is_healed() && client.chance(0.7) {
-        client.send(&lease.renew()).await;
+    if is_last() {
+        // A release would hide that the lease does not expire.
+        return abandon(client, grant);
     }
-    client.release_once(&grant).await;
+    use_too_late(client, &grant).await;
 }
 
 /// Asks again and again. All clients do so at the same moments, which finds a check that is not atomic with its change.

@@ -7,6 +7,7 @@ use jepsen_checker::lock_operation::Mode;
 use rand::RngExt;
 
 use super::Workload;
+use super::abandoned::abandon;
 use super::client::{Acquired, Client, TIMEOUT};
 use super::grant::{Grant, TTL_MS};
 use super::slots::{LOCKS, LOCKS_OF_LONG_HOLDS};
@@ -52,7 +53,7 @@ pub(super) async fn use_lock(client: &mut Client, workload: Workload, mode: Mode
         if with_partner {
             use_partner(client, mode, &grant).await;
         }
-        hold_and_release(client, &grant).await;
+        hold_and_release(client, mode, &grant).await;
     }
     if client.has(Feature::Read) && client.chance(0.25) {
         client.read_holders(&lock).await;
@@ -92,7 +93,7 @@ async fn use_partner(client: &mut Client, mode: Mode, first: &Grant) {
     }
 }
 
-async fn hold_and_release(client: &mut Client, grant: &Grant) {
+async fn hold_and_release(client: &mut Client, mode: Mode, grant: &Grant) {
     client.pause(0, 60).await;
     if client.has(Feature::Renew) && client.chance(0.3) && !client.renew(grant).await {
         // The client cannot rely on the lock any more.
@@ -100,7 +101,15 @@ async fn hold_and_release(client: &mut Client, grant: &Grant) {
     }
     if client.chance(0.1) {
         // As if the client had crashed: the lease expires.
+        if mode == Mode::Exclusive {
+            abandon(client, grant.clone());
+        }
         return;
+    }
+    // Knowing the fencing token must not be enough. But an adapter need not expect a lease that it has never seen.
+    if !client.is_adapter() && client.chance(0.05) {
+        let stranger = Lease::random(&mut client.rng);
+        client.send(&stranger.release(&grant.locks)).await;
     }
     if client.has(Feature::RequestIds) && client.chance(0.1) {
         client.send(&grant.lease.revoke()).await;
@@ -118,13 +127,15 @@ pub(super) async fn lease_churn(client: &mut Client) {
         return;
     };
     for _ in 0..client.rng.random_range(1..3) {
-        client.pause(TTL_MS - 300, TTL_MS + 150).await;
+        client.pause(client.ttl_ms - 300, client.ttl_ms + 150).await;
         if client.should_stop() || !client.renew(&grant).await {
             break;
         }
     }
     if client.chance(0.8) {
         client.release(&grant).await;
+    } else {
+        abandon(client, grant);
     }
 }
 
@@ -154,6 +165,8 @@ pub(super) async fn election(client: &mut Client) {
     }
     if client.chance(0.8) {
         client.release(&grant).await;
+    } else {
+        abandon(client, grant);
     }
 }
 

@@ -14,11 +14,9 @@ use tokio::time::Instant;
 use super::Workload;
 use super::client::{Acquired, Client, TIMEOUT};
 use super::fault_coverage::Epoch;
-use super::grant::TTL_MS;
 use super::long_hold_table::{Hold, LONGEST_CONTROL};
-use super::slots::{LOCKS, SLOTS};
-use crate::history::{Completion, number};
-use crate::system::{Lease, LockRequest};
+use super::slots::LOCKS;
+use crate::history::Completion;
 
 /// The first TTL is longer than a run waits for a restart. The others are for systems that refuse it.
 const LONG_TTLS_MS: [u64; 3] = [300_000, 60_000, 15_000];
@@ -39,7 +37,7 @@ pub(super) async fn long_holds(client: &mut Client) {
     // After a grant, a refusal is known to come from a node that works.
     let lock = client.choose_lock(Workload::LongHolds, LOCKS);
     let (node, epoch) = (client.node(), shared.coverage.lock().epoch());
-    let acquired = ask(client, &lock, TTL_MS).await;
+    let acquired = client.ask(&lock, client.ttl_ms).await;
     client.timeout = TIMEOUT;
     let Acquired::Granted(grant) = acquired else {
         return;
@@ -65,29 +63,10 @@ pub(super) async fn long_holds(client: &mut Client) {
     }
 }
 
-/// Asks for a lock without waiting, and gives it back at once.
-async fn try_lock(client: &mut Client, lock: &str) -> Acquired {
-    let acquired = ask(client, lock, TTL_MS).await;
-    if let Acquired::Granted(grant) = &acquired {
-        client.release(grant).await;
-    }
-    acquired
-}
-
-async fn ask(client: &mut Client, lock: &str, ttl_ms: u64) -> Acquired {
-    let (lease, request_id) = (
-        Lease::random(&mut client.rng),
-        client.shared.new_request_id(),
-    );
-    let (locks, ttl) = ([LockRequest::exclusive(lock)], ("ttl_ms", number(ttl_ms)));
-    let acquired = client.try_acquire(&locks, &lease, 0, &request_id, vec![ttl]);
-    acquired.await
-}
-
 /// Returns whether the node has answered, and the client is still there.
 async fn contend(client: &mut Client, lock: &str, epoch: Epoch) -> bool {
     let (shared, node) = (client.shared.clone(), client.node());
-    let acquired = try_lock(client, lock).await;
+    let acquired = client.try_lock(lock).await;
     if matches!(acquired, Acquired::Pending) || client.node() != node {
         return false;
     }
@@ -105,14 +84,10 @@ async fn contend(client: &mut Client, lock: &str, epoch: Epoch) -> bool {
 async fn take_hold(client: &mut Client) -> Option<Hold> {
     let (shared, me) = (client.shared.clone(), client.number);
     // An acquire without an answer may block its lock for minutes, so each has a lock of its own.
-    let name = Workload::LongHolds.into_str();
-    let lock = format!(
-        "{name}/{}",
-        LOCKS + SLOTS * shared.unique_value().unsigned_abs()
-    );
+    let lock = shared.new_lock(Workload::LongHolds);
     for ttl_ms in LONG_TTLS_MS {
         let is_after_faults = shared.is_healed();
-        match ask(client, &lock, ttl_ms).await {
+        match client.ask(&lock, ttl_ms).await {
             Acquired::Granted(grant) => {
                 let real_ms = grant.ttl_ms.unwrap_or(ttl_ms);
                 shared.long_holds.note_grant(real_ms);
@@ -183,7 +158,7 @@ async fn run_control(client: &mut Client, duration: Duration) -> Option<bool> {
         client.pause(100, 100).await;
     }
     let is_over = hold.grant.asked.elapsed() >= duration;
-    let acquired = try_lock(client, hold.lock()).await;
+    let acquired = client.try_lock(hold.lock()).await;
     let released = release(client, &hold).await;
     let was_held = released.value.field("was_held") == Some(&Value::Bool(true));
     match acquired {

@@ -6,8 +6,9 @@
 //! 2. [`Client`] sends requests, records them and makes random choices.
 //! 3. [`Shared`] has what all clients of a run know together, such as the history and the protected [`Resources`].
 //! 4. Its parts remember and decide, but send nothing: `access_tokens`, `fault_coverage`, `long_hold_table`,
-//!    `newest_tokens`, `renewals` and `slots`.
+//!    `newest_tokens`, `renewals`, `slots` and `solo_gate`.
 
+mod abandoned;
 mod access_tokens;
 mod catalog;
 mod client;
@@ -27,6 +28,8 @@ mod renewals;
 mod resources;
 mod shared;
 mod slots;
+mod solo;
+mod solo_gate;
 mod waiters;
 
 use jepsen_checker::lock_operation::Mode;
@@ -42,6 +45,11 @@ pub(crate) use waiters::LONG_TTL_MS;
 /// Runs the client's workload once.
 pub(crate) async fn step(client: &mut Client) {
     let workload = client.workload;
+    if workload.data_check().is_none() {
+        client.choose_ttl();
+        solo::do_solo_if_wanted(client).await;
+        abandoned::come_back(client).await;
+    }
     match workload {
         Workload::Lock => locks::use_lock(client, workload, Mode::Exclusive).await,
         Workload::LongHolds => long_holds::long_holds(client).await,

@@ -16,13 +16,16 @@ use super::fault_coverage::FaultCoverage;
 use super::long_hold_table::LongHoldTable;
 use super::newest_tokens::NewestTokens;
 use super::renewals::Renewals;
-use super::slots::{LOCKS, Slots};
+use super::slots::{LOCKS, SLOTS, Slots};
+use super::solo_gate::SoloGate;
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::system::client_process::ClientHandle;
 use crate::system::{Feature, Lease, LockEvent, Watched};
 
 /// How often a lock is used before a new lock replaces it. This keeps each lock's history short enough to search.
 const USES: u64 = 48;
+/// More than the number of locks that a slot has in a run.
+const FIRST_NEW_LOCK: u64 = 125_000;
 /// How many events back a new subscription may start. This reaches further back than the last snapshot.
 const EVENTS_BACK: usize = 3_000;
 
@@ -41,6 +44,7 @@ pub(crate) struct Shared {
     /// The nodes of the fault that has ended last.
     pub(crate) healed_nodes: watch::Sender<Vec<usize>>,
     pub(crate) long_holds: LongHoldTable,
+    pub(crate) solo: SoloGate,
     /// The lease to which each lock of `late-holders` was granted last.
     pub(super) last_holders: Mutex<BTreeMap<String, Lease>>,
     pub(super) renewals: Renewals,
@@ -74,6 +78,7 @@ impl Shared {
             coverage: Mutex::new(FaultCoverage::new(workloads)),
             healed_nodes: watch::Sender::default(),
             long_holds: LongHoldTable::default(),
+            solo: SoloGate::default(),
             last_holders: Mutex::default(),
             renewals: Renewals::default(),
             resources: Resources::default(),
@@ -166,6 +171,12 @@ impl Shared {
     /// Counts a use of this slot, and returns the name of its lock. After [`USES`] uses, the slot gets a new lock.
     pub(super) fn use_lock(&self, workload: Workload, slot: u64) -> String {
         let number = self.object_number(workload, slot, USES);
+        format!("{}/{number}", workload.into_str())
+    }
+
+    /// Returns the name of a lock that no slot has had.
+    pub(super) fn new_lock(&self, workload: Workload) -> String {
+        let number = LOCKS + SLOTS * (FIRST_NEW_LOCK + self.unique_value().unsigned_abs());
         format!("{}/{number}", workload.into_str())
     }
 

@@ -1,4 +1,4 @@
-//! Workloads whose clients follow docs/internals/write-a-client.md: they wait for seconds, repeat their requests at
+//! Workloads whose clients follow docs/reference/write-a-client.md: they wait for seconds, repeat their requests at
 //! other nodes, and hold their locks long enough for a late message to hit them.
 
 use std::time::Duration;
@@ -130,7 +130,7 @@ async fn acquire(
             return Some(Grant::new(
                 lease.clone(),
                 &locks,
-                began.into_std(),
+                (began.into_std(), LONG_TTL_MS),
                 &answer.value,
             ));
         }

@@ -57,6 +57,31 @@ fn run_releases_late_by_default_and_names_two_holders() {
     assert!(report.contains(">Two "), "the headline names the holders");
 }
 
+#[test]
+fn run_gives_one_lock_the_grants_before_and_after_a_restart() {
+    let run = begin(
+        "last-token-again",
+        "0",
+        "--workload long-holds --clients 4 --nemesis kill-all --time 1h",
+    );
+    run.until_recorded("history.jsonl", 4, |event| event["f"] == "kill-all");
+    run.press_ctrl_c();
+    run.finish()
+        .must_end(1, "; a fencing token was missing, repeated");
+}
+
+#[test]
+fn run_says_that_no_abandoned_lock_became_free() {
+    let run = begin(
+        "never-expires",
+        "0",
+        "--workload lock --clients 4 --nemesis none --time 1h",
+    );
+    run.until_further_grants();
+    run.press_ctrl_c();
+    run.must_be_unknown_as("expiry: nothing to judge: no abandoned lock that became free again");
+}
+
 mod real_time {
     use super::*;
 
@@ -65,5 +90,19 @@ mod real_time {
     fn run_gives_a_slow_system_fewer_faults() {
         let run = begin("none", "20", "--time 40s").finish();
         run.must_end(0, "checks passed under");
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_goes_on_until_a_lock_must_have_expired() {
+        let run = begin("never-expires", "0", "--nemesis none --time 5s").finish();
+        run.must_end(1, "; an abandoned lock never became free");
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_lets_the_clock_of_a_running_node_jump() {
+        let run = begin("wall-clock", "2", "--nemesis kill,pause,clock --time 1s").finish();
+        run.must_end(1, " held the lock ");
     }
 }

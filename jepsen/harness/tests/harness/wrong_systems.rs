@@ -68,7 +68,11 @@ fn run_judges_data_beside_renewals() {
     let run = begin("nothing", arguments);
     run.until_recorded("history.jsonl", 1, |event| event["f"] == "renew");
     run.until_recorded("history.jsonl", 2, |event| event["key"] == "register/0");
-    assert_eq!(run.interrupt().check("register")["verdict"], "valid");
+    // Each workload has one client, which sees only its own writes.
+    run.interrupt().must_end(
+        2,
+        "register: nothing to judge: no read that saw a write of another client",
+    );
 }
 
 #[test]
@@ -93,15 +97,19 @@ mod real_time {
     const OF_PALISADE: &str =
         "read-write semaphore several-locks blind-retries failover long-waits";
 
-    /// Gives each workload a run of its own, and asserts how it ends.
+    /// Runs these workloads side by side, each in a run of its own, and asserts how each run ends.
     fn assert_all(workloads: &str, begin: impl Fn(&str) -> Watched, (status, words): (i32, &str)) {
-        // One at a time: a run's time includes the start of its clients, and 48 Pythons that start together use it up.
-        for workload in workloads.split(' ') {
+        let begin = |workload| {
             // These clients keep most locks for a TTL or longer. In 5 s, a node may take part in no handover.
             let is_slow = matches!(workload, "lease-churn" | "late-holders");
             let time = if is_slow { 30 } else { 5 };
-            let arguments = format!("--workload {workload} --time {time}s --clients 6 --rate 40");
-            begin(&arguments).finish().must_end(status, words);
+            begin(&format!(
+                "--workload {workload} --time {time}s --clients 6 --rate 40"
+            ))
+        };
+        let runs: Vec<Watched> = workloads.split(' ').map(begin).collect();
+        for run in runs {
+            run.finish().must_end(status, words);
         }
     }
 
@@ -182,6 +190,6 @@ mod real_time {
             "--nemesis none --time 5s --nodes 1 --clients 1 --workload fenced-counter",
         );
         run.finish()
-            .must_end(2, "no client asked for a lock that another client held");
+            .must_end(2, "no request for a lock that another client held");
     }
 }

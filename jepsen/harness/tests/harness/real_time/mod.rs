@@ -176,14 +176,18 @@ main("#;
 #[ignore = "real time: `make campaigns` runs it"]
 fn run_is_unknown_if_the_system_was_always_down() {
     let folder = fixed_adapter();
-    // The adapter's clients stay silent for longer than the faults last.
-    let late = "import time; time.sleep(4)\n        for line in sys.stdin:";
-    let adapter = folder.path().join("my-adapter");
-    edit(&adapter, &[("for line in sys.stdin:", late)]);
-    let run = run_adapter(folder.path(), "--nemesis kill --time 1s --seed 1");
+    let fails = "def call(request):\n    return {\"type\": \"info\"}\n";
+    edit(
+        &folder.path().join("my-adapter"),
+        &[("def call(request):\n", fails)],
+    );
+    let run = run_adapter(
+        folder.path(),
+        "--nemesis kill-one --time 1s --rate 5 --seed 1",
+    );
     run.must_end(
         2,
-        "no fault `kill` counted: no key of `register` was written",
+        "no fault `kill-one` counted: no key of `register` was written",
     );
 }
 

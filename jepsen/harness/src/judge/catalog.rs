@@ -1,0 +1,173 @@
+//! The list of checks, and the rule for all of them: **a check that had nothing to judge has not passed.**
+//!
+//! Each check needs *cases*, in which a wrong system would have shown itself. Without any, its verdict is unknown, and so
+//! is the run's. But if the run has none of the workloads that bring about such cases, the check does not count.
+
+use itertools::Itertools;
+use jepsen_checker::{CheckReport, Conclusion, History, OperationId};
+
+use crate::gap::GapKind;
+use crate::history::locks_of;
+use crate::run_directory::{CheckResult, FindingRecord, RunVerdict};
+use crate::workload::Workload;
+
+macro_rules! checks {
+    ($($name:ident [$($workload:ident),*] $noun:literal $rest:literal $violation:literal;)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Check {
+            $($name,)*
+        }
+
+        impl Check {
+            /// The workloads that bring about its cases. Empty if every run to which the check applies must have them.
+            fn workloads(self) -> &'static [Workload] {
+                match self { $(Check::$name => &[$(Workload::$workload),*],)* }
+            }
+
+            fn describe_case(self, ending: &str) -> String {
+                match self { $(Check::$name => format!("{}{ending} {}", $noun, $rest),)* }
+            }
+
+            /// What has happened if the check fails, in plain words.
+            pub(super) fn violation(self) -> &'static str {
+                match self { $(Check::$name => $violation,)* }
+            }
+        }
+    };
+}
+
+// Columns: name, workloads, a case as a noun and the rest, violation.
+checks! {
+    HolderOverlap [] "request" "for a lock that another client held" "two clients held a lock at once";
+    EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had ended";
+    Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
+    Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, repeated, or smaller than an earlier one";
+    ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
+    FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";
+    OneOf [] "grant" "of one of several locks" "a request for one of several locks got a wrong lock, or more than one";
+    Once [] "run" "that succeeded" "a job ran again after its success, or counted as over without one";
+    GuardedResource [] "write" "with a fencing token" "a resource that checks fencing tokens lost an update";
+    UnguardedResource [FencedCounter] "lost update" "without a fencing token" "a resource without fencing lost no update";
+    QueueOrder [LongWaits] "request" "that waited at a healthy node" "a request overtook one that had waited longer";
+    Specification [] "command" "in the nodes' logs" "the nodes disagree about their log, or applied a command against the rules";
+    Answers [] "answer" "with a position in the log" "a client got an answer that the log does not explain";
+    Terms [] "command" "with a term" "a term had two leaders, or the terms in the log fell";
+    Events [] "event" "that a subscription received" "a subscription missed an event, or got a wrong one";
+    Locks [] "successful operation" "on locks" "a request got an answer that contradicts the other answers";
+    Data [] "read" "that saw a write of another client" "a request got an answer that contradicts the other answers";
+    Transactions [] "read" "that saw a write of another client" "transactions disturbed each other more than their isolation level allows";
+    Bank [] "read" "that saw a transfer of another client" "money appeared or disappeared, or a balance was negative";
+    LostElements [] "element" "that a read after the faults had to show" "an acknowledged element was lost";
+    LostTransfers [] "read" "that had to show all earlier transfers" "an acknowledged transfer was lost";
+    Recovery [] "operation" "after the faults" "the system did not serve again after all faults had ended";
+}
+
+impl Check {
+    /// Applies the rule to a result that had so many `cases`, in a run with these workloads.
+    pub(super) fn conclude(
+        self,
+        mut result: CheckResult,
+        cases: usize,
+        workloads: &[Workload],
+    ) -> CheckResult {
+        result.examined = cases as u64;
+        result.needs = Some(self.describe_case("s"));
+        match (result.verdict, cases) {
+            (RunVerdict::Invalid, _) => {
+                result.violation.get_or_insert(self.violation().to_owned());
+            }
+            (_, 0) => {
+                let mut words = format!("nothing to judge: no {}", self.describe_case(""));
+                let wanted = self.workloads();
+                if !wanted.is_empty() && !wanted.iter().any(|it| workloads.contains(it)) {
+                    result.counts = false;
+                    words += &format!("; try --workload {}", wanted[0].into_str());
+                }
+                result.set_summary(words);
+                result.verdict = RunVerdict::Unknown;
+                result.gap = Some(GapKind::NothingToJudge);
+            }
+            (RunVerdict::Valid, 1) => result.set_summary(format!("1 {}", self.describe_case(""))),
+            (RunVerdict::Valid, _) => {
+                result.set_summary(format!("{cases} {}", self.describe_case("s")));
+            }
+            (RunVerdict::Unknown, _) => {}
+        }
+        result
+    }
+
+    /// Like [`Self::conclude`], for a report whose `examined` counts the cases.
+    pub(super) fn record(
+        self,
+        history: &History,
+        report: &CheckReport,
+        workloads: &[Workload],
+    ) -> CheckResult {
+        let (verdict, explanation) = match &report.conclusion {
+            Conclusion::Pass => (RunVerdict::Valid, String::new()),
+            Conclusion::Fail => {
+                let findings = report.findings.iter().map(|it| &it.words).join("\n  ");
+                let words = format!("{} found\n  {findings}", report.findings_in_all);
+                (RunVerdict::Invalid, words)
+            }
+            Conclusion::Unknown(why) => (RunVerdict::Unknown, why.clone()),
+        };
+        let mut result = CheckResult::new(report.name, report.promise, verdict, explanation);
+        let findings = report.findings.iter();
+        result.findings = findings
+            .map(|finding| new_finding(history, finding.words.clone(), &finding.operations))
+            .collect();
+        if let (RunVerdict::Invalid, Some(first)) = (verdict, report.findings.first()) {
+            result.violation = Some(add_key(self.violation(), history, &first.operations));
+        }
+        self.conclude(result, report.examined, workloads)
+    }
+}
+
+/// Adds the lock or key of these operations, if they have only one.
+pub(super) fn add_key(violation: &str, history: &History, operations: &[OperationId]) -> String {
+    let operations = operations.iter().map(|id| history.operation(*id));
+    let mut keys = operations.flat_map(|it| locks_of(it.key.as_ref(), &it.input));
+    match keys.all_equal_value() {
+        Ok(key) => format!("{violation}: {key}"),
+        Err(_) => violation.to_owned(),
+    }
+}
+
+pub(super) fn new_finding(
+    history: &History,
+    words: String,
+    operations: &[OperationId],
+) -> FindingRecord {
+    let lines = operations
+        .iter()
+        .flat_map(|id| history.operation(*id).events())
+        .map(|event| history.event(event).line)
+        .collect();
+    FindingRecord { words, lines }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RunVerdict::{Invalid, Unknown, Valid};
+    use super::Workload::{Lock, Once};
+    use super::*;
+
+    #[test]
+    fn a_check_without_cases_has_not_passed() {
+        for (found, cases, workload, verdict, counts, summary) in [
+            (Valid, 14, Lock, Valid, true, "14 abandoned locks that"),
+            (Valid, 1, Once, Valid, true, "1 abandoned lock that"),
+            (Valid, 0, Lock, Unknown, true, "nothing to judge: no"),
+            (Valid, 0, Once, Unknown, false, "try --workload lock"),
+            (Unknown, 2, Lock, Unknown, true, "why"),
+            (Invalid, 0, Once, Invalid, true, "why"),
+        ] {
+            let result = CheckResult::new("expiry", "", found, "why".to_owned());
+            let result = Check::Expiry.conclude(result, cases, &[workload]);
+            assert_eq!((result.verdict, result.counts), (verdict, counts));
+            assert!(result.summary().contains(summary), "{result:?}");
+            assert_eq!(result.violation.is_some(), verdict == Invalid);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The check `expiry`: a lock whose holder has died becomes free.
+//!
+//! A lease may outlast its TTL, and may get its whole TTL again at each restart or election. So time counts only from the
+//! end of the faults, and the limit is generous.
+
+use std::collections::{BTreeMap, HashMap};
+
+use itertools::Itertools;
+use jepsen_checker::lock_checks::{Grant, GrantHistory};
+use jepsen_checker::lock_operation::{
+    DEFAULT_TTL_MS, Holder, LockAnswer, LockFunction, LockOperation, LockReader, Mode,
+};
+use jepsen_checker::{CheckReport, Conclusion, History, Malformed, OperationId, Value};
+
+use crate::nemesis::HEALED;
+use crate::system::read_count;
+
+/// A lease must have ended after twice its TTL and this time.
+const GRACE_MS: u64 = 20_000;
+/// A lock that is due so soon after the faults must be seen to become free. Later ones would keep a run from ending.
+const DUE_WITHIN_MS: u64 = 6_000;
+/// Clients still want a lock if it was refused within this time before the end of the history.
+const STILL_WANTED_MS: u64 = 5_000;
+
+/// The last request that may have extended a lease.
+#[derive(Clone, Copy)]
+struct LastUse {
+    operation: OperationId,
+    at_ms: u64,
+    ttl_ms: u64,
+}
+
+#[derive(Default)]
+struct LockUses {
+    /// The leases that may have got the lock.
+    leases: Vec<Holder>,
+    last_refusal: Option<LockOperation>,
+}
+
+pub(super) fn check(record: &GrantHistory<'_>) -> Result<CheckReport, Malformed> {
+    let promise = "a lock becomes free if its holder neither renews nor releases it";
+    let mut report = CheckReport::new("expiry", promise);
+    report.examined = count_takeovers(record);
+    let history = record.history;
+    let time_ms = |event| history.time_ns(event).unwrap_or(0) / 1_000_000;
+    let Some(healed_ms) = history.last_remark(HEALED).map(time_ms) else {
+        return Ok(report);
+    };
+    let last_request = history.operations().last();
+    let end_ms = last_request.map_or(0, |it| time_ms(it.invocation));
+    let due_ms = |used: &LastUse| used.at_ms.max(healed_ms).saturating_add(used.ttl_ms);
+    let limit_ms =
+        |used: &LastUse| due_ms(used).saturating_add(used.ttl_ms.saturating_add(GRACE_MS));
+    let (locks, last_uses) = read_uses(history)?;
+    for (lock, uses) in locks {
+        let of_leases = uses.leases.iter().filter_map(|lease| last_uses.get(lease));
+        let latest = of_leases.clone().max_by_key(|it| (limit_ms(it), it.at_ms));
+        let (Some(latest), Some(refusal)) = (latest, uses.last_refusal) else {
+            continue;
+        };
+        let all_due_ms = of_leases.map(due_ms).max().unwrap_or(0);
+        let refused_ms = time_ms(refusal.invoked);
+        let seconds = refused_ms.saturating_sub(latest.at_ms) / 1_000;
+        let words = format!(
+            "{lock} was still held {seconds} s after its last grant or renewal, with a TTL of {} ms",
+            latest.ttl_ms
+        );
+        if refused_ms > limit_ms(latest) {
+            report.find([latest.operation, refusal.id], words);
+        } else if all_due_ms < refused_ms.min(healed_ms + DUE_WITHIN_MS)
+            && refused_ms + STILL_WANTED_MS > end_ms
+        {
+            report.conclusion = Conclusion::Unknown(format!("when the run ended, {words}"));
+        }
+    }
+    if report.findings_in_all > 0 {
+        report.conclusion = Conclusion::Fail;
+    }
+    Ok(report)
+}
+
+/// Counts the exclusive grants that nobody had released when their lock was granted again.
+fn count_takeovers(record: &GrantHistory<'_>) -> usize {
+    let is_takeover = |(old, new): &(&Grant, &Grant)| {
+        let mut releases = record.releases_of(old);
+        old.lock == new.lock
+            && old.mode == Mode::Exclusive
+            && releases.all(|release| release.invoked > new.completed)
+    };
+    let by_lock = record.grants.iter().sorted_by_key(|grant| &grant.lock);
+    by_lock.tuple_windows().filter(is_takeover).count()
+}
+
+type Uses = (BTreeMap<Value, LockUses>, HashMap<Holder, LastUse>);
+
+fn read_uses(history: &History) -> Result<Uses, Malformed> {
+    let (mut locks, mut last_uses) = Uses::default();
+    let mut reader = LockReader::new(history);
+    for operation in history.operations() {
+        let Some(read) = reader.read(operation)? else {
+            continue;
+        };
+        match (read.function, &read.answer, &read.locks[..]) {
+            (LockFunction::Acquire, LockAnswer::Failed { code, reason }, [lock])
+                if code == "lock_held" && matches!(reason.as_deref(), None | Some("held")) =>
+            {
+                locks.entry(lock.name.clone()).or_default().last_refusal = Some(read.clone());
+            }
+            (_, LockAnswer::Failed { .. }, _) => {}
+            (LockFunction::Acquire | LockFunction::Renew, answer, named) => {
+                for lock in named {
+                    let uses = locks.entry(lock.name.clone()).or_default();
+                    uses.leases.push(read.holder.clone());
+                }
+                let ended = operation.completion.unwrap_or(operation.invocation);
+                // A request without a final answer may be granted as long as it waits.
+                let wait_ms = read_count(&operation.input, "wait_ms")
+                    .filter(|_| !matches!(answer, LockAnswer::Ok { .. }));
+                let mut used = LastUse {
+                    operation: read.id,
+                    at_ms: history.time_ns(ended).unwrap_or(0) / 1_000_000 + wait_ms.unwrap_or(0),
+                    ttl_ms: read.ttl_ms.unwrap_or(DEFAULT_TTL_MS),
+                };
+                if let Some(earlier) = last_uses.get(&read.holder) {
+                    used.at_ms = used.at_ms.max(earlier.at_ms);
+                    used.ttl_ms = used.ttl_ms.max(earlier.ttl_ms);
+                }
+                last_uses.insert(read.holder.clone(), used);
+            }
+            _ => {}
+        }
+    }
+    Ok((locks, last_uses))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::test_histories::story;
+    use super::*;
+
+    #[test]
+    fn check_convicts_only_if_every_lease_has_long_ended() {
+        let expand = |word: &str| match word {
+            "grant" => r#"0 n1 acquire {"lease":"x","ttl_ms":2000} -> null"#.to_owned(),
+            "longer" => {
+                r#"0 n1 acquire {"lease":"x","ttl_ms":2000} -> {"ttl_ms":30000}"#.to_owned()
+            }
+            "renew" | "release" => format!(r#"0 n1 {word} {{"lease":"x"}} -> null"#),
+            "lock_held" | "info" => {
+                format!(r#"1 n1 acquire {{"lease":"y","ttl_ms":2000}} -> {word}"#)
+            }
+            "other" => r#"2 n1 acquire {"lease":"z","ttl_ms":2000} -> null"#.to_owned(),
+            "heal-all" => word.to_owned(),
+            seconds => vec!["wait"; seconds.parse().unwrap()].join("\n"),
+        };
+        for (words, takeovers, expected) in [
+            ("grant heal-all 3 other", 1, "Pass"),
+            ("grant release heal-all other", 0, "Pass"),
+            ("grant heal-all 30 lock_held", 0, "Fail"),
+            ("grant 3 other heal-all 30 lock_held", 1, "Fail"),
+            ("grant heal-all 8 lock_held", 0, "Unknown"),
+            ("grant heal-all 8 lock_held other", 1, "Pass"),
+            ("grant 30 heal-all lock_held", 0, "Pass"),
+            ("grant 30 lock_held", 0, "Pass"),
+            ("grant heal-all 30 renew lock_held", 0, "Pass"),
+            ("grant heal-all 30 lock_held info", 0, "Pass"),
+            ("longer heal-all 30 lock_held", 0, "Pass"),
+        ] {
+            let history = story("lock/0", &words.split(' ').map(expand).join("\n"));
+            let report = check(&GrantHistory::read(&history).unwrap()).unwrap();
+            assert_eq!(report.examined, takeovers, "{words}");
+            let found = format!("{:?}", report.conclusion);
+            assert!(found.starts_with(expected), "{words}: {found}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! A client that has let a lease expire comes back to its lock, and asks until it gets the lock again. So the check
+//! `expiry` sees the lock become free, even if other clients have gone on to other locks.
+//!
+//! Then the client renews and releases its old grant, while it has the new one or afterwards. That must have no effect.
+
+use std::time::{Duration, Instant};
+
+use super::client::{Acquired, Client};
+use super::grant::{Abandoned, Grant};
+use crate::system::Feature;
+
+/// With so many locks to come back to, a client forgets further ones.
+const MAX_ABANDONED: usize = 3;
+
+/// Leaves an exclusive lock as a crashed program would.
+pub(super) fn abandon(client: &mut Client, grant: Grant) {
+    remember(client, grant.locks[0].0.clone(), Some(grant));
+}
+
+pub(super) fn remember(client: &mut Client, lock: String, grant: Option<Grant>) {
+    if client.abandoned.len() < MAX_ABANDONED {
+        // The first request comes a little too early, so that it can show an early expiry.
+        let due = Instant::now() + Duration::from_millis(client.ttl_ms * 3 / 4);
+        client.abandoned.push_back(Abandoned { lock, grant, due });
+    }
+}
+
+/// Asks for one abandoned lock, if it is time: once during the faults, and afterwards until it is free.
+pub(super) async fn come_back(client: &mut Client) {
+    let is_due = |it: &mut Abandoned| it.due <= Instant::now();
+    let Some(abandoned) = client.abandoned.pop_front_if(is_due) else {
+        return;
+    };
+    let new = loop {
+        match client.ask(&abandoned.lock, client.ttl_ms).await {
+            Acquired::Granted(new) => break new,
+            // A lease must expire however often others ask for its lock.
+            Acquired::Held if client.shared.is_healed() && !client.should_stop() => {
+                client.pause(200, 400).await;
+                client.take_turn();
+            }
+            _ => return client.abandoned.push_back(abandoned),
+        }
+    };
+    let Some(old) = &abandoned.grant else {
+        return client.release(&new).await;
+    };
+    if client.chance(0.5) {
+        client.release(&new).await;
+        return use_too_late(client, old).await;
+    }
+    use_too_late(client, old).await;
+    // Without `was_held`, only a further grant shows that the release has freed the lock.
+    client.try_lock(&abandoned.lock).await;
+    client.release(&new).await;
+}
+
+/// Renews and releases a grant whose lock has gone to another lease.
+pub(super) async fn use_too_late(client: &mut Client, grant: &Grant) {
+    // After the faults, the check `recovery` expects renewals to succeed.
+    if client.has(Feature::Renew) && !client.shared.is_healed() && client.chance(0.7) {
+        client.renew_once(grant, None).await;
+    }
+    client.release_once(grant).await;
+}
