@@ -73,7 +73,7 @@ pub use membership::{
     MAX_MEMBER_TEXT_BYTES, MemberField, Membership, MembershipChange, MembershipError,
     MembershipVersion, ParseVersionError,
 };
-// For the lock service, which reads its own certificates in the same way.
+// For programs of this workspace that read their own certificates in the same way.
 #[doc(hidden)]
 pub use network::{
     certificate_validity, certificates_with_key, check_peer_certificates, read_certificate_file,
