@@ -236,7 +236,11 @@ impl<'r> Nemesis<'r> {
 
     async fn inject(&mut self, fault: Fault) {
         let (least_ms, most_ms) = fault.duration_ms();
-        let duration = self.random_ms(least_ms, most_ms);
+        let mut duration = self.random_ms(least_ms, most_ms);
+        // The run may have time for only one, and a short pause deposes no leader.
+        if fault == Fault::PauseLeader && !self.schedule.has_installed(fault) {
+            duration = Duration::from_millis(most_ms);
+        }
         let solo = self.wants_solo(fault).then_some(&self.injector.shared.solo);
         if let Some(solo) = solo {
             solo.request().await;

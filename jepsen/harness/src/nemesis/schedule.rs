@@ -76,7 +76,7 @@ impl Schedule {
     pub(super) fn end_turn(&mut self, kind: Fault, is_installed: bool) {
         if is_installed {
             self.installed.insert(kind);
-        } else if !self.installed.contains(&kind) {
+        } else if !self.has_installed(kind) {
             let turns = self.failed_turns.entry(kind).or_default();
             *turns += 1;
             if *turns == 1 && self.queue.front() != Some(&kind) {
@@ -98,10 +98,14 @@ impl Schedule {
         self.unfinished = unfinished;
     }
 
+    pub(super) fn has_installed(&self, kind: Fault) -> bool {
+        self.installed.contains(&kind)
+    }
+
     fn runs_alone(&self, kind: Fault) -> bool {
         // A node that is paused or killed just after a jump would never see it.
         let is_fragile = kind == Fault::ClockJump || self.failed_turns.contains_key(&kind);
-        self.unfinished == Some(kind) || is_fragile && !self.installed.contains(&kind)
+        self.unfinished == Some(kind) || is_fragile && !self.has_installed(kind)
     }
 
     fn fits(&self, kind: Fault, active: &[Fault]) -> bool {
