@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>palisade</groupId>
   <artifactId>palisade-client</artifactId>
-  <version>0.4.0</version>
+  <version>0.5.0</version>
   <name>Palisade's client for Java</name>
   <licenses>
     <license><name>Apache-2.0 OR MIT</name></license>

@@ -72,7 +72,7 @@ spec:
       # when the app has ended (Kubernetes 1.29 or later).
       initContainers:
         - name: palisade
-          image: palisade:0.4.0
+          image: palisade:0.5.0
           restartPolicy: Always
           command: [palisade]
           args:
