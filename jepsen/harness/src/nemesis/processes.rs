@@ -113,6 +113,9 @@ impl Injector<'_> {
             // A partition may keep the node from serving. The next node is restarted anyway.
             let _ = self.cluster.wait_until_ready(node, SERVE_LIMIT).await;
         }
+        if restarted.is_empty() {
+            bail!("the run ends too soon");
+        }
         Ok(Injected {
             note: problem,
             ..self.injected(restarted, Heal::Nothing)
