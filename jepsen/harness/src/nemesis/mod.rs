@@ -127,7 +127,7 @@ impl<'r> Nemesis<'r> {
     }
 
     pub(crate) fn has_missing_faults(&self) -> bool {
-        self.schedule.find_missing(&[]).is_some()
+        self.schedule.list_missing().next().is_some()
     }
 
     /// Whether [`Self::run`] was cancelled while it injected or healed a fault. Then only [`Self::abandon`] is safe.
@@ -169,7 +169,9 @@ impl<'r> Nemesis<'r> {
 
     fn next_fault(&mut self) -> Option<Fault> {
         let active = self.active.iter().map(|it| it.fault).collect_vec();
-        if self.injector.cluster.listening_members().is_empty() {
+        let listening = self.injector.cluster.listening_members();
+        self.schedule.is_node_starting = listening != self.injector.cluster.running_members();
+        if listening.is_empty() {
             None
         } else if self.is_overtime {
             self.schedule.find_missing(&active)

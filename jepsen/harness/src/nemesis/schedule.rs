@@ -1,7 +1,8 @@
 //! Decides which kind of fault comes next, without clock or IO.
 //!
 //! The kinds take turns in a random order, and two can be active at once. But one fault can prevent another: the clock
-//! of a dead node does not jump. So a kind that has been tried, and has never taken effect, runs alone until it has.
+//! of a dead node does not jump. So a kind that has been tried, and has never taken effect, gets a healthy cluster
+//! until it has: no other fault is active, and no node is starting.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,6 +17,9 @@ const MAX_ACTIVE_FAULTS: usize = 2;
 const MAX_OVERTAKES: usize = 2;
 /// After so many turns without effect, a run no longer goes on for this kind.
 const MAX_FAILED_TURNS: usize = 4;
+/// A run may have time for only one kind of a group, and these find the most. So they come first, and get a healthy
+/// cluster: a node that is down sees no jump, and deposes no leader.
+const FIRST_OF_GROUP: [Fault; 2] = [Fault::ClockJump, Fault::PauseLeader];
 
 #[derive(Default)]
 pub(super) struct Schedule {
@@ -29,6 +33,8 @@ pub(super) struct Schedule {
     failed_turns: BTreeMap<Fault, usize>,
     /// A fault that was left half done.
     unfinished: Option<Fault>,
+    /// Whether a member runs, and does not listen yet.
+    pub(super) is_node_starting: bool,
 }
 
 impl Schedule {
@@ -62,14 +68,19 @@ impl Schedule {
 
     /// Returns a kind that a valid run still needs, and that can run beside the active faults.
     pub(super) fn find_missing(&self, active: &[Fault]) -> Option<Fault> {
+        self.list_missing().find(|kind| self.fits(*kind, active))
+    }
+
+    /// Returns the kinds that a valid run still needs, those with the fewest failed turns first.
+    pub(super) fn list_missing(&self) -> impl Iterator<Item = Fault> {
         let is_missing = |name: &&String| !self.installed.iter().any(|it| it.has_name(name));
         let failed_turns = |kind: &Fault| self.failed_turns.get(kind).copied().unwrap_or(0);
         self.expected
             .iter()
             .filter(is_missing)
             .flat_map(|name| self.kinds.iter().copied().filter(|it| it.has_name(name)))
-            .filter(|kind| failed_turns(kind) < MAX_FAILED_TURNS && self.fits(*kind, active))
-            .min_by_key(failed_turns)
+            .filter(|kind| failed_turns(kind) < MAX_FAILED_TURNS)
+            .sorted_by_key(failed_turns)
     }
 
     /// Notes that a fault is over. If it was the first of its kind and has had no effect, the kind comes again at once.
@@ -103,12 +114,15 @@ impl Schedule {
     }
 
     fn runs_alone(&self, kind: Fault) -> bool {
-        // A node that is paused or killed just after a jump would never see it.
-        let is_fragile = kind == Fault::ClockJump || self.failed_turns.contains_key(&kind);
+        let is_fragile = FIRST_OF_GROUP.contains(&kind) || self.failed_turns.contains_key(&kind);
         self.unfinished == Some(kind) || is_fragile && !self.has_installed(kind)
     }
 
     fn fits(&self, kind: Fault, active: &[Fault]) -> bool {
+        // The new member of an unfinished replacement may listen only when that is finished.
+        if self.is_node_starting && self.runs_alone(kind) && self.unfinished.is_none() {
+            return false;
+        }
         let is_compatible = |other: &Fault| {
             kind.class().is_compatible_with(other.class())
                 && !self.runs_alone(kind)
@@ -121,8 +135,12 @@ impl Schedule {
     fn shuffle_kinds(&self, rng: &mut StdRng) -> VecDeque<Fault> {
         let mut kinds = self.kinds.clone();
         kinds.shuffle(rng);
-        // A run may have time for only one kind of a group, and a jump finds far more than a rate that leases tolerate.
-        kinds.sort_by_key(|kind| *kind == Fault::ClockRate);
+        for first in FIRST_OF_GROUP {
+            let earliest = kinds.iter().position(|it| it.group() == first.group());
+            if let Some((earliest, at)) = earliest.zip(kinds.iter().position(|it| *it == first)) {
+                kinds.swap(earliest, at);
+            }
+        }
         let is_expected = |kind: &Fault| self.expected.iter().any(|name| kind.has_name(name));
         let mut rounds: BTreeMap<&str, usize> = BTreeMap::new();
         let order = kinds
@@ -141,7 +159,9 @@ impl Schedule {
 mod tests {
     use rand::SeedableRng;
 
-    use super::Fault::{ClockJump, KillAll, KillOne, PartitionOne, Transfer};
+    use super::Fault::{
+        ClockJump, KillAll, KillOne, PartitionOne, PauseLeader, PauseOne, Transfer,
+    };
     use super::*;
 
     #[test]
@@ -168,6 +188,18 @@ mod tests {
         assert_eq!(schedule.take_next(&[Transfer], rng), None);
         schedule.end_turn(Transfer, true);
         assert!(schedule.take_next(&[Transfer], rng).is_some());
+    }
+
+    #[test]
+    fn the_first_pause_hits_the_leader_when_no_node_is_starting() {
+        for seed in 0..10 {
+            let rng = &mut StdRng::seed_from_u64(seed);
+            let mut schedule = Schedule::new(&[PauseOne, PauseLeader], &[]);
+            schedule.is_node_starting = true;
+            assert_eq!(schedule.take_next(&[], rng), None, "{seed}");
+            schedule.is_node_starting = false;
+            assert_eq!(schedule.take_next(&[], rng), Some(PauseLeader), "{seed}");
+        }
     }
 
     #[test]
