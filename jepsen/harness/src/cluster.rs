@@ -319,6 +319,16 @@ impl Cluster {
         self.system.is_ready(&self.nodes[number].spec).await
     }
 
+    /// Whether a running member does not serve. A node can listen long before, while it reads its log.
+    pub(crate) async fn is_member_starting(&self) -> bool {
+        for node in self.running_members() {
+            if !self.is_serving(node).await {
+                return true;
+            }
+        }
+        false
+    }
+
     pub(crate) async fn wait_until_ready(&mut self, number: usize, limit: Duration) -> Result<()> {
         let began = Instant::now();
         let mut may_hint = limit == START_LIMIT;

@@ -16,9 +16,8 @@ use crate::command::error_text;
 /// How long a node with a flipped bit may take to serve or to exit.
 const BIT_FLIP_LIMIT: Duration = Duration::from_secs(4);
 
-/// How long a power cut waits for nodes to serve, and then for clients to write something.
-const SERVE_LIMIT: Duration = Duration::from_secs(4);
-const WRITE_LIMIT: Duration = Duration::from_secs(2);
+/// How long a power cut waits until nodes serve and clients have written something.
+const WRITE_LIMIT: Duration = Duration::from_secs(6);
 /// How many operations must succeed before a power cut, so that there is data to lose.
 const MIN_OPERATIONS_AT_RISK: u64 = 10;
 const MAX_LISTED_FILES: usize = 4;
@@ -120,7 +119,7 @@ impl Injector<'_> {
 
     /// Waits until the nodes serve, and then until clients have used them. The error says why that did not happen.
     async fn wait_for_writes(&self, nodes: &[usize]) -> Result<()> {
-        let deadline = Instant::now() + SERVE_LIMIT;
+        let deadline = Instant::now() + WRITE_LIMIT;
         for node in nodes {
             while !self.cluster.is_serving(*node).await {
                 if Instant::now() >= deadline {
@@ -131,7 +130,7 @@ impl Injector<'_> {
             }
         }
         let succeeded = || self.shared.recorder.counts().0;
-        let (before, deadline) = (succeeded(), Instant::now() + WRITE_LIMIT);
+        let before = succeeded();
         while succeeded() < before + MIN_OPERATIONS_AT_RISK {
             if Instant::now() >= deadline {
                 bail!("nothing was acknowledged before, so nothing was at risk");

@@ -167,11 +167,12 @@ impl<'r> Nemesis<'r> {
         self.injector.cluster.patience_ends = None;
     }
 
-    fn next_fault(&mut self) -> Option<Fault> {
+    async fn next_fault(&mut self) -> Option<Fault> {
         let active = self.active.iter().map(|it| it.fault).collect_vec();
-        let listening = self.injector.cluster.listening_members();
-        self.schedule.is_node_starting = listening != self.injector.cluster.running_members();
-        if listening.is_empty() {
+        let cluster = &self.injector.cluster;
+        // During a fault, a node may be slow to answer, and no kind that runs alone can begin anyway.
+        self.schedule.is_node_starting = active.is_empty() && cluster.is_member_starting().await;
+        if cluster.listening_members().is_empty() {
             None
         } else if self.is_overtime {
             self.schedule.find_missing(&active)
@@ -221,7 +222,7 @@ impl<'r> Nemesis<'r> {
             {
                 self.next = self.next.max(now + self.last_end.1);
             } else if now >= self.next {
-                if let Some(fault) = self.next_fault() {
+                if let Some(fault) = self.next_fault().await {
                     self.inject(fault).await;
                 }
                 self.next = Instant::now() + self.random_ms(300, 1_200);

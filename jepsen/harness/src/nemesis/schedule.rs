@@ -33,7 +33,7 @@ pub(super) struct Schedule {
     failed_turns: BTreeMap<Fault, usize>,
     /// A fault that was left half done.
     unfinished: Option<Fault>,
-    /// Whether a member runs, and does not listen yet.
+    /// Whether a member runs, and does not serve yet.
     pub(super) is_node_starting: bool,
 }
 
@@ -119,7 +119,7 @@ impl Schedule {
     }
 
     fn fits(&self, kind: Fault, active: &[Fault]) -> bool {
-        // The new member of an unfinished replacement may listen only when that is finished.
+        // The new member of an unfinished replacement may serve only when that is finished.
         if self.is_node_starting && self.runs_alone(kind) && self.unfinished.is_none() {
             return false;
         }
