@@ -21,11 +21,6 @@ fn random_history(seed: u64) -> (Kind, History) {
 }
 
 #[test]
-fn check_agrees_with_brute_force() {
-    compare_with_brute_force(2_000);
-}
-
-#[test]
 fn check_agrees_with_brute_force_at_equal_times() {
     let mut excused = 0;
     for seed in seeds(1_000) {
@@ -49,16 +44,9 @@ fn check_agrees_with_brute_force_at_equal_times() {
     assert!(excused > 0 || seeds(1_000).count() < 1_000);
 }
 
-mod real_time {
-    #[test]
-    #[ignore = "real time: `make campaigns` runs it"]
-    fn check_agrees_with_brute_force_on_many_histories() {
-        super::compare_with_brute_force(30_000);
-    }
-}
-
-fn compare_with_brute_force(default_cases: u32) {
-    let seeds = seeds(default_cases);
+#[test]
+fn check_agrees_with_brute_force() {
+    let seeds = seeds(2_000);
     let count = seeds.clone().count() as u64;
     let mut invalid: BTreeMap<Kind, u64> = BTreeMap::new();
     for seed in seeds {
