@@ -1,5 +1,7 @@
 //! `palisade bench` measures a cluster and leaves nothing behind.
 
+use std::collections::BTreeSet;
+
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tests::{Cluster, Scrape, palisade_command, patiently, run_to_end, until};
@@ -66,6 +68,20 @@ async fn bench_prints_its_results_and_releases_its_locks_after_ctrl_c() {
         assert_measured(&results, 1, operation);
         assert_nothing_is_left(&cluster, mode).await;
     }
+}
+
+#[tokio::test]
+async fn each_measurement_of_bench_has_its_own_locks() {
+    let cluster = Cluster::pooled().await;
+    let mut stream = cluster.http(0).watch("prefix=bench/", None).await.unwrap();
+    let line = "bench renew --batch 1 --clients 1,1 --duration 1s --warm-up 0";
+    // The exit status says whether a renewal has ended within this second.
+    let mut bench = cluster.palisade(line);
+    patiently("bench ends", bench.output()).await.unwrap();
+    // Each measurement acquires and releases a lock as a test, and one for its client.
+    let events = stream.take(8).await;
+    let locks: BTreeSet<_> = events.iter().map(|it| it.data["lock"].as_str()).collect();
+    assert_eq!(locks.len(), 4, "{locks:?}");
 }
 
 #[tokio::test]

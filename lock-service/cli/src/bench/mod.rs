@@ -108,8 +108,6 @@ struct Bench<'a> {
     nodes: Arc<[Node]>,
     /// One client for each node. The mode `watch` uses them.
     clients: Vec<Client>,
-    /// The prefix of all lock names of this benchmark.
-    prefix: String,
 }
 
 impl<'a> Bench<'a> {
@@ -129,8 +127,6 @@ impl<'a> Bench<'a> {
             arguments,
             nodes: Node::all(connection)?,
             clients: clients.collect::<Result<_, _>>()?,
-            // The prefix has a random part, because an earlier benchmark that was killed may still hold locks.
-            prefix: format!("{}{:08x}/", arguments.prefix, rand::random::<u32>()),
         })
     }
 
@@ -152,7 +148,9 @@ impl<'a> Bench<'a> {
         interrupt: impl Future<Output = ()>,
     ) -> io::Result<Measured> {
         let arguments = self.arguments;
-        self.try_once().await?;
+        // An earlier measurement may still hold locks, if it was killed or could not release them in time.
+        let prefix = format!("{}{:08x}/", arguments.prefix, rand::random::<u32>());
+        self.try_once(&prefix).await?;
         let plan = Plan {
             warm_up: arguments.warm_up,
             duration: arguments.duration,
@@ -170,15 +168,15 @@ impl<'a> Bench<'a> {
         };
         let count = clients as usize;
         let measured = if arguments.mode == BenchMode::Watch {
-            let lock = format!("{}watched", self.prefix);
+            let lock = format!("{prefix}watched");
             let name: LockName = lock.parse().map_err(io::Error::other)?;
             let writer = self.client(0, BenchMode::Uncontended, lock);
             watch::run(count, &self.clients, &name, writer, plan, interrupt, report).await
         } else {
             let clients = (0..count).map(|number| {
                 let lock = match arguments.mode {
-                    BenchMode::Contended => format!("{}contended", self.prefix),
-                    _ => format!("{}{number}", self.prefix),
+                    BenchMode::Contended => format!("{prefix}contended"),
+                    _ => format!("{prefix}{number}"),
                 };
                 self.client(number, arguments.mode, lock)
             });
@@ -191,8 +189,8 @@ impl<'a> Bench<'a> {
     }
 
     /// Acquires and releases one lock, so that the user sees at once if the cluster refuses these requests.
-    async fn try_once(&self) -> io::Result<()> {
-        let mut client = self.client(0, BenchMode::Uncontended, format!("{}first", self.prefix));
+    async fn try_once(&self, prefix: &str) -> io::Result<()> {
+        let mut client = self.client(0, BenchMode::Uncontended, format!("{prefix}first"));
         client.prepare().await?;
         for step in 0..client.steps().len() {
             client.step(step, Instant::now()).await?;
