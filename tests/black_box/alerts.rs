@@ -15,11 +15,9 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use crate::backup::back_up;
+use crate::in_repository;
 
-const RULES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../lock-service/deploy/prometheus/alerts.yaml"
-);
+const RULES: &str = "lock-service/deploy/prometheus/alerts.yaml";
 const DASHBOARD: &str = include_str!("../../lock-service/deploy/grafana/palisade.json");
 /// Only nodes that serve HTTPS export this metric, and the nodes of these tests do not.
 const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
@@ -40,7 +38,7 @@ struct Recording {
 impl Recording {
     /// Records the current metrics of all running nodes, and the metric `up` that Prometheus adds for each node.
     async fn of(cluster: &Cluster) -> Self {
-        let rules = std::fs::read_to_string(RULES).unwrap();
+        let rules = std::fs::read_to_string(in_repository(RULES)).unwrap();
         let used: BTreeSet<&str> = metrics_in(&rules)
             .into_iter()
             .chain(metrics_in(DASHBOARD))
@@ -169,7 +167,7 @@ fn metric_of(series: &str) -> &str {
 async fn evaluate(tests: &[Value], folder: &Path) {
     let file = folder.join("alerts-test.yaml");
     let content = json!({
-        "rule_files": [RULES],
+        "rule_files": [in_repository(RULES)],
         // Each evaluation of each rule costs time. No rule waits for longer than 15 minutes.
         "evaluation_interval": "5m",
         "tests": tests,
@@ -236,7 +234,7 @@ async fn alerts_fire_only_for_their_outage() {
             && it.values("palisade_verdict_may_fail").eq([1.0; 3])
     };
     let healthy = Recording::when("one node may fail", &cluster, has_spare).await;
-    let rules = std::fs::read_to_string(RULES).unwrap();
+    let rules = std::fs::read_to_string(in_repository(RULES)).unwrap();
     for metric in metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD)) {
         let exists = healthy.values(metric).next().is_some();
         let is_elsewhere = [HTTPS_ONLY, JOBS_ONLY, FINDINGS].contains(&metric);
@@ -359,7 +357,7 @@ async fn alert_fires_for_nodes_that_wait_for_peers() {
 
 #[tokio::test]
 async fn alert_fires_for_jobs_that_are_overdue() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("black_box");
+    let folder = in_repository("tests/black_box");
     for file in ["job_alert.yaml", "frequent_job_alert.yaml"] {
         promtool("test rules", &folder.join(file)).await;
     }
@@ -397,7 +395,7 @@ async fn prometheus_can_evaluate_every_panel_of_the_dashboard() {
 #[test]
 fn handbook_describes_all_alerts() {
     let page = include_str!("../../docs/reference/metrics.md");
-    let rules = std::fs::read_to_string(RULES).unwrap();
+    let rules = std::fs::read_to_string(in_repository(RULES)).unwrap();
     let lines = rules.lines().map(str::trim);
     for alert in lines.filter_map(|line| line.strip_prefix("- alert: ")) {
         assert!(page.contains(&format!("`{alert}`")), "{alert}");

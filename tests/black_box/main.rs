@@ -36,3 +36,10 @@ mod traces;
 mod upgrade;
 mod verdict;
 mod workloads;
+
+use std::path::{Path, PathBuf};
+
+/// Returns the absolute path of a file or folder of the repository. cargo runs tests in the folder of their package.
+fn in_repository(path: &str) -> PathBuf {
+    Path::new("..").join(path).canonicalize().expect(path)
+}

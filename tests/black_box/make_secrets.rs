@@ -1,9 +1,10 @@
 //! `lock-service/deploy/kubernetes/make-secrets`. OpenSSL judges its certificates, as strictly as Python 3.13 does.
 
-use std::path::Path;
 use std::process::Command;
 
 use tests::bin_dir;
+
+use crate::in_repository;
 
 /// `valid CA SECRET HOST` checks the certificate of a secret.
 const PRELUDE: &str = r#"
@@ -14,7 +15,7 @@ const PRELUDE: &str = r#"
 /// Runs the commands in an empty folder. Each must succeed.
 fn run(script: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-service/deploy/kubernetes");
+    let scripts = in_repository("lock-service/deploy/kubernetes");
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{}:{path}", scripts.display(), bin_dir().display());
     let done = Command::new("bash")

@@ -1,15 +1,14 @@
 //! Tests that this build opens the data directories and backups of released builds. See `tests/compatibility/stored-data`.
 
-use std::path::Path;
 use std::process::Command;
 
 use tests::{ELECTION_TIMEOUT, bin_dir};
 
+use crate::in_repository;
+
 #[test]
 fn data_and_backups_of_every_released_build_open() {
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let archives: Vec<_> = repository
-        .join("tests/compatibility/stored")
+    let archives: Vec<_> = in_repository("tests/compatibility/stored")
         .read_dir()
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -18,7 +17,7 @@ fn data_and_backups_of_every_released_build_open() {
     let path = std::env::var("PATH").unwrap();
     // Each script has a network of its own, and mostly waits for an election.
     let open = |archive| {
-        Command::new(repository.join("tests/compatibility/stored-data"))
+        Command::new(in_repository("tests/compatibility/stored-data"))
             .arg("open")
             .arg(archive)
             .env("PATH", format!("{}:{path}", bin_dir().display()))

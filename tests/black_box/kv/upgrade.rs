@@ -9,6 +9,7 @@ use tests::{Authority, Http, eventually, run_to_end, until};
 use tokio::process::Command;
 
 use super::nodes::{Node, start_cluster};
+use crate::in_repository;
 
 /// Appends to the key `log` at one node after the other, and repeats each write until it is acknowledged.
 async fn append_until(nodes: &[Http], session: &str, written: &Cell<usize>, is_done: &Cell<bool>) {
@@ -43,12 +44,9 @@ async fn restart_as(node: &mut Node, program: &'static str) {
 async fn data_of_the_released_library_opens() {
     let authority = Authority::create();
     let mut node = Node::new("a", &authority);
-    let archive = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/black_box/kv/data-8dfe91c.tar.gz"
-    );
+    let archive = in_repository("tests/black_box/kv/data-8dfe91c.tar.gz");
     let mut unpack = Command::new("tar");
-    unpack.args(["-xzf", archive]).current_dir(node.folder());
+    unpack.arg("-xzf").arg(archive).current_dir(node.folder());
     run_to_end(&mut unpack, 0).await;
     node.start("");
     assert_eq!(node.get("in-snapshot").await, "red");

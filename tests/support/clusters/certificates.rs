@@ -98,9 +98,8 @@ pub fn put(from: &Path, to: &Path) {
 
 /// The block of shell commands in docs/operating/security.md that holds `command`.
 fn find_documented(command: &str) -> String {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/security.md");
-    let text = std::fs::read_to_string(page).expect("docs/operating/security.md is there");
-    text.split("```sh\n")
+    include_str!("../../../docs/operating/security.md")
+        .split("```sh\n")
         .skip(1)
         .filter_map(|rest| rest.split_once("```").map(|(block, _)| block))
         .find(|block| block.contains(command))

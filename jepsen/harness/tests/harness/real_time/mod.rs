@@ -61,17 +61,14 @@ fn campaign_fails_if_a_rare_state_is_never_reached() {
     let (programs, out) = (temporary_folder(), temporary_folder());
     let harness = programs.path().join("palisade-jepsen");
     std::os::unix::fs::symlink(jepsen().get_program(), harness).unwrap();
-    let output = Command::new(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../tests/campaigns/jepsen"
-    ))
-    .env("JEPSEN_BIN", programs.path())
-    .env("PALISADE_BIN_DIR", palisaded().parent().unwrap())
-    .env("JEPSEN_OUT", out.path())
-    .envs([("JEPSEN_WORKLOADS", "failover"), ("JEPSEN_GROUPS", "none")])
-    .envs([("JEPSEN_TIME", "5s"), ("JEPSEN_LONG_RUNS", "0")])
-    .output()
-    .unwrap();
+    let output = Command::new("../../tests/campaigns/jepsen")
+        .env("JEPSEN_BIN", programs.path())
+        .env("PALISADE_BIN_DIR", palisaded().parent().unwrap())
+        .env("JEPSEN_OUT", out.path())
+        .envs([("JEPSEN_WORKLOADS", "failover"), ("JEPSEN_GROUPS", "none")])
+        .envs([("JEPSEN_TIME", "5s"), ("JEPSEN_LONG_RUNS", "0")])
+        .output()
+        .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     // Without faults no leader is deposed, but impatient clients repeat their requests.
