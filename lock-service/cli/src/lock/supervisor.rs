@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use itertools::Itertools;
+use lock_api::ErrorCode;
 use lock_client::{
     BootTime, BootTimer, Client, Error, HoldState, JobResult, LockGuard, LockValue, Loss,
 };
@@ -70,7 +71,7 @@ pub(super) async fn run(
             }
         }
         Ok(None) => {
-            held.abandon();
+            revoke_lost_lease(client, held).await;
             let message = "the lock was lost before the command could start; nothing was run";
             return Err(Failure::new(exit::NOT_ACQUIRED, message));
         }
@@ -254,10 +255,9 @@ impl Supervisor {
     fn is_done(&self) -> bool {
         match (self.stage, &self.hook) {
             (Stage::Stuck, _) => self.lost,
-            // `--on-lost` may be stopping work that runs elsewhere, so the release must wait for it.
-            (Stage::Gone, Some((_, grace_end))) if !self.lost && !grace_end.is_reached() => false,
-            // If the first process of a container exits, the kernel kills `--on-lost`.
-            (Stage::Gone, Some((_, grace_end))) if process_table::is_first_process() => {
+            // `--on-lost` may be stopping work that runs elsewhere, so the release or revocation must wait for it. And if the
+            // first process of a container exits, the kernel kills `--on-lost`.
+            (Stage::Gone, Some((_, grace_end))) => {
                 grace_end.is_reached() && self.watchdog.is_none()
             }
             (Stage::Gone, _) => self.watchdog.is_none(),
@@ -528,7 +528,10 @@ impl Supervisor {
         if let Some(why) = why_unfinished {
             job::note(&held, &why).await;
         }
-        if lost {
+        let has_stopped = self.stage == Stage::Gone && self.hook.is_none();
+        if lost && has_stopped {
+            revoke_lost_lease(client, held).await;
+        } else if lost {
             held.abandon();
         } else if self.hook.is_some() {
             held.abandon();
@@ -568,6 +571,24 @@ impl Supervisor {
 
 fn signal_name(number: i32) -> String {
     Signal::try_from(number).map_or(format!("signal {number}"), |it| it.to_string())
+}
+
+/// Revokes a lease that could not be renewed, because leases do not expire during an outage. It tries only briefly: the
+/// caller learns of the loss from the exit status.
+async fn revoke_lost_lease(client: &Client, held: LockGuard) {
+    if !matches!(held.check(), Err(Loss::NotRenewed { .. })) {
+        return held.abandon();
+    }
+    let lease = held.into_secret();
+    let why = match tokio::time::timeout(CANCEL_TIMEOUT, client.revoke_lease(&lease)).await {
+        Ok(Ok(_)) => return,
+        Ok(Err(error)) if error.code() == Some(&ErrorCode::LeaseNotFound) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the cluster is unreachable".to_owned(),
+    };
+    say(format_args!(
+        "cannot revoke the lost lease ({why}); it expires after its TTL"
+    ));
 }
 
 /// Gives the lock back with [`LockGuard::release`] or [`LockGuard::cancel`]. Reports a failure, unless the client's

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use lock_api::path::REVOKE_LEASE;
 use nix::sys::signal::Signal;
 use test_support::blocking::until;
 use test_support::skip;
 
-use crate::fake_server::{
-    FakeServer, Reaction, TOKEN, cluster, cluster_with_handlers, granted, problem, renewed,
-};
+use crate::fake_server::{FakeServer, Reaction, TOKEN, cluster, granted, problem, renewed};
 use crate::support::{
     Family, Running, assert_ends, command_line, is_alive, lock, send, start, wall_clock,
 };
@@ -20,18 +19,18 @@ use crate::support::{
 const TTL_MS: u64 = 5_000;
 const OPTIONS: [&str; 4] = ["--ttl", "5s", "--grace", "500ms"];
 
-/// Starts a cluster that grants at once, never answers a renewal, and records when the acquire arrived. A real cluster
+/// Starts a cluster that grants at once, answers nothing else, and records when the acquire arrived. A real cluster
 /// would keep the lock for one TTL after this time, which is later than the time when the acquire was sent.
 fn deaf_cluster() -> (FakeServer, Arc<Mutex<u128>>) {
     let came = Arc::new(Mutex::new(0));
     let note = Arc::clone(&came);
-    let server = cluster_with_handlers(
-        move |request| {
-            *note.lock().unwrap() = wall_clock();
-            granted(request, true)
-        },
-        |_| Reaction::Hang,
-    );
+    let server = FakeServer::start(move |request| {
+        if request.path != "/v1/acquire" {
+            return Reaction::Hang;
+        }
+        *note.lock().unwrap() = wall_clock();
+        granted(request, true)
+    });
     (server, came)
 }
 
@@ -62,12 +61,32 @@ fn lose_with_a_stubborn_group(is_palisade_stopped: bool) -> u128 {
     assert_ends(&child.wait_with_output(), 70, &["LOCK LOST"]);
     assert_eq!(pids.map(is_alive), [false, false]);
     assert!(server.requests("/v1/release").is_empty());
+    assert!(!server.requests(REVOKE_LEASE).is_empty());
     (family.last_beat() - *came.lock().unwrap()) / 1_000_000
 }
 
 #[test]
 fn loss_kills_a_stubborn_group() {
     lose_with_a_stubborn_group(false);
+}
+
+#[test]
+fn lost_lease_is_revoked_only_after_on_lost_has_ended() {
+    let folder = tempfile::tempdir().unwrap();
+    let endless = format!(
+        "exec >/dev/null 2>&1; while [ -d {} ]; do sleep 0.1; done",
+        folder.path().display()
+    );
+    let runs = [("sleep 0.2", true), (&endless, false)].map(|(hook, is_revoked)| {
+        let (server, _) = deaf_cluster();
+        let options = ["--ttl", "10s", "--grace", "5s", "--on-lost", hook];
+        let child = start(&server, &options, &["sleep", "600"]);
+        (server, child, is_revoked)
+    });
+    for (server, child, is_revoked) in runs {
+        assert_ends(&child.wait_with_output(), 70, &["LOCK LOST"]);
+        assert_eq!(!server.requests(REVOKE_LEASE).is_empty(), is_revoked);
+    }
 }
 
 #[test]
@@ -88,7 +107,8 @@ fn on_lost_runs_only_after_a_loss() {
     is_revoked.store(true, Ordering::SeqCst);
     assert_ends(&child.wait_with_output(), 70, &["lease_ended"]);
     assert_eq!(pids.map(is_alive), [false, false]);
-    // After a loss, palisade does not wait for the command of --on-lost.
+    assert!(ended.requests(REVOKE_LEASE).is_empty());
+    // Palisade waits for --on-lost only during the grace period.
     until("--on-lost has run", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == format!("a {TOKEN}\n"))
     });
