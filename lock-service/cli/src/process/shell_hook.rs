@@ -2,7 +2,10 @@
 
 use std::io;
 use std::process::Stdio;
+use std::time::Duration;
 
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
 use crate::exit::say;
@@ -18,15 +21,29 @@ pub(crate) fn start_hook(command: &str, environment: &[(&str, String)]) -> io::R
         .spawn()
 }
 
-/// Runs the command and waits for its end. Reports a failure under the name of `option`.
-pub(crate) async fn run_hook(option: &str, command: &str, environment: &[(&str, String)]) {
-    let status = match start_hook(command, environment) {
-        Ok(mut child) => child.wait().await,
-        Err(error) => return say(format_args!("cannot start {option}: {error}")),
+/// Runs the command, and returns whether it succeeded. Kills its process group after `timeout`. Reports a failure under
+/// the name of `option`.
+pub(crate) async fn run_hook(
+    option: &str,
+    command: &str,
+    environment: &[(&str, String)],
+    timeout: Option<Duration>,
+) -> bool {
+    let run = async {
+        let mut child = start_hook(command, environment)?;
+        let in_time = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), child.wait()).await;
+        if in_time.is_err()
+            && let Some(id) = child.id()
+        {
+            say(format_args!("{option} timed out"));
+            killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL)?;
+        }
+        child.wait().await
     };
-    if let Ok(status) = status
-        && !status.success()
-    {
-        say(format_args!("{option} failed ({status})"));
+    match run.await {
+        Ok(status) if status.success() => return true,
+        Ok(status) => say(format_args!("{option} failed ({status})")),
+        Err(error) => say(format_args!("cannot run {option}: {error}")),
     }
+    false
 }

@@ -18,7 +18,7 @@ use crate::duration;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid ends, it
-resigns and exits with status 70.
+resigns and exits with status 70. With --strict-hooks, the status is also 70 if the last --on-lost failed.
 
 Commands run with `sh -c`. They get PALISADE_ELECTION, PALISADE_ID and PALISADE_FENCING_TOKEN.")]
 pub(crate) struct SidecarArguments {
@@ -30,7 +30,7 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "ID", env = "PALISADE_ID")]
     pub(crate) id: Owner,
 
-    /// Address to serve HTTP on. It has no authentication, so keep it local
+    /// Address to serve HTTP on. It has no authentication, so keep it local. :PORT means 0.0.0.0:PORT
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:4040", value_parser = parse_address)]
     pub(crate) http: SocketAddr,
 
@@ -56,8 +56,8 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse, hide = true)]
     pub(crate) max_age: Duration,
 
-    /// Shell command to start when this candidate is elected. If it fails, the candidate still leads: add
-    /// `|| kill $PPID` to resign. What it leaves running ends with the leadership, except for daemons (setsid)
+    /// Shell command to start when this candidate is elected. If it fails, the candidate still leads, unless
+    /// --strict-hooks is set. What it leaves running ends with the leadership, except for daemons (setsid)
     #[arg(long, value_name = "CMD")]
     pub(crate) on_elected: Option<String>,
 
@@ -66,13 +66,19 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 
+    /// For hooks that own a resource, such as a floating IP. Report this candidate as the leader only after --on-elected
+    /// has succeeded; if it fails, run --on-lost, resign and back off. Also run --on-lost at start-up, and retry it until
+    /// it succeeds. Both hooks time out after --ttl
+    #[arg(long)]
+    pub(crate) strict_hooks: bool,
+
     /// Shell command to start when anybody becomes the leader, or when nobody leads any more. It gets PALISADE_LEADER
     /// (empty if nobody leads), PALISADE_LEADER_VALUE and the leader's PALISADE_FENCING_TOKEN
     #[arg(long, value_name = "CMD")]
     pub(crate) on_leader: Option<String>,
 
-    /// File that contains the leader as JSON while the leader is known. The file may be out of date, but it never names
-    /// this candidate after its leadership has ended
+    /// File that contains the leader as JSON while the leader is known. The file may be out of date. It is removed
+    /// when this candidate stops leading, but stays until the next start if the sidecar's container or machine is killed
     #[arg(long, value_name = "PATH")]
     pub(crate) leader_file: Option<PathBuf>,
 
@@ -95,7 +101,9 @@ pub(crate) struct SidecarArguments {
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
-    text.replace("localhost:", "127.0.0.1:")
+    let host = if text.starts_with(':') { "0.0.0.0" } else { "" };
+    format!("{host}{text}")
+        .replace("localhost:", "127.0.0.1:")
         .parse()
         .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:4040")
 }

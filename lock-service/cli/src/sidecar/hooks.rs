@@ -3,12 +3,13 @@
 
 use std::io;
 
-use lock_client::BootTime;
+use lock_client::{BootTime, FencingToken};
 use nix::unistd::getpid;
 
 use super::arguments::SidecarArguments;
 use super::leader_file::end_leadership;
 use super::watchdog::{ON_LOST, Plan, ROLE, Step, set_new_session};
+use crate::exit::say;
 use crate::process::shell_hook::run_hook;
 use crate::process::watchdog::{self, Watchdog};
 use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT};
@@ -25,14 +26,21 @@ impl Hooks {
     /// Starts the watchdog, which starts `--on-elected`.
     pub(super) fn start(
         arguments: &SidecarArguments,
-        environment: Vec<(&'static str, String)>,
+        token: Option<FencingToken>,
         deadline: BootTime,
     ) -> io::Result<Self> {
+        let token = token.map_or_else(String::new, |token| token.to_string());
+        let environment = vec![
+            ("PALISADE_ELECTION", arguments.election.to_string()),
+            ("PALISADE_ID", arguments.id.to_string()),
+            ("PALISADE_FENCING_TOKEN", token),
+        ];
         let plan = Plan {
             on_elected: arguments.on_elected.clone(),
             on_lost: arguments.on_lost.clone(),
             leader_file: arguments.leader_file.clone().map(Into::into),
             stop_time: arguments.stop_time,
+            strict_timeout: arguments.strict_hooks.then_some(arguments.ttl),
             deadline: deadline.elapsed_since_boot(),
             sidecar: getpid().as_raw(),
         };
@@ -50,19 +58,31 @@ impl Hooks {
         })
     }
 
+    /// Runs `--on-lost` outside of a leadership, and returns whether it succeeded.
+    pub(super) async fn clean_up(arguments: &SidecarArguments) -> bool {
+        // A watchdog whose deadline has passed skips --on-elected.
+        match Self::start(arguments, None, BootTime::now()) {
+            Ok(hooks) => hooks.finish().await,
+            Err(error) => {
+                say(format_args!("cannot start {ON_LOST}: {error}"));
+                false
+            }
+        }
+    }
+
     pub(super) fn set_deadline(&self, deadline: BootTime) {
         if let Some(watchdog) = &self.watchdog {
             watchdog.set_deadline(deadline);
         }
     }
 
-    /// Waits until the watchdog has been killed, or has ended the leadership because a renewal came too late.
-    /// Cancellation safe.
-    pub(super) async fn wait_until_over(&mut self) {
-        if self.watchdog.is_none() {
+    /// Waits for the watchdog's next report. Returns `None` if the watchdog has been killed. Cancellation safe.
+    pub(super) async fn next_step(&mut self) -> Option<Step> {
+        let Some(watchdog) = &mut self.watchdog else {
             return std::future::pending().await;
-        }
-        self.wait_for(Step::Over).await;
+        };
+        self.reached = Some(watchdog.next_report().await?);
+        self.reached
     }
 
     /// Ends the leadership, and waits until `--on-elected` has ended.
@@ -73,15 +93,15 @@ impl Hooks {
         self.wait_for(Step::Stopping).await;
     }
 
-    /// Waits until `--on-lost` has ended, and everything that `--on-elected` has started.
-    pub(super) async fn finish(mut self) {
+    /// Waits until `--on-lost` has ended, and everything that `--on-elected` has started. Returns false if `--on-lost` failed.
+    pub(super) async fn finish(mut self) -> bool {
         self.wait_for(Step::Stopped).await;
         let Some(watchdog) = &mut self.watchdog else {
-            return;
+            return true;
         };
         while watchdog.next_report().await.is_some() {}
-        if self.reached == Some(Step::Stopped) {
-            return;
+        if self.reached >= Some(Step::Stopped) {
+            return self.reached == Some(Step::Stopped);
         }
         if let Some(path) = &self.plan.leader_file {
             end_leadership(path.as_ref());
@@ -90,9 +110,16 @@ impl Hooks {
         while work::kill_session(watchdog.pid) && !give_up_at.is_reached() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        if let Some(command) = &self.plan.on_lost {
-            run_hook(ON_LOST, command, &self.environment).await;
-        }
+        let Some(command) = &self.plan.on_lost else {
+            return true;
+        };
+        run_hook(
+            ON_LOST,
+            command,
+            &self.environment,
+            self.plan.strict_timeout,
+        )
+        .await
     }
 
     /// Waits until the watchdog has reported this step, or has ended. Cancellation safe.

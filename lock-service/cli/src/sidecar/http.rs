@@ -110,8 +110,8 @@ fn error(status: StatusCode, error: &str) -> Answer {
 fn explain_unknown_leader(status: &Status) -> Answer {
     let why = match status {
         Status::SameId => {
-            "the leader has the --id of this sidecar, but this sidecar does not lead. Either that is its old lease, \
-             which ends after the TTL, or another sidecar has the same id: give every sidecar its own --id"
+            "the leader has the --id of this sidecar, but this sidecar does not lead. Either it is still running a hook, or that \
+             is its old lease, which ends after the TTL, or another sidecar has the same id: give every sidecar its own --id"
         }
         _ => "unknown leader: the cluster does not answer",
     };

@@ -30,7 +30,7 @@ pub(super) enum Status {
     /// The cluster reports that nobody leads.
     Nobody,
     /// The cluster reports a leader with this candidate's id, but this candidate does not lead. Either another
-    /// sidecar has the same id, or the cluster has not noticed the end of our leadership.
+    /// sidecar has the same id, or a hook is still running, or the cluster has not noticed the end of our leadership.
     SameId,
     /// The cluster does not answer.
     Unknown,
@@ -56,6 +56,7 @@ impl KnownLeader {
 struct OwnLeadership {
     leadership: Leadership,
     since: BootTime,
+    is_announced: bool,
 }
 
 pub(super) struct LeaderTracker {
@@ -91,9 +92,19 @@ impl LeaderTracker {
         }
     }
 
-    pub(super) fn begin_leading(&self, leadership: Leadership) {
-        let since = BootTime::now();
-        *self.own.lock() = Some(OwnLeadership { leadership, since });
+    /// Keeps the leadership, but does not report it before [`Self::announce`].
+    pub(super) fn hold(&self, leadership: Leadership) {
+        *self.own.lock() = Some(OwnLeadership {
+            leadership,
+            since: BootTime::now(),
+            is_announced: false,
+        });
+    }
+
+    pub(super) fn announce(&self) {
+        if let Some(own) = &mut *self.own.lock() {
+            own.is_announced = true;
+        }
         self.changed.notify_waiters();
     }
 
@@ -106,12 +117,19 @@ impl LeaderTracker {
 
     pub(super) fn is_leader(&self) -> bool {
         let own = self.own.lock();
+        own.as_ref()
+            .is_some_and(|own| own.is_announced && own.leadership.is_leader())
+    }
+
+    pub(super) fn holds_lock(&self) -> bool {
+        let own = self.own.lock();
         own.as_ref().is_some_and(|own| own.leadership.is_leader())
     }
 
     /// Returns the known leader without asking the cluster. Ignores reads that were sent before `not_before`.
     fn status_since(&self, not_before: BootTime) -> Status {
         if let Some(own) = &*self.own.lock()
+            && own.is_announced
             && let Ok(token) = own.leadership.token()
         {
             return Status::Leader(KnownLeader {

@@ -1,7 +1,7 @@
 //! Writes the leader to a file, for apps that cannot use HTTP.
 //!
-//! If the sidecar is paused, the file can name another candidate that no longer leads. But the file never names this
-//! candidate after its leadership has ended, because then the watchdog removes the file.
+//! If the sidecar is paused, the file can name another candidate that no longer leads. The watchdog removes a file that
+//! names this candidate when the leadership ends. If both processes are killed, the file stays until the next start.
 
 use std::path::PathBuf;
 use std::time::Duration;

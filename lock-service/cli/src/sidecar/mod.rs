@@ -4,6 +4,7 @@
 //! leader. `health` watches the app, and `hooks` and `watchdog` tell the app to begin and to stop leading.
 
 pub(crate) mod arguments;
+mod backoff;
 mod health;
 mod hooks;
 mod http;
@@ -18,26 +19,34 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backoff::Backoff;
 use health::{Health, HealthState};
 use hooks::Hooks;
 use leader::LeaderTracker;
+use lock_api::ErrorCode;
 use lock_client::{
-    BootTime, Candidate, Client, Error, HoldState, HoldWatch, Leadership, fits, smallest_ttl,
+    BootTime, Candidate, Client, Election, Error, HoldState, HoldWatch, Leadership, Loss, fits,
+    smallest_ttl,
 };
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::arguments::SidecarArguments;
+use self::watchdog::Step;
 use crate::exit::{Failure, Outcome, outside_limits, say};
 use crate::process::signals::{self, Signals};
 use crate::process::{process_table, work};
 use crate::{duration, exit};
 
-/// How long resigning may take. After that, the leadership ends with its TTL.
+/// How long to wait for a resignation. After that, it continues in the background.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before running for election again if the watchdog has ended. The next watchdog could end at once too.
-const WATCHDOG_PAUSE: Duration = Duration::from_secs(1);
+/// How often a former leader checks whether an outage is over.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// After an outage, the cluster usually needs this long to detect waiters that are gone. An earlier revocation would
+/// grant the lock to one of them, for a whole TTL.
+const DEAD_WAITER_DETECTION: Duration = Duration::from_secs(3);
 /// How long an app may be unhealthy before the sidecar reports that it does not run for election.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
 /// The sidecar reads the leader at least this often, even if there are no events.
@@ -64,7 +73,11 @@ struct Sidecar {
     leader: Arc<LeaderTracker>,
     health: Health,
     signals: Signals,
-    /// The HTTP server, the observer and the publisher. They end when this is dropped.
+    /// Delays the next campaign after a failed promotion, or after the watchdog was killed.
+    backoff: Backoff,
+    /// With `--strict-hooks`: the last `--on-lost` did not succeed, so this machine may still have the resource.
+    needs_clean_up: bool,
+    /// The HTTP server, the observer, the publisher and pending resignations. They end when this is dropped.
     tasks: JoinSet<()>,
 }
 
@@ -97,8 +110,8 @@ impl Sidecar {
             tasks.spawn(leader_file_writer::keep_current(path, leader.published()));
         }
         if let Some(command) = arguments.on_leader.clone() {
-            let election = arguments.election.clone();
-            tasks.spawn(on_leader::run(command, election, leader.published()));
+            let (election, id) = (arguments.election.clone(), arguments.id.clone());
+            tasks.spawn(on_leader::run(command, election, id, leader.published()));
         }
         if process_table::is_first_process() {
             tasks.spawn(work::reap_orphans());
@@ -110,31 +123,31 @@ impl Sidecar {
             leader,
             health,
             signals,
+            backoff: Backoff::default(),
+            needs_clean_up: false,
             tasks,
         })
     }
 
     async fn campaign_until_stopped(mut self) -> Outcome {
-        let end = loop {
-            let leadership = tokio::select! {
-                biased;
-                end = wait_for_end(&mut self.signals, &self.health) => break end,
-                leadership = campaign_while_healthy(&self.candidate, &self.health) => leadership,
-            };
-            match leadership {
+        // The previous sidecar may have been killed together with its watchdog.
+        self.needs_clean_up =
+            self.arguments.strict_hooks && !Hooks::clean_up(&self.arguments).await;
+        let mut end = loop {
+            match self.stand_by().await {
                 Ok(leadership) => {
                     if let Some(end) = self.lead(leadership).await {
                         break end;
                     }
                 }
-                Err(Error::Refused { problem }) if problem.field.as_deref() == Some("ttl_ms") => {
-                    let ttl = self.arguments.ttl;
-                    let message = outside_limits(&problem, "--ttl", ttl, "ttl_max_ms");
-                    break Err(Failure::usage(message));
-                }
-                Err(error) => break Err(error.into()),
+                Err(end) => break end,
             }
         };
+        if self.needs_clean_up && end.is_ok() {
+            let message =
+                "--on-lost has not succeeded, so this machine may still have the resource";
+            end = Err(Failure::new(exit::LOST, message));
+        }
         // Report a failure first, because a supervisor may kill this process during the clean-up.
         let status = end.unwrap_or_else(Failure::report);
         self.tasks.shutdown().await;
@@ -147,39 +160,76 @@ impl Sidecar {
         Ok(status)
     }
 
+    /// Campaigns, and meanwhile retries a failed `--on-lost`. Returns the outcome as the error if the sidecar must end.
+    async fn stand_by(&mut self) -> Result<Leadership, Outcome> {
+        let is_decided = Notify::new();
+        let campaign = async {
+            self.backoff.wait().await;
+            let leadership = campaign_while_healthy(&self.candidate, &self.health).await;
+            leadership.map_err(|error| explain_rejection(error, self.arguments.ttl))
+        };
+        let decide = async {
+            let decision = tokio::select! {
+                biased;
+                end = wait_for_end(&mut self.signals, &self.health) => Err(end),
+                leadership = campaign => leadership.map_err(Err),
+            };
+            is_decided.notify_one();
+            decision
+        };
+        // A running --on-lost is not cancelled, because --on-elected must not overtake it.
+        let clean_up = async {
+            let mut backoff = Backoff::default();
+            while self.needs_clean_up {
+                backoff.increase();
+                tokio::select! {
+                    biased;
+                    () = is_decided.notified() => break,
+                    () = backoff.wait() => {}
+                }
+                self.needs_clean_up = !Hooks::clean_up(&self.arguments).await;
+            }
+        };
+        tokio::join!(decide, clean_up).0
+    }
+
     /// Leads once, from `--on-elected` to the end of `--on-lost`. Returns the outcome if the sidecar must end.
     async fn lead(&mut self, leadership: Leadership) -> Option<Outcome> {
         let token = leadership.guard().token_unchecked();
         let hold = leadership.guard().watch();
-        let environment = vec![
-            ("PALISADE_ELECTION", self.arguments.election.to_string()),
-            ("PALISADE_ID", self.arguments.id.to_string()),
-            ("PALISADE_FENCING_TOKEN", token.to_string()),
-        ];
         let deadline = match leadership.guard().check() {
             Ok(deadline) => deadline,
             Err(loss) => {
                 say(format_args!("LEADERSHIP LOST: {loss}"));
+                self.resign(leadership).await;
                 return None;
             }
         };
-        let mut hooks = match Hooks::start(&self.arguments, environment, deadline) {
+        let mut hooks = match Hooks::start(&self.arguments, Some(token), deadline) {
             Ok(hooks) => hooks,
             Err(error) => {
                 let what = "start the watchdog, which ends the leadership";
                 return Some(Err(Failure::cannot(what)(error)));
             }
         };
-        self.leader.begin_leading(leadership);
+        self.leader.hold(leadership);
+        if !self.arguments.strict_hooks || self.arguments.on_elected.is_none() {
+            self.announce();
+        }
         say(format_args!("elected, fencing token {token}"));
         let next = self.wait_for_end_of_leadership(hold, &mut hooks).await;
         self.step_down(hooks, next).await
     }
 
+    fn announce(&mut self) {
+        self.leader.announce();
+        self.backoff = Backoff::default();
+    }
+
     async fn wait_for_end_of_leadership(&mut self, mut hold: HoldWatch, hooks: &mut Hooks) -> Next {
         // The client's own maximum hold would release the lock after the stop time, even while a hook still runs.
         let maximum_hold = self.arguments.maximum_hold.unwrap_or(Duration::MAX);
-        let mut maximum_end = pin!(tokio::time::sleep(maximum_hold));
+        let mut maximum_end = pin!(sleep(maximum_hold));
         loop {
             tokio::select! {
                 biased;
@@ -191,13 +241,22 @@ impl Sidecar {
                         return Next::Campaign;
                     }
                 },
-                () = hooks.wait_until_over() => {
+                step = hooks.next_step() => {
+                    if step == Some(Step::Promoted) {
+                        self.announce();
+                        continue;
+                    }
+                    if !self.leader.holds_lock() {
+                        // The watchdog has noticed the deadline before this process did.
+                        say("LEADERSHIP LOST: its time is over");
+                        return Next::Campaign;
+                    }
                     if self.leader.is_leader() {
                         say("the watchdog has ended: resigning");
-                        return Next::Pause;
+                    } else {
+                        say("--on-elected has not succeeded: resigning");
                     }
-                    // The watchdog has noticed the deadline before this process did.
-                    say("LEADERSHIP LOST: its time is over");
+                    self.backoff.increase();
                     return Next::Campaign;
                 }
                 end = wait_for_end(&mut self.signals, &self.health) => return Next::Exit(end),
@@ -217,16 +276,23 @@ impl Sidecar {
     /// here, also a lost one, because even dropping a [`Leadership`] can free the lock.
     async fn step_down(&mut self, mut hooks: Hooks, next: Next) -> Option<Outcome> {
         // The lease is renewed as long as this value exists.
-        let leadership = self.leader.step_down();
+        let mut leadership = self.leader.step_down();
         let ttl = self.arguments.ttl;
         // The watchdog stops --on-elected within the TTL. If it does not, the wait for its end below reports that.
         let _ = timeout(ttl, hooks.begin_to_stop()).await;
         let mut hooks_end = Box::pin(hooks.finish());
         // An app whose process has ended needs no stop time.
         let app_end = self.health.wait_for(HealthState::Ended);
+        let is_strict = self.arguments.strict_hooks;
+        // The watchdog kills a strict --on-lost after the TTL, which should come before the resignation.
+        let limit = if is_strict {
+            ttl + work::KILL_TIMEOUT
+        } else {
+            ttl
+        };
         let (_, in_time) = tokio::join!(
             timeout(self.arguments.stop_time, app_end),
-            timeout(ttl, &mut hooks_end)
+            timeout(limit, &mut hooks_end)
         );
         if in_time.is_err() {
             say(
@@ -234,27 +300,42 @@ impl Sidecar {
                  lead now, although this app may not have stopped. This candidate waits for their end",
             );
         }
-        if let Some(leadership) = leadership
-            && leadership.is_leader()
-        {
-            match timeout(RESIGN_TIMEOUT, leadership.resign()).await {
-                Ok(Ok(())) => say("resigned"),
-                Ok(Err(error)) => say(format_args!("cannot resign ({error})")),
-                Err(_) => say("cannot resign in time; the leadership ends with its TTL"),
-            }
+        self.needs_clean_up = is_strict && in_time != Ok(true);
+        // A hook that hangs must not block the election for ever. A lost lease expires by itself, so it can wait.
+        if let Some(leadership) = leadership.take_if(|it| in_time.is_ok() || it.is_leader()) {
+            self.resign(leadership).await;
         }
-        match next {
-            Next::Exit(end) => return Some(end),
-            Next::Pause => tokio::time::sleep(WATCHDOG_PAUSE).await,
-            Next::Campaign => {}
+        if let Next::Exit(end) = next {
+            return Some(end);
         }
         if in_time.is_ok() {
             return None;
         }
         // The next --on-elected must not overtake this --on-lost.
         tokio::select! {
-            () = hooks_end => None,
-            end = wait_for_end(&mut self.signals, &self.health) => Some(end),
+            has_succeeded = hooks_end => self.needs_clean_up = is_strict && !has_succeeded,
+            end = wait_for_end(&mut self.signals, &self.health) => return Some(end),
+        }
+        if let Some(leadership) = leadership {
+            self.resign(leadership).await;
+        }
+        None
+    }
+
+    /// Revokes the lease, even a lost one: leases do not expire during an outage, so it would block the next election.
+    async fn resign(&mut self, leadership: Leadership) {
+        if matches!(leadership.token(), Err(Loss::LeaseEnded(_))) {
+            return;
+        }
+        let election = self.client.election(self.arguments.election.clone());
+        let mut resignation = Box::pin(resign_when_reachable(election, leadership));
+        if timeout(RESIGN_TIMEOUT, &mut resignation).await.is_err() {
+            say(
+                "cannot resign in time; the lease is revoked when the cluster responds, or expires after its TTL",
+            );
+            // The set keeps finished tasks until they are joined.
+            while self.tasks.try_join_next().is_some() {}
+            self.tasks.spawn(resignation);
         }
     }
 }
@@ -262,9 +343,33 @@ impl Sidecar {
 /// What the sidecar does after a leadership.
 enum Next {
     Campaign,
-    /// Campaign after [`WATCHDOG_PAUSE`].
-    Pause,
     Exit(Outcome),
+}
+
+/// Waits for the cluster first, because an outage can outlast the retries of [`Leadership::resign`].
+async fn resign_when_reachable(election: Election, leadership: Leadership) {
+    let mut delay = Duration::ZERO;
+    while election.leader().await.is_err_and(|it| it.is_outage()) {
+        delay = DEAD_WAITER_DETECTION;
+        sleep(OUTAGE_CHECK_INTERVAL).await;
+    }
+    sleep(delay).await;
+    match leadership.resign().await {
+        Ok(()) => say("resigned"),
+        Err(error) if error.code() == Some(&ErrorCode::LeaseNotFound) => {
+            say("the lease has already expired")
+        }
+        Err(error) => say(format_args!("cannot resign ({error})")),
+    }
+}
+
+fn explain_rejection(error: Error, ttl: Duration) -> Failure {
+    match error {
+        Error::Refused { problem } if problem.field.as_deref() == Some("ttl_ms") => {
+            Failure::usage(outside_limits(&problem, "--ttl", ttl, "ttl_max_ms"))
+        }
+        error => error.into(),
+    }
 }
 
 async fn campaign_while_healthy(

@@ -1,7 +1,7 @@
 //! Runs `--on-leader` whenever the leader changes, or when nobody leads any more.
 
 use futures::StreamExt;
-use lock_client::LockName;
+use lock_client::{LockName, Owner};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
@@ -10,7 +10,12 @@ use crate::process::shell_hook::run_hook;
 
 /// Runs the command for one change at a time, so that its last run is about the newest leader. It does not count as a
 /// change if the leader is unknown for a while.
-pub(super) async fn run(command: String, election: LockName, published: watch::Receiver<Status>) {
+pub(super) async fn run(
+    command: String,
+    election: LockName,
+    id: Owner,
+    published: watch::Receiver<Status>,
+) {
     let mut statuses = WatchStream::new(published);
     let mut reported = None;
     while let Some(status) = statuses.next().await {
@@ -24,11 +29,12 @@ pub(super) async fn run(command: String, election: LockName, published: watch::R
             reported = Some(token);
             let environment = [
                 ("PALISADE_ELECTION", election.to_string()),
+                ("PALISADE_ID", id.to_string()),
                 ("PALISADE_LEADER", name),
                 ("PALISADE_LEADER_VALUE", text(value)),
                 ("PALISADE_FENCING_TOKEN", text(token)),
             ];
-            run_hook("--on-leader", &command, &environment).await;
+            run_hook("--on-leader", &command, &environment, None).await;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The watchdog of one leadership. It runs `--on-elected` and `--on-lost`, one after the other, and removes the leader
-//! file. The leadership ends at the deadline, or when the sidecar hangs up or dies. Then the watchdog:
+//! file. The leadership ends at the deadline, or when the sidecar hangs up or dies. With `--strict-hooks`, it also ends
+//! when `--on-elected` fails or times out. Then the watchdog:
 //!
 //! 1. removes the leader file;
 //! 2. lets `--on-elected` end, or stops it if the deadline comes near;
@@ -38,6 +39,8 @@ pub(crate) struct Plan {
     pub(super) on_lost: Option<String>,
     pub(super) leader_file: Option<OsString>,
     pub(super) stop_time: Duration,
+    /// How long each hook may run. It is set only with `--strict-hooks`.
+    pub(super) strict_timeout: Option<Duration>,
     /// The first deadline, as the time since the boot.
     pub(super) deadline: Duration,
     /// The process id of the sidecar.
@@ -47,12 +50,16 @@ pub(crate) struct Plan {
 /// What the watchdog reports, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Step {
+    /// `--on-elected` has succeeded. It is reported only with `--strict-hooks`.
+    Promoted,
     /// The leadership is over.
     Over,
     /// `--on-elected` has ended and `--on-lost` has begun. The stop time counts from here.
     Stopping,
     /// Both commands, and the processes of `--on-elected`, have ended.
     Stopped,
+    /// Replaces `Stopped` if `--on-lost` has failed.
+    StoppedWithFailure,
 }
 
 /// Makes a command begin a session of its own.
@@ -70,15 +77,10 @@ pub(crate) fn main(link: Link, plan: Plan) -> io::Result<()> {
         link,
         work: Work::new(getpid(), getpid())?,
         hook: None,
+        has_hook_succeeded: false,
         sidecar: Pid::from_raw(plan.sidecar),
     };
-    let deadline = BootTime::since_boot(plan.deadline);
-    if let Some(script) = &plan.on_elected
-        && !deadline.is_reached()
-    {
-        term.start_hook(ON_ELECTED, shell(script).process_group(0));
-    }
-    let deadline = term.wait_for_end(deadline)?;
+    let deadline = term.lead(&plan)?;
     term.link.report(&Step::Over);
     if let Some(path) = &plan.leader_file {
         leader_file::end_leadership(path.as_ref());
@@ -92,16 +94,24 @@ pub(crate) fn main(link: Link, plan: Plan) -> io::Result<()> {
     } else {
         term.terminate();
     }
+    let timeout_at = plan.strict_timeout.map(|timeout| BootTime::now() + timeout);
     term.link.report(&Step::Stopping);
     if !term.wait_until(kill_at, |term| term.work.is_gone())? {
         term.kill()?;
         say("processes of --on-elected were still running after the stop time, and got SIGKILL");
     }
+    if let Some(timeout_at) = timeout_at {
+        term.end_on_lost(timeout_at)?;
+    }
     while term.hook.is_some() || !term.work.is_gone() {
         term.work.signal(Signal::SIGKILL);
         term.wait(BootTime::now() + KILL_TIMEOUT)?;
     }
-    term.link.report(&Step::Stopped);
+    if plan.on_lost.is_none() || term.has_hook_succeeded {
+        term.link.report(&Step::Stopped);
+    } else {
+        term.link.report(&Step::StoppedWithFailure);
+    }
     Ok(())
 }
 
@@ -122,11 +132,14 @@ struct Term {
     work: Work,
     /// The hook that runs, and the name of its option.
     hook: Option<(Pid, &'static str)>,
+    /// Whether the hook that was started last has exited with 0.
+    has_hook_succeeded: bool,
     sidecar: Pid,
 }
 
 impl Term {
     fn start_hook(&mut self, option: &'static str, command: &mut Command) {
+        self.has_hook_succeeded = false;
         // `wait` reaps the child.
         match command.spawn() {
             Ok(child) => self.hook = Some((Pid::from_raw(child.id().cast_signed()), option)),
@@ -134,10 +147,30 @@ impl Term {
         }
     }
 
-    /// Waits until the leadership ends. Returns its last deadline.
-    fn wait_for_end(&mut self, mut deadline: BootTime) -> io::Result<BootTime> {
+    /// Starts `--on-elected`, and waits until the leadership ends. Returns the time by which that hook must have stopped.
+    fn lead(&mut self, plan: &Plan) -> io::Result<BootTime> {
+        let mut deadline = BootTime::since_boot(plan.deadline);
+        let mut promote_by = None;
+        if let Some(script) = &plan.on_elected
+            && !deadline.is_reached()
+        {
+            self.start_hook(ON_ELECTED, shell(script).process_group(0));
+            promote_by = plan.strict_timeout.map(|timeout| BootTime::now() + timeout);
+        }
         loop {
-            match self.wait(deadline)? {
+            match promote_by {
+                Some(_) if self.has_hook_succeeded => {
+                    self.link.report(&Step::Promoted);
+                    promote_by = None;
+                }
+                Some(_) if self.hook.is_none() => return Ok(deadline),
+                Some(limit) if limit.is_reached() => {
+                    say("--on-elected timed out");
+                    return Ok(deadline.min(limit + plan.stop_time));
+                }
+                _ => {}
+            }
+            match self.wait(promote_by.map_or(deadline, |limit| limit.min(deadline)))? {
                 Event::Deadline(next) => deadline = next,
                 Event::Signal { .. } if !deadline.is_reached() => {}
                 Event::Signal { .. } | Event::Closed => return Ok(deadline),
@@ -158,6 +191,18 @@ impl Term {
             self.kill()?;
         }
         say("--on-elected was still running at the end of the leadership, and was told to end");
+        Ok(())
+    }
+
+    /// Waits for `--on-lost` until `limit`, and then kills its session, so that no step of it can undo a later promotion.
+    fn end_on_lost(&mut self, limit: BootTime) -> io::Result<()> {
+        self.wait_until(limit, |term| term.hook.is_none())?;
+        if let Some((session, ON_LOST)) = self.hook {
+            say("--on-lost timed out");
+            self.wait_until(BootTime::now() + KILL_TIMEOUT, |_| {
+                !work::kill_session(session)
+            })?;
+        }
         Ok(())
     }
 
@@ -203,10 +248,12 @@ impl Term {
         for (id, status) in work::reap() {
             if !status.stopped()
                 && let Some((_, option)) = self.hook.take_if(|(hook, _)| *hook == id)
-                && status.exit_status() != Some(0)
             {
                 let status = ExitStatus::from_raw(status.as_raw());
-                say(format_args!("{option} failed ({status})"));
+                self.has_hook_succeeded = status.success();
+                if !status.success() {
+                    say(format_args!("{option} failed ({status})"));
+                }
             }
         }
         Ok(event)
