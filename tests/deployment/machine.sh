@@ -76,7 +76,7 @@ become_systemd() {  # ROOT
 boot_with_package() {
     local archive
     needs_machines
-    archive=$(empty_system "$(dependencies_of "$1"),systemd-sysv,iproute2,cron,libfaketime")
+    archive=$(empty_system "$(dependencies_of "$1"),systemd-sysv,iproute2,iputils-arping,cron,libfaketime")
     group=/sys/fs/cgroup$([[ ! -d /sys/fs/cgroup/systemd ]] || echo /systemd)/palisade-test-$$
     mkdir "$group" 2>/dev/null || skip "cgroups are not allowed here"
     folder=$(mktemp -d)

@@ -27,7 +27,7 @@ data:
 
     process.on("SIGTERM", () => process.exit(0));
 ---
-# Its name leads to the addresses of all pods, for a load balancer that looks for the leader: ../haproxy-to-leader.cfg.
+# Its name leads to the addresses of all pods, for a load balancer that looks for the leader: leader-service.yaml.
 apiVersion: v1
 kind: Service
 metadata:
@@ -50,6 +50,8 @@ metadata:
     app.kubernetes.io/name: app
 spec:
   replicas: 2
+  # HAProxy must know a new pod before a rollout makes it the leader, and DNS responses are often cached for 30 s.
+  minReadySeconds: 35
   selector:
     matchLabels:
       app.kubernetes.io/name: app
@@ -68,8 +70,7 @@ spec:
         fsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
-      # An init container that always restarts: it starts before the app and stops after it, so it resigns
-      # when the app has ended (Kubernetes 1.29 or later).
+      # An init container that always restarts: it starts before the app and stops after it (Kubernetes 1.29 or later).
       initContainers:
         - name: palisade
           image: palisade:0.5.0
@@ -83,7 +84,9 @@ spec:
             - --http=0.0.0.0:4040
             # If a leader is killed, the next one leads after at most this and a second.
             - --ttl=10s
-            # An app that is not healthy does not lead.
+            # The sidecar resigns --stop-time after the health check has failed twice, even if the app is still running. So an app
+            # that closes its port to drain must stop the leader's work first, or needs a --stop-time that covers the drain.
+            - --stop-time=1s
             - --health-url=http://127.0.0.1:8080/healthz
           env:
             - name: POD_NAME
@@ -103,10 +106,13 @@ spec:
           ports:
             - name: election
               containerPort: 4040
+          # `/` needs the cluster, so a rollout with wrong endpoints or credentials stops at its first pod.
           startupProbe:
-            httpGet: {path: /healthz, port: election}
-            periodSeconds: 1
+            httpGet: {path: /, port: election}
+            periodSeconds: 2
+            timeoutSeconds: 3
             failureThreshold: 30
+          # `/healthz` does not, so a running pod stays up through an outage.
           livenessProbe:
             httpGet: {path: /healthz, port: election}
             periodSeconds: 10

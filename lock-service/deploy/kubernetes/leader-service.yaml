@@ -1,0 +1,85 @@
+# The Service app-leader reaches the leader of app-with-sidecar.yaml, through HAProxy. If the app is not in the namespace
+# `default`, change the last line of haproxy.cfg.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: app-leader
+  labels:
+    app.kubernetes.io/name: app-leader
+data:
+  haproxy.cfg: |
+    listen app
+        bind :8080
+        mode http
+        timeout connect 1s
+        timeout client 30s
+        timeout server 30s
+        option httpchk GET /is-leader
+        default-server check port 4040 inter 1s fall 1 rise 1 on-marked-down shutdown-sessions
+        # A new server counts as up until its first check. So stay with one server until it fails a check.
+        stick-table type integer size 1
+        stick on int(1)
+        server-template pod 8 app.default.svc.cluster.local:8080 resolvers default init-addr none
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: app-leader
+  labels:
+    app.kubernetes.io/name: app-leader
+spec:
+  selector:
+    app.kubernetes.io/name: app-leader
+  ports:
+    - {name: http, port: 8080, targetPort: http}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: app-leader
+  labels:
+    app.kubernetes.io/name: app-leader
+spec:
+  replicas: 2
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: app-leader
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: app-leader
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: haproxy
+          image: haproxy:2.6
+          # Without -n, HAProxy sizes its memory by the container's file descriptor limit, which can be huge.
+          command: [haproxy, -db, -n, "400", -f, /etc/haproxy/haproxy.cfg]
+          ports:
+            - name: http
+              containerPort: 8080
+          # The delay lets HAProxy check every pod before it gets traffic.
+          readinessProbe:
+            tcpSocket: {port: http}
+            initialDelaySeconds: 5
+            periodSeconds: 2
+          resources:
+            requests: {cpu: 50m, memory: 128Mi}
+            limits: {memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - {name: configuration, mountPath: /etc/haproxy, readOnly: true}
+      volumes:
+        - name: configuration
+          configMap: {name: app-leader}
