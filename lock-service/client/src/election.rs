@@ -2,19 +2,24 @@
 //! the leader's name. The lock's value is anything that the leader wants to publish, usually its address.
 
 use std::future::ready;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
 use lock_api::{
-    ErrorCode, FencingToken, HolderView, LockName, LockValue, Metadata, Owner, Position,
+    ErrorCode, FencingToken, HolderView, LeaseSecret, LockName, LockValue, Metadata, Owner,
+    Position,
 };
+use scopeguard::ScopeGuard;
 
+use crate::renewal::has_ended;
 use crate::{BootTime, Client, Error, LockGuard, Loss, Session, SessionRequest};
 
 /// How long one request waits for the leadership before it is repeated.
 const CAMPAIGN_WAIT: Duration = Duration::from_secs(3_600);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+const REVOCATION_BACKOFF: Duration = Duration::from_secs(1);
 
 /// An election. It uses the lock that has the same name.
 #[derive(Debug, Clone)]
@@ -31,16 +36,20 @@ pub struct Candidate {
     session: SessionRequest,
     value: Option<LockValue>,
     maximum_hold: Option<Duration>,
+    /// Tells background revocations that this candidate or a clone still exists.
+    alive: Arc<()>,
 }
 
 /// The leadership, and its fencing token. Resigning consumes it.
 ///
-/// If you drop it, the client resigns in the background. If that fails, the leadership ends after its TTL.
+/// If you drop it, the client resigns in the background. If that fails, the leadership ends after its TTL. A lease
+/// that could not be renewed is revoked only by [`Leadership::resign`], because the work may still be stopping.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership {
     guard: LockGuard,
     session: Session,
+    candidate: Weak<()>,
 }
 
 /// The leader of an election.
@@ -91,6 +100,7 @@ impl Election {
             session: self.client.session().owner(id),
             value: None,
             maximum_hold: None,
+            alive: Arc::default(),
         }
     }
 
@@ -204,6 +214,15 @@ impl Candidate {
 
     async fn campaign_once(&self) -> Result<Leadership, Error> {
         let session = self.session.clone().open().await?;
+        // An abandoned request stays in the queue during an outage, and would then lead for a TTL.
+        let session = scopeguard::guard(session, |session| {
+            if !matches!(session.check(), Err(Loss::LeaseEnded(_))) {
+                let revocation = revoke(&session, Arc::downgrade(&self.alive));
+                self.election
+                    .client
+                    .clean_up("withdraw a candidate", revocation);
+            }
+        });
         loop {
             let mut request = session
                 .lock(self.election.name.as_str())
@@ -215,7 +234,13 @@ impl Candidate {
                 request = request.maximum_hold(hold);
             }
             match request.acquire().await {
-                Ok(guard) => return Ok(Leadership { guard, session }),
+                Ok(guard) => {
+                    return Ok(Leadership {
+                        guard,
+                        session: ScopeGuard::into_inner(session),
+                        candidate: Arc::downgrade(&self.alive),
+                    });
+                }
                 Err(error) if error.code() == Some(&ErrorCode::WaitTimeout) => {}
                 Err(error) => return Err(error),
             }
@@ -269,13 +294,61 @@ impl Leadership {
         self.guard.lost().await
     }
 
-    /// Gives up the leadership. Stop leading first.
+    /// Gives up the leadership. Stop leading first. Call this after a loss too: leases do not expire during an outage,
+    /// so the old lease would block the next election.
     ///
     /// # Errors
-    /// The errors of [`Session::close`]. After an error, the leadership ends when its TTL has passed.
+    /// The errors of [`Session::close`]. If the cluster is unreachable, the client retries in the background: for one
+    /// TTL, and then for as long as the [`Candidate`] or a clone of it exists.
+    ///
+    /// Cancellation safe: if the future is dropped, the revocation continues in the background.
     pub async fn resign(self) -> Result<(), Error> {
-        let Self { guard, session } = self;
+        let Self {
+            guard,
+            session,
+            candidate,
+        } = self;
         guard.abandon();
-        session.close().await.map(drop)
+        let revocation = revoke(&session, candidate);
+        let client = &session.keep_alive.client;
+        client.clean_up_and_wait("resign", revocation).await
     }
+}
+
+/// Stops the renewals, and returns a future that tries to revoke the lease for one TTL. In a longer outage, the retries
+/// continue in the background while the candidate exists.
+fn revoke(
+    session: &Session,
+    candidate: Weak<()>,
+) -> impl Future<Output = Result<(), Error>> + use<> {
+    session.keep_alive.stop();
+    let (client, lease) = session.keep_alive.clean_up_client();
+    async move {
+        let result = client.revoke_lease(&lease).await;
+        if result.as_ref().is_err_and(is_outage) && candidate.strong_count() > 0 {
+            let retries = retry_revocation(client.clone(), lease, candidate);
+            client.clean_up("revoke a candidate's old lease", retries);
+        }
+        result.map(drop)
+    }
+}
+
+async fn retry_revocation(
+    client: Client,
+    lease: LeaseSecret,
+    candidate: Weak<()>,
+) -> Result<(), Error> {
+    loop {
+        // Some errors come at once.
+        tokio::time::sleep(REVOCATION_BACKOFF).await;
+        match client.revoke_lease(&lease).await {
+            Err(error) if is_outage(&error) && candidate.strong_count() > 0 => {}
+            Err(Error::Refused { problem }) if has_ended(&problem) => return Ok(()),
+            result => return result.map(drop),
+        }
+    }
+}
+
+fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::Unavailable { .. } | Error::Unknown { .. })
 }

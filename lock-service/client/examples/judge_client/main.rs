@@ -3,6 +3,7 @@
 //! `PLANTED_BUG` makes the program misbehave, to show that the judge finds the bug.
 #![allow(clippy::print_stdout, reason = "what it prints is what it is for")]
 
+mod election;
 mod outages;
 mod plain;
 
@@ -86,6 +87,8 @@ struct Request {
     workers: u64,
     #[serde(default)]
     ms: u64,
+    #[serde(default)]
+    how: String,
     /// The whole request, for functions with fields of their own.
     #[serde(skip)]
     line: String,
@@ -136,6 +139,7 @@ struct User {
     client: Mutex<Option<Client>>,
     held: Mutex<Option<Held>>,
     taken: Mutex<Vec<LockGuard>>,
+    election: Arc<election::Election>,
     /// Interrupts the request for a lock that is under way.
     interrupt: Mutex<CancellationToken>,
 }
@@ -146,6 +150,19 @@ impl User {
             "open" => self.open(request).map_err(|error| failed(&error)),
             "lock" => self.lock(request).await,
             "once" => once(&self.client()?, &arguments(request)?).await,
+            "lead" => {
+                let id = Owner::new("candidate").map_err(|error| usage(&error.to_string()))?;
+                let candidate = self.client()?.election(lock_name(request)?).candidate(id);
+                let candidate = candidate.ttl(Duration::from_millis(request.ttl_ms));
+                let stop = self.interrupt.lock().clone();
+                tokio::spawn(Arc::clone(&self.election).lead(candidate, stop));
+                Ok(json!({}))
+            }
+            "election" => Ok(self.election.state()),
+            "end_work" => {
+                self.election.end_work(request.how == "drops");
+                Ok(json!({}))
+            }
             "check" => match &*self.held.lock() {
                 Some(held) => {
                     let believed = *held.believed.lock();
