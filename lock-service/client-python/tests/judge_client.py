@@ -13,6 +13,7 @@ import contextlib
 import functools
 import json
 import os
+import queue
 import sys
 import threading
 from collections.abc import Awaitable
@@ -90,6 +91,55 @@ class Tally:
         return {"calls": self.calls, "errors": self.errors, "longest_ms": longest, "messages": self.messages}
 
 
+def kind_of(error: BaseException) -> str:
+    return next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
+
+
+def broken_observer(_: palisade.Observation) -> None:
+    raise RuntimeError("broken observer")
+
+
+class Election:
+    """A call of `lead` whose work runs until the test ends it, even after a loss."""
+
+    def __init__(self, client: Any, request: dict[str, Any]) -> None:
+        self.state: dict[str, Any] = {"terms": 0, "leader_reports": 0}
+        self.leadership: Any = None
+        self.endings: queue.SimpleQueue[str] = queue.SimpleQueue()
+        self.stop = threading.Event()
+        self.task = asyncio.ensure_future(self.lead(client, request))
+
+    async def lead(self, client: Any, request: dict[str, Any]) -> None:
+        options = {"work": self.work, "stop": self.stop} if IS_BLOCKING else {"work": self.work_in_task}
+        on_leader = self.on_leader if request.get("callbacks_fail") else None
+        lead = functools.partial(client.lead, ttl=request["ttl_ms"] / 1000, on_leader=on_leader, **options)
+        try:
+            self.state["end"] = await call(lead, request["name"]) or "cancelled"
+        except BaseException as error:
+            self.state["end"] = kind_of(error)
+
+    def work(self, leadership: palisade.Lock | palisade.AsyncLock) -> str:
+        self.leadership = leadership
+        self.state["terms"] += 1
+        how = self.endings.get()
+        if how == "fails":
+            raise WorkFailed("the work has failed")
+        if how == "wraps":
+            raise RuntimeError("a task has failed") from THREADS.submit(leadership.check).exception()
+        return "returned"
+
+    async def work_in_task(self, leadership: palisade.AsyncLock) -> str:
+        work = asyncio.wrap_future(THREADS.submit(self.work, leadership))
+        while not work.done():
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.wait({work})
+        return work.result()
+
+    def on_leader(self, _: object) -> None:
+        self.state["leader_reports"] += 1
+        raise RuntimeError("broken leader callback")
+
+
 class User:
     client: Any
     lock: Any = None
@@ -110,16 +160,17 @@ class User:
             calls |= {"take": self.take_many, "give_back": self.give_back, "plain_cycles": self.plain_cycles}
             calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
+            calls |= {"lead": self.lead, "election": self.election_state, "end_work": self.end_work}
             result = await calls[request["f"]](request)
         except BaseException as error:
-            kind = next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
-            say({"id": number, "error": kind, "message": str(error) or type(error).__name__})
+            say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__})
         else:
             say({"id": number, "ok": result})
 
     async def open(self, request: dict[str, Any]) -> dict[str, int]:
         token = Path(request["token_file"]) if request.get("token_file") else None
         options = {name: request.get(name) for name in ("ca", "proxy", "certificate", "key", "headers", "path_prefix")}
+        options["observer"] = broken_observer if request.get("callbacks_fail") else None
         kind = palisade.Client if IS_BLOCKING else palisade.AsyncClient
         self.endpoints, timeout = request.get("endpoints"), request.get("request_timeout_ms", 5000) / 1000
         self.client = kind(self.endpoints, token=token, timeout=timeout, **options)
@@ -172,6 +223,19 @@ class User:
             options["next_due"] = datetime.fromtimestamp(request["next_due_unix_ms"] / 1000, not_utc)
         once = functools.partial(self.client.once, request["name"], request["run"], stop=stop, **options)
         return {"ran": await call(once, work if IS_BLOCKING else work_in_task), **attempt}
+
+    async def lead(self, request: dict[str, Any]) -> dict[str, int]:
+        self.election = Election(self.client, request)
+        self.end_wait = self.election.stop.set if IS_BLOCKING else self.election.task.cancel
+        return {}
+
+    async def election_state(self, _: dict[str, Any]) -> dict[str, Any]:
+        leadership = self.election.leadership
+        return {**self.election.state, "is_leader": leadership is not None and leadership.held}
+
+    async def end_work(self, request: dict[str, Any]) -> dict[str, int]:
+        self.election.endings.put(request["how"])
+        return {}
 
     async def close(self, _: dict[str, Any]) -> dict[str, int]:
         await call(self.client.close)

@@ -49,6 +49,28 @@ class Elections(unittest.TestCase):
         self.assertEqual(self.client.lead(self.name, work, ttl=SHORT_TTL), "resigned")
         self.assertEqual(len(terms), 2)
 
+    def test_lead_ends_if_clean_up_masks_an_exit_after_a_loss(self) -> None:
+        cluster, exits = FakeCluster(), [SystemExit()]
+
+        def work(leadership: palisade.Lock) -> None:
+            if exits:
+                cluster.lose(self.name)
+                eventually("the loss is noticed", lambda: not leadership.held)
+                try:
+                    raise exits.pop()
+                finally:
+                    raise OSError("cannot clean up")
+
+        with self.assertRaisesRegex(OSError, "cannot clean up"):
+            cluster.client().lead(self.name, work)
+
+    def test_an_exception_of_the_lost_callback_is_logged(self) -> None:
+        cluster = FakeCluster()
+        lock = cluster.client().lock(self.name, lost=lambda _: 1 / 0)
+        with self.assertLogs("palisade", "ERROR") as logs, self.assertRaises(palisade.LockLost), lock:
+            cluster.lose(self.name)
+            eventually("the exception is logged", lambda: "ZeroDivisionError" in "".join(logs.output))
+
     def test_lead_reports_the_loss_of_another_lock(self) -> None:
         terms: list[int] = []
 

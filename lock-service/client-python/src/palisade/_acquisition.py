@@ -189,7 +189,7 @@ class Acquisition:
         if self._abandoned is not None:
             (secret, request_id), self._abandoned = self._abandoned, None
             body = {"lease": secret, "request_id": request_id}
-            self._local.keeper.end_later(secret, [Request("/v1/cancel", body, until=now() + self._options.ttl)])
+            self._local.keeper.end_later([Request("/v1/cancel", body, until=now() + self._options.ttl)])
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""

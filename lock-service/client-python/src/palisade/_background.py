@@ -10,6 +10,7 @@ why this module does not use `concurrent.futures`.
 from __future__ import annotations
 
 import _thread
+import asyncio
 import contextlib
 import functools
 import logging
@@ -25,6 +26,8 @@ T = TypeVar("T")
 
 log = logging.getLogger("palisade")
 
+# How a blocking function can fail. It cannot be cancelled, so its `CancelledError` is about some other task.
+FAILURES = (Exception, asyncio.CancelledError)
 # How often a long wait checks whether it should stop.
 CHECK_INTERVAL = 0.25
 # The longest time that a fork waits for the client's threads.
@@ -111,6 +114,14 @@ def wait_for_threads() -> bool:
         time.sleep(0.0001)
     _overdue.update(busy())
     return not _overdue
+
+
+def call_safely(name: str, callback: Callable[[T], object], argument: T) -> None:
+    """Calls an application's callback, and logs its exception."""
+    try:
+        callback(argument)
+    except FAILURES:
+        log.exception("%s has failed", name)
 
 
 def call_in_thread(name: str, function: Callable[..., object], *arguments: Any) -> None:

@@ -29,10 +29,10 @@ from typing import (
 )
 from urllib.parse import urlencode
 
-from ._background import call_in_thread_and_wait, now
+from ._background import FAILURES, call_in_thread_and_wait, call_safely, now
 from ._cluster import Cluster
-from ._election import Follower, view_request
-from ._errors import LockHeld, LockLost, Refused, Stopped
+from ._election import Candidacy, Follower, view_request
+from ._errors import LockHeld, Refused, Stopped
 from ._history import History, history_request
 from ._keeper import LONGEST_END, is_finishing, wait_until_finished
 from ._lease import Lease, Options, Stop
@@ -351,6 +351,8 @@ class Client(BaseClient[Lock]):
 
         The leader is the holder of the lock `name`. If the process loses the leadership, this method waits and calls
         `work` again. `work` must stop when the leadership is lost, so it should call `check` often.
+        An `Exception` after a loss is only logged. The lease is revoked when `work` returns or raises, so `work` must
+        first wait for the threads that it uses.
 
         value: a text that the leader publishes, such as its address. `work` can change it with `set_value`.
         owner, metadata: as for `lock`.
@@ -360,27 +362,26 @@ class Client(BaseClient[Lock]):
             `work` must check the event too.
         """
         check_is_blocking(work, "use a plain function, or `AsyncClient`")
-        tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
+        tell = functools.partial(call_in_thread_and_wait, "palisade-leader", call_safely, "on_leader", on_leader)
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
-        since = now()
         follower = Follower(self._cluster, name, tell)
+        candidacy = Candidacy(follower)
         try:
             if on_leader is not None:
                 follower.follow_in_background()
             while True:
                 leadership = self.lock(name, through_outages=True, stop=stop, **options)
-                leadership._lease.on_secret, leadership._lease.since = follower.add_own_lease, since
+                candidacy.adopt(leadership._lease)
                 try:
                     with leadership:
                         return refuse_coroutine(work(leadership))
-                except LockLost:
-                    if not leadership._lease.is_lost:
-                        raise  # `work` has lost another lock, not the leadership.
-                except Stopped:
-                    if leadership._lease.tokens:
+                except FAILURES as error:
+                    if isinstance(error, Stopped) and not leadership._lease.tokens:
+                        return None
+                    if not candidacy.continues_after(leadership._lease, error):
                         raise
-                    return None
         finally:
+            candidacy.is_active = False
             follower.stop()
 
     def once(
@@ -520,20 +521,22 @@ class AsyncClient(BaseClient[AsyncLock]):
         on_leader: a function that is called in the caller's asyncio loop.
         """
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
-        since = now()
-        follower = Follower(self._cluster, name, on_leader or (lambda _: None))
+        tell = functools.partial(call_safely, "on_leader", on_leader or (lambda _: None))
+        follower = Follower(self._cluster, name, tell)
+        candidacy = Candidacy(follower)
         following = on_leader and asyncio.ensure_future(follower.follow_in_task())
         try:
             while True:
                 leadership = self.lock(name, through_outages=True, **options)
-                leadership._lease.on_secret, leadership._lease.since = follower.add_own_lease, since
+                candidacy.adopt(leadership._lease)
                 try:
                     async with leadership:
                         return await leadership.run(work(leadership))
-                except LockLost:
-                    if not leadership._lease.is_lost:
+                except Exception as error:
+                    if not candidacy.continues_after(leadership._lease, error):
                         raise
         finally:
+            candidacy.is_active = False
             if following:
                 following.cancel()
 

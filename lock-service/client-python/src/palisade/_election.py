@@ -1,24 +1,59 @@
-"""Tells a program who leads, also while it does not lead itself."""
+"""The parts of `lead` that both clients share: when to campaign again, and who leads."""
 
 from __future__ import annotations
 
 import asyncio
 import functools
+import os
 import random
 import time
 from typing import Any, Callable
 from urllib.parse import urlencode
 
-from ._background import start, warn
+from ._background import log, now, start, warn
 from ._cluster import Cluster
-from ._errors import Refused, Unavailable
+from ._errors import LockLost, Refused, Unavailable
 from ._keeper import pausables
+from ._lease import Lease
 from ._request import Json, Request, lease_id
 from ._watch import AsyncEvents, Events, Stream
 
 
 def view_request(name: str) -> Request:
     return Request(f"/v1/locks?{urlencode({'name': name})}")
+
+
+class Candidacy:
+    """One call of `lead`. Each of its terms has a new lease."""
+
+    def __init__(self, follower: Follower) -> None:
+        self._follower, self._since, self._process = follower, now(), os.getpid()
+        self.is_active = True
+
+    def adopt(self, lease: Lease) -> None:
+        lease.on_secret, lease.since = self._follower.add_own_lease, self._since
+        lease.is_campaigning = lambda: self.is_active
+
+    def continues_after(self, lease: Lease, error: BaseException) -> bool:
+        """Whether to campaign again because the leadership was lost. If so, logs the work's failure."""
+        # In a child that the work has forked, every lock of the parent counts as lost.
+        if not (lease.tokens and lease.is_lost and self._process == os.getpid()) or _masks_exit(error):
+            return False
+        failure = error.__cause__ if isinstance(error, LockLost) else error
+        if failure is not None and not isinstance(failure, LockLost):
+            log.warning("%s: the work failed after the leadership was lost", lease.options.names, exc_info=failure)
+        return True
+
+
+def _masks_exit(error: BaseException | None) -> bool:
+    """Whether the work's clean-up raised the error after Ctrl-C or `sys.exit`."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        if isinstance(error, (KeyboardInterrupt, SystemExit)):
+            return True
+        seen.add(id(error))
+        error = error.__context__
+    return False
 
 
 class Follower:

@@ -27,10 +27,10 @@ from ._background import (
     wait_for_threads,
     warn,
 )
-from ._call import ATTEMPT
+from ._call import ATTEMPT, LONGEST_PAUSE
 from ._connections import close_idle_connections
-from ._errors import PalisadeError, Refused
-from ._lease import Lease, Ticket
+from ._errors import PalisadeError, Refused, Unavailable
+from ._lease import Lease, Retry, Ticket
 from ._nodes import NoAnswer, Node, Nodes
 from ._renewal import Renewal, count_full_requests, gather_batches
 from ._request import LEASE_IS_GONE, Request
@@ -95,10 +95,10 @@ class Keeper:
     def remove(self, secret: str) -> None:
         self.leases.pop(secret, None)
 
-    def end_later(self, secret: str, requests: list[Request]) -> None:
-        """Sends the requests that end a lease, in the background."""
-        unfinished.add(secret)
-        self._releases.submit(functools.partial(self._end, secret, requests))
+    def end_later(self, requests: list[Request], retry: Retry | None = None) -> None:
+        """Sends the requests that end a lease, in the background. Calls `retry` if no node responds."""
+        unfinished.add(id(requests))
+        self._releases.submit(functools.partial(self._end, requests, retry))
 
     def resume(self) -> bool:
         """Starts the thread if it is needed. Returns False if that is impossible."""
@@ -166,15 +166,18 @@ class Keeper:
                 warn("a renewal has failed: %r", error)
             renewal.record_error(error)
 
-    def _end(self, secret: str, requests: list[Request]) -> None:
+    def _end(self, requests: list[Request], retry: Retry | None) -> None:
         try:
             for request in requests:
                 self._background.call(request)
         except PalisadeError as error:
-            if not (isinstance(error, Refused) and error.code in LEASE_IS_GONE):
+            if isinstance(error, Unavailable) and retry and (next_requests := retry()):
+                time.sleep(LONGEST_PAUSE)  # Some errors come at once.
+                self.end_later(next_requests, retry)
+            elif not (isinstance(error, Refused) and error.code in LEASE_IS_GONE):
                 warn("a lock could not be released and becomes free after its TTL: %s", error)
         finally:
-            unfinished.discard(secret)
+            unfinished.discard(id(requests))
 
     def _probe(self, node: Node) -> None:
         """Nothing else detects a hung node, whose connections stay open."""

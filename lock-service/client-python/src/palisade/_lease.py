@@ -29,6 +29,9 @@ REPORT_TIME = 0.05
 HOLD_BYTES = 64
 RELEASED = "it has been released"
 
+# Returns the requests for another attempt to end a lease, or none to give up.
+Retry = Callable[[], list[Request]]
+
 
 class Stop(Protocol):
     """`threading.Event`, or any other object whose `is_set` says that the program should stop."""
@@ -93,7 +96,7 @@ class Keeping(Protocol):
 
     def check_by(self, time: float) -> None: ...
 
-    def end_later(self, secret: str, requests: list[Request]) -> None: ...
+    def end_later(self, requests: list[Request], retry: Retry | None = None) -> None: ...
 
 
 class Lease:
@@ -161,6 +164,8 @@ class Lease:
         self.secret: str | None = None
         # Called with each new secret before the secret is sent.
         self.on_secret: Callable[[str], object] = lambda _: None
+        # Whether the lease belongs to a call of `lead` that has not returned.
+        self.is_campaigning: Callable[[], bool] = lambda: False
         # The id of the acquire request, as long as its outcome is unknown.
         self.undecided: str | None = None
         # Why the lock is not held, or None while it is held.
@@ -481,10 +486,21 @@ class Lease:
         self.secret = None
 
     def end_later(self) -> None:
-        """Ends the lease in the background. Tries for one TTL, because the lease expires after that anyway."""
-        if (secret := self.secret) is not None:
-            self._keeper.end_later(secret, self._end_requests(secret, self.since, now() + self.options.ttl, None))
-            self.forget_secret()
+        """Ends the lease in the background. Tries for one TTL, and for a former leader as long as it campaigns.
+
+        Leases do not expire during an outage, so the leader's old lease would block the next election.
+        """
+        if (secret := self.secret) is None:
+            return
+
+        def requests() -> list[Request]:
+            return self._end_requests(secret, self.since, now() + self.options.ttl, None)
+
+        def retry() -> list[Request]:
+            return requests() if self.is_campaigning() else []
+
+        self._keeper.end_later(requests(), retry if self.tokens else None)
+        self.forget_secret()
 
     def _end_requests(self, secret: str, since: float, until: float, traceparent: str | None) -> list[Request]:
         steps: list[tuple[str, Json]] = []

@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
 from ._acquisition import Acquisition
-from ._background import call_in_thread, is_background, warn
+from ._background import call_in_thread, call_safely, is_background, warn
 from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
@@ -335,7 +335,10 @@ class AsyncLock(BaseLock):
             await running.wait()
         finally:
             self._lease.work.discard(running.task)
-        self.check()
+        try:
+            self.check()
+        except LockLost as loss:
+            raise loss from None if running.task.cancelled() else running.task.exception()
         return running.task.result()
 
     async def _run_in_this_task(self, work: Coroutine[Any, Any, T]) -> T:
@@ -413,7 +416,7 @@ def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
     """Tells the program of a loss, and then the observer."""
     try:
         if lost is not None:
-            lost(loss)
+            call_safely("the `lost` callback", lost, loss)
     finally:
         lease.report_end()
 

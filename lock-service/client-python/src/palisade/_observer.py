@@ -6,7 +6,7 @@ import functools
 from dataclasses import dataclass
 from typing import Any, Callable, Literal, NamedTuple
 
-from ._background import Workers, log, now, unfinished, warn
+from ._background import Workers, call_safely, now, unfinished, warn
 from ._request import Json
 from ._trace import end_span, start_span, traceparent_of
 
@@ -109,8 +109,6 @@ class Reporter:
 
 def _call(observer: Observer, observation: Observation) -> None:
     try:
-        observer(observation)
-    except Exception:
-        log.exception("the observer has failed")
+        call_safely("the observer", observer, observation)
     finally:
         unfinished.discard(id(observation))
