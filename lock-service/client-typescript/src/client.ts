@@ -1,5 +1,5 @@
 import os from "node:os";
-import { types } from "node:util";
+import { inspect, types } from "node:util";
 
 import { acquire, runAsHolder } from "./acquire.js";
 import { timers } from "./clock.js";
@@ -12,6 +12,7 @@ import type { Json } from "./json.js";
 import type { Attempt, ConnectionOptions, History, Holder, LockEvent, Observer, OnceResult } from "./types.js";
 import { smallestTtl } from "./lease.js";
 import type { Lock } from "./lock.js";
+import { warn } from "./log.js";
 import { findCluster } from "./login.js";
 import { Renewer } from "./renewer.js";
 import { Report } from "./report.js";
@@ -286,9 +287,10 @@ export class Client {
     options: LockOptions,
     {
       ownLeaseIds,
+      campaignEnd,
       job,
       closing = this.cluster.closing,
-    }: { ownLeaseIds?: Set<string>; job?: Json; closing?: AbortSignal } = {},
+    }: { ownLeaseIds?: Set<string>; campaignEnd?: AbortSignal; job?: Json; closing?: AbortSignal } = {},
   ): Promise<Lock> {
     rejectUnknownOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
@@ -327,7 +329,7 @@ export class Client {
       isJob: job !== undefined,
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner },
       metadata: checkMetadata(options.metadata),
-      ...{ ttl, stopTime, ownLeaseIds, signal, closing, throughOutages },
+      ...{ ttl, stopTime, ownLeaseIds, campaignEnd, signal, closing, throughOutages },
       maximumHold: maximumHold === Infinity ? maximumHold : checkDuration("maximumHold", maximumHold),
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
     };
@@ -340,7 +342,8 @@ export class Client {
    * Returns when `work` returns while this process is still the leader.
    *
    * The leader is the holder of the lock `name`. With the option `value`, the leader publishes a text, such as its
-   * address. `work` must stop when `leadership.signal` is aborted.
+   * address. `work` must stop when `leadership.signal` is aborted. An error after a loss is only a warning. The lease is
+   * revoked when `work` settles, so `work` must first await everything that it has started.
    */
   lead<T>(name: string, work: (leadership: Lock) => T): Promise<Awaited<T>>;
   lead<T>(name: string, options: LeadOptions, work: (leadership: Lock) => T): Promise<Awaited<T>>;
@@ -352,8 +355,8 @@ export class Client {
     const [{ onLeader, ...options }, work] = rest.length === 1 ? [{} as LeadOptions, rest[0]] : rest;
     checkWork(work, "lead needs a function that does the work");
     const ownLeaseIds = new Set<string>();
-    const election = { ownLeaseIds, closing: this.cluster.closing };
     const end = new AbortController();
+    const election = { ownLeaseIds, campaignEnd: end.signal, closing: this.cluster.closing };
     if (onLeader) void reportLeaders(this.cluster, name, ownLeaseIds, onLeader, end.signal);
     try {
       for (;;) {
@@ -361,8 +364,10 @@ export class Client {
         try {
           return await this.runAndRelease(leadership, work);
         } catch (error) {
-          // If the leadership is not lost, the error is about another lock of `work`.
-          if (!(error instanceof LockLostError && leadership.isLost)) throw error;
+          if (!leadership.isLost) throw error;
+          if (!(error instanceof LockLostError)) {
+            warn(`${name}: the work failed after the leadership was lost: ${inspect(error)}`);
+          }
         }
       }
     } finally {

@@ -33,7 +33,7 @@ const SLOW_ATTEMPT_TIMEOUT = 3000;
 /** A stream of events counts as lost if no data arrives for this long. Nodes send a heartbeat every 10 s. */
 const MAX_SILENCE = 15_000;
 const FIRST_PAUSE = 50;
-const MAX_PAUSE = 1000;
+export const MAX_PAUSE = 1000;
 /** The longest pause that a node may ask for. */
 const MAX_RETRY_AFTER = 5000;
 /**

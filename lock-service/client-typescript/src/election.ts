@@ -2,7 +2,7 @@ import { sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { PalisadeError, RefusedError } from "./errors.js";
 import type { Holder } from "./types.js";
-import { warn } from "./log.js";
+import { callSafely, warn } from "./log.js";
 import { watch } from "./watch.js";
 
 /**
@@ -13,7 +13,7 @@ export async function reportLeaders(
   cluster: Cluster,
   name: string,
   ownLeaseIds: ReadonlySet<string>,
-  onLeader: (leader: Holder | undefined) => void,
+  onLeader: (leader: Holder | undefined) => unknown,
   signal: AbortSignal,
 ): Promise<void> {
   let token: number | undefined;
@@ -22,7 +22,8 @@ export async function reportLeaders(
     const [leader] = reply["holders"] as Holder[];
     if (leader?.token !== token && !signal.aborted) {
       token = leader?.token;
-      if (!leader || !ownLeaseIds.has(leader["lease_id"] as string)) onLeader(leader);
+      if (!leader || !ownLeaseIds.has(leader["lease_id"] as string))
+        void callSafely("onLeader", () => onLeader(leader));
     }
     return reply["position"] as string;
   };

@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 
-import { inBackground, now, timers } from "./clock.js";
-import type { Cluster } from "./cluster.js";
+import { inBackground, now, sleep, timers } from "./clock.js";
+import { MAX_PAUSE, type Cluster } from "./cluster.js";
 import { LockLostError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
 import { log, warn } from "./log.js";
@@ -52,6 +52,8 @@ export interface LeaseOptions {
   readonly maximumHold: number;
   /** See `CallOptions.closing`. */
   readonly closing: AbortSignal;
+  /** Set by `lead`, and aborted when it returns. */
+  readonly campaignEnd?: AbortSignal | undefined;
 }
 
 /** Learns when a hold has ended, and the loss if it was one. */
@@ -209,7 +211,7 @@ export class Lease implements ScheduledLease {
 
   /**
    * Ends the lease, which releases its locks and ends its waits. Never fails, and takes two seconds at most. If no node
-   * has confirmed the end by then, the client keeps trying in the background for one TTL.
+   * has confirmed the end by then, the client keeps trying in the background.
    */
   async end(undecidedRequest?: string): Promise<void> {
     if (this.isEnded) return;
@@ -243,15 +245,23 @@ export class Lease implements ScheduledLease {
 
   /** Like `end`, for a lease that has already ended in this client. */
   async free(undecidedRequest: string | undefined): Promise<void> {
-    if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
-    const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl, this.options.closing).then(
-      (isFree) => {
-        const names = this.names.join(", ");
-        if (!isFree)
-          warn(`${names} could not be released, and becomes free after ${this.options.ttl} ms${this.failure}`);
-      },
-    );
-    this.cluster.freeInBackground([], rest);
+    if ((await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) === "released") return;
+    this.cluster.freeInBackground([], this.retryRelease(undecidedRequest));
+  }
+
+  /**
+   * Tries for one TTL, and for a former leader as long as it campaigns. Leases do not expire during an outage, so its old
+   * lease would block the next election.
+   */
+  private async retryRelease(undecidedRequest: string | undefined): Promise<void> {
+    const { ttl, closing, campaignEnd } = this.options;
+    do {
+      const result = await this.releaseOnCluster(undecidedRequest, now() + ttl, closing);
+      if (result === "released") return;
+      if (result === "rejected" || !this.loss || !campaignEnd) break;
+      await sleep(MAX_PAUSE, campaignEnd); // Some errors come at once.
+    } while (!campaignEnd.aborted);
+    warn(`${this.names.join(", ")} could not be released, and becomes free after ${ttl} ms${this.failure}`);
   }
 
   /**
@@ -273,17 +283,18 @@ export class Lease implements ScheduledLease {
     undecidedRequest: string | undefined,
     until: number,
     closing = this.cluster.closing,
-  ): Promise<boolean> {
+  ): Promise<"released" | "rejected" | "unavailable"> {
     try {
       if (undecidedRequest !== undefined) {
         // The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
         await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, { until, closing });
       }
       await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, { until, closing });
-      return true;
+      return "released";
     } catch (error) {
       this.failure = ` (${(error as Error).message})`;
-      return isLeaseGone(error);
+      if (error instanceof UnavailableError) return "unavailable";
+      return isLeaseGone(error) ? "released" : "rejected";
     }
   }
 

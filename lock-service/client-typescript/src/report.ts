@@ -1,10 +1,8 @@
 /** Tells the observer and OpenTelemetry about waits and holds. */
 
-import { inspect } from "node:util";
-
 import { now } from "./clock.js";
 import type { Lock } from "./lock.js";
-import { warn } from "./log.js";
+import { callSafely } from "./log.js";
 import { loadOpenTelemetry, Spans } from "./spans.js";
 import type { Observation, Observer } from "./types.js";
 
@@ -49,14 +47,5 @@ export class Report {
     this.began = time;
     if (kind !== "waiting") void callSafely("OpenTelemetry", () => this.spans?.record(observation));
     void callSafely("the observer", () => this.observer?.(observation));
-  }
-}
-
-/** Calls `work` at once. If it throws, now or later, that is only a warning. */
-async function callSafely(name: string, work: () => unknown): Promise<void> {
-  try {
-    await work();
-  } catch (error) {
-    warn(`${name} failed: ${error instanceof Error ? String(error) : inspect(error)}`);
   }
 }

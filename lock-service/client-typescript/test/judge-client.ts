@@ -43,6 +43,8 @@ interface Request {
   next_due_unix_ms?: number;
   fails?: boolean;
   stops?: boolean;
+  how: string;
+  callbacks_fail?: boolean;
   returns?: keyof typeof unended;
   owner?: string;
   metadata?: Record<string, string>;
@@ -100,11 +102,43 @@ let firstEndpoint = "";
 let lock: Lock | undefined;
 let waiting: AbortController | undefined;
 let taken: Lock[] = [];
+const election = { terms: 0, leader_reports: 0, end: "" };
+let endWork: ((how: string) => void) | undefined;
+
+/** Runs until the test ends it, even after a loss. */
+async function leaderWork(leadership: Lock): Promise<string> {
+  lock = leadership;
+  election.terms += 1;
+  const how = await new Promise<string>((resolve) => (endWork = resolve));
+  if (how === "fails") throw new WorkFailed("the work has failed");
+  if (how === "wraps") throw new AggregateError([leadership.signal.reason], "a task has failed");
+  return "returned";
+}
+
+/** Throws at the first call, and rejects at later calls. */
+function brokenOnLeader(): unknown {
+  const error = new Error("broken leader callback");
+  election.leader_reports += 1;
+  if (election.leader_reports === 1) throw error;
+  return Promise.reject(error);
+}
 
 const functions: Record<string, (request: Request) => object | Promise<object>> = {
-  open({ endpoints, ca, token_file, proxy, certificate, key, headers, path_prefix, request_timeout_ms }) {
+  open({
+    endpoints,
+    ca,
+    token_file,
+    proxy,
+    certificate,
+    key,
+    headers,
+    path_prefix,
+    request_timeout_ms,
+    callbacks_fail,
+  }) {
+    const observer = callbacks_fail ? () => Promise.reject(new Error("broken observer")) : undefined;
     const gateway = { proxy, certificate, key, headers, pathPrefix: path_prefix };
-    client = new Client(endpoints, { ca, tokenFile: token_file, timeout: request_timeout_ms, ...gateway });
+    client = new Client(endpoints, { ca, tokenFile: token_file, timeout: request_timeout_ms, observer, ...gateway });
     firstEndpoint = endpoints?.split(",")[0] ?? "";
     return {};
   },
@@ -152,6 +186,24 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
       return returns ? (unended[returns] as object) : { attempt: number, previous };
     });
     return result.ran ? { ran: true, ...result.value } : result;
+  },
+
+  lead({ name, ttl_ms, callbacks_fail }) {
+    if (!client) throw new TypeError("open comes first");
+    waiting = new AbortController();
+    const options = { ttl: ttl_ms, signal: waiting.signal, onLeader: callbacks_fail ? brokenOnLeader : undefined };
+    const leading = client.lead(name, options, leaderWork);
+    void leading.catch(kind).then((end) => (election.end = end));
+    return {};
+  },
+
+  election() {
+    return { ...election, is_leader: lock?.held === true };
+  },
+
+  end_work({ how }) {
+    endWork?.(how);
+    return {};
   },
 
   async close() {
