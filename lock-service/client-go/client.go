@@ -95,6 +95,7 @@ type Client struct {
 	owner       string
 	timeout     time.Duration
 	log         func(...any)
+	logPanic    func(...any)
 	observer    func(context.Context, Observation)
 	waitContext func(context.Context) context.Context
 	// It is nil unless the client belongs to a fake cluster.
@@ -165,7 +166,6 @@ func New(config Config) (*Client, error) {
 		bearer:      bearer,
 		owner:       config.Owner,
 		timeout:     config.Timeout,
-		log:         func(...any) {},
 		budget:      budget{left: maxRetryBurst, refilledAt: now()},
 		requests:    make(chan struct{}, maxRequests),
 		freeing:     make(map[string]int),
@@ -187,9 +187,7 @@ func New(config Config) (*Client, error) {
 	if config.ErrorLog != nil {
 		config.Log = config.ErrorLog.Print
 	}
-	if config.Log != nil {
-		c.log = func(parts ...any) { config.Log("palisade: " + fmt.Sprint(parts...)) }
-	}
+	c.setLogger(config.Log)
 	if limitsConnections(config.HTTPClient) {
 		c.log("the HTTPClient has MaxConnsPerHost. Each wait needs a connection, so waits can block renewals")
 	}

@@ -288,11 +288,19 @@ func (l *lease) release(ctx context.Context) error {
 	return err
 }
 
-// revokeInBackground calls revoke in another goroutine. It tries for one TTL, because the lease expires after that
-// anyway.
+// revokeInBackground calls revoke in another goroutine. It tries for one TTL, and for a former leader as long as it
+// campaigns. Leases do not expire during an outage, so its old lease would block the next election.
 func (l *lease) revokeInBackground(undecidedID string) {
 	l.client.cleanUp(l.order.Locks, func() {
-		if err := l.revoke(context.Background(), undecidedID, l.order.since, l.order.ttl); err != nil {
+		l.mutex.Lock()
+		wasLeader := l.isLost && l.order.campaign != nil
+		l.mutex.Unlock()
+		revoke := func() error { return l.revoke(context.Background(), undecidedID, l.order.since, l.order.ttl) }
+		err := revoke()
+		for wasLeader && errors.Is(err, ErrUnavailable) && sleep(l.order.campaign, longestPause) == nil {
+			err = revoke()
+		}
+		if err != nil {
 			l.client.log(l.order.names(), ": what was taken becomes free after its TTL: ", err)
 		}
 	})

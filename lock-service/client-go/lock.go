@@ -49,6 +49,8 @@ type order struct {
 	onLeader      func(*Holder)
 	// Set by Lead if the program uses OnLeader. Otherwise it is nil.
 	follower *follower
+	// Set by Lead, and cancelled when it returns. Otherwise it is nil.
+	campaign context.Context
 }
 
 type lockOrder struct {

@@ -48,23 +48,18 @@ func (r *report) observe(kind Kind, at time.Duration, err error) {
 	if r.client.observer == nil {
 		return
 	}
-	defer func() {
-		if reason := recover(); reason != nil {
-			r.client.log("the Observer panicked: ", reason)
-		}
-	}()
 	observation := Observation{
 		Kind: kind, Token: r.token, Time: time.Now().Add(at - now()), Duration: at - r.began, Err: err,
 	}
 	observation.Locks = r.order.lockNames()
 	r.began = at
-	r.client.observer(r.ctx, observation)
+	r.client.callSafely("the Observer", func() { r.client.observer(r.ctx, observation) })
 }
 
 // observeWait calls wait, and tells the observer about the wait and about the hold that follows.
 func (c *Client) observeWait(ctx context.Context, o *order, wait func(context.Context) (*Lock, error)) (*Lock, error) {
 	if c.waitContext != nil {
-		ctx = c.waitContext(ctx)
+		c.callSafely("WaitContext", func() { ctx = c.waitContext(ctx) })
 	}
 	r := &report{client: c, ctx: ctx, order: o, began: now()}
 	r.observe(Waiting, r.began, nil)

@@ -55,6 +55,9 @@ func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
 // calls work again. Lead returns when work returns while the process is still the leader. It keeps trying during
 // outages of the cluster.
 //
+// An error of the work after a loss is only logged. A panic of the work continues. The lease is revoked when the work
+// returns, so the work must first wait for its goroutines.
+//
 // The leader is the holder of the lock. Use [Value] to publish a text about the leader, such as its address. Use
 // [OnLeader] to learn who leads.
 //
@@ -62,7 +65,9 @@ func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
 // can also return ErrRefused, for example for a wrong access token.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	since := now()
-	options = append(options[:len(options):len(options)], ThroughOutages(), func(o *order) { o.since = since })
+	campaign, stop := context.WithCancel(ctx)
+	defer stop()
+	options = append(options[:len(options):len(options)], ThroughOutages(), func(o *order) { o.since, o.campaign = since, campaign })
 	o := c.newOrder(name, options)
 	if o.hasOr {
 		return errors.New("the option Or does not work with Lead, because each of the locks would have a leader")
@@ -70,17 +75,20 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	if o.onLeader != nil {
 		f := &follower{client: c, name: name, onLeader: o.onLeader, own: make(map[string]bool)}
 		options = append(options, func(o *order) { o.follower = f })
-		following, stop := context.WithCancel(ctx)
-		defer stop()
-		go f.follow(following)
+		go f.follow(campaign)
 	}
 	for {
 		lock, err := c.Lock(ctx, name, options...)
 		if err != nil {
 			return err
 		}
-		if isLost, err := lock.run(ctx, work); !isLost {
+		isLost, err := lock.run(ctx, work)
+		if !isLost {
 			return err
+		}
+		// The loss is already logged, and the bare error of the lock's context adds nothing.
+		if failure := errors.Unwrap(err); failure != nil && failure != context.Canceled {
+			c.log(name, ": the work failed after the leadership was lost: ", failure)
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w, after the leadership was lost", ctx.Err())
@@ -110,6 +118,10 @@ func (f *follower) isOwn(leader *Holder) bool {
 	return f.own[leader.LeaseID]
 }
 
+func (f *follower) report(leader *Holder) {
+	f.client.callSafely("OnLeader", func() { f.onLeader(leader) })
+}
+
 // follow reports every change of the leader until ctx ends.
 func (f *follower) follow(ctx context.Context) {
 	var leaderToken int64
@@ -124,12 +136,12 @@ func (f *follower) follow(ctx context.Context) {
 		}
 		if len(view.Holders) == 0 && leaderToken != 0 {
 			leaderToken = 0
-			f.onLeader(nil)
+			f.report(nil)
 		} else if len(view.Holders) > 0 && view.Holders[0].Token != leaderToken {
 			leader := &view.Holders[0]
 			leaderToken = leader.Token
 			if !f.isOwn(leader) {
-				f.onLeader(leader)
+				f.report(leader)
 			}
 		}
 		// Wait for the next change. Start at the position of the view, so that no change is missed.

@@ -40,6 +40,9 @@ type request struct {
 	Fails       bool
 	Stops       bool
 
+	How           string
+	CallbacksFail bool `json:"callbacks_fail"`
+
 	RequestTimeoutMS int64 `json:"request_timeout_ms"`
 	Owner, Value     *string
 	Metadata         map[string]string
@@ -77,6 +80,7 @@ type user struct {
 	kept []*palisade.Lock
 	// Cancels the running lock call.
 	interrupt context.CancelFunc
+	election  *election
 }
 
 func main() {
@@ -176,6 +180,11 @@ func (u *user) do(r request) any {
 		for name, value := range r.Headers {
 			config.Headers.Set(name, value)
 		}
+		if r.CallbacksFail {
+			config.Observer = func(context.Context, palisade.Observation) { panic("broken observer") }
+			config.WaitContext = func(context.Context) context.Context { panic("broken WaitContext") }
+			config.Log = func(...any) { panic("broken logger") }
+		}
 		if r.Endpoints != "" {
 			config.Endpoints = []string{r.Endpoints}
 		}
@@ -233,6 +242,13 @@ func (u *user) do(r request) any {
 		return u.holders(r)
 	case "once":
 		return u.once(r)
+	case "lead":
+		return u.lead(r)
+	case "election":
+		return u.election.state()
+	case "end_work":
+		u.election.endings <- r.How
+		return nil
 	case "cycles":
 		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.cycle)
 	case "plain_cycles":
