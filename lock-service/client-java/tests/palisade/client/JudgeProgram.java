@@ -19,8 +19,11 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.LongConsumer;
 import java.util.stream.LongStream;
@@ -38,6 +41,7 @@ final class JudgeProgram {
     private HttpClient plain;
     private HeldLock lock;
     private Thread taking;
+    private final Election election = new Election();
     /** The locks that {@link #takeMany} has acquired. */
     private final Queue<HeldLock> kept = new ConcurrentLinkedQueue<>();
 
@@ -129,6 +133,11 @@ final class JudgeProgram {
                 if (request.get("request_timeout_ms") != null) {
                     options.timeout(Duration.ofMillis(Json.number(request, "request_timeout_ms")));
                 }
+                if (request.containsKey("callbacks_fail")) {
+                    options.observer(observation -> {
+                        throw new IllegalStateException("broken observer");
+                    });
+                }
                 client = new BuggyClient(options);
                 return Map.of("cannot_reset", true); // The JDK's HTTP client has no way to set SO_LINGER.
             }
@@ -137,6 +146,22 @@ final class JudgeProgram {
             }
             case "once" -> {
                 return once(request);
+            }
+            case "lead" -> {
+                LockRequest wanted = withTimes(client.lock(Json.text(request, "name")), request);
+                taking = start(() -> election.lead(wanted, request));
+                return Map.of();
+            }
+            case "election" -> {
+                return election.state();
+            }
+            case "end_work" -> {
+                election.endings.add(Json.text(request, "how"));
+                return Map.of();
+            }
+            case "fail_loss_callback" -> {
+                election.lossCallback.completeExceptionally(new IllegalStateException("broken loss callback"));
+                return Map.of();
             }
             case "close" -> {
                 client.close();
@@ -233,6 +258,61 @@ final class JudgeProgram {
 
     private static final class WorkFailed extends RuntimeException {
         private static final long serialVersionUID = 1;
+
+        WorkFailed(Throwable cause) {
+            super("the work has failed", cause);
+        }
+    }
+
+    /** A call of {@code lead} whose work runs until the test ends it, even after a loss. */
+    private static final class Election {
+        final BlockingQueue<String> endings = new LinkedBlockingQueue<>();
+        final CompletableFuture<Void> lossCallback = new CompletableFuture<>();
+        private final LongAdder terms = new LongAdder();
+        private final LongAdder leaderReports = new LongAdder();
+        private volatile HeldLock leadership;
+        private volatile String end = "";
+
+        void lead(LockRequest wanted, Map<String, Object> request) {
+            if (request.containsKey("callbacks_fail")) {
+                wanted.onLeader(leader -> {
+                    leaderReports.increment();
+                    throw new IllegalStateException("broken leader callback");
+                });
+            }
+            if (request.containsKey("loss_callback_blocks")) {
+                wanted.onLost(loss -> lossCallback.join());
+            }
+            try {
+                end = wanted.lead(this::work);
+            } catch (InterruptedException error) {
+                end = "cancelled";
+            } catch (ExecutionException | RuntimeException error) {
+                end = error instanceof WorkFailed ? "work" : error.toString();
+            }
+        }
+
+        private String work(HeldLock lock) throws ExecutionException {
+            leadership = lock;
+            terms.increment();
+            try {
+                return switch (endings.take()) {
+                    // The interrupt of a pool's thread is not a cancellation by the caller.
+                    case "fails" -> throw new WorkFailed(new ExecutionException(new InterruptedException()));
+                    case "wraps" -> CompletableFuture.supplyAsync(lock::token).<String>handle((token, loss) -> {
+                        throw new IllegalStateException("a task has failed", loss);
+                    }).get();
+                    default -> "returned";
+                };
+            } catch (InterruptedException error) {
+                throw new WorkFailed(error);
+            }
+        }
+
+        Map<String, Object> state() {
+            boolean isLeader = leadership != null && leadership.isHeld();
+            return Map.of("terms", terms.sum(), "is_leader", isLeader, "leader_reports", leaderReports.sum(), "end", end);
+        }
     }
 
     private Map<String, Object> once(Map<String, Object> request) throws InterruptedException {
@@ -249,7 +329,7 @@ final class JudgeProgram {
         Map<String, Object> answer = new HashMap<>();
         boolean ran = wanted.once(Json.text(request, "run"), held -> {
             if (Boolean.TRUE.equals(request.get("fails"))) {
-                throw new WorkFailed();
+                throw new WorkFailed(null);
             }
             if (Boolean.TRUE.equals(request.get("stops"))) {
                 Thread.currentThread().interrupt();

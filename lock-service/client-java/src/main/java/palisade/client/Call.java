@@ -47,7 +47,7 @@ class Call {
      */
     private static final long MIN_RETRY_TIME = 50;
     private static final long FIRST_PAUSE = 50;
-    private static final long MAX_PAUSE = 1_000;
+    static final long MAX_PAUSE = 1_000;
     /** The longest pause that a node may ask for. */
     private static final long MAX_RETRY_AFTER = 5_000;
     /** With these codes, all nodes reject the request for a while. They do not mean that a node has failed. */

@@ -35,8 +35,11 @@ final class JobRunner {
     }
 
     private static boolean wasInterrupted(Throwable error) {
-        return Thread.currentThread().isInterrupted() || Stream.iterate(error, Objects::nonNull, Throwable::getCause)
-                .limit(MAX_CAUSES).anyMatch(InterruptedException.class::isInstance);
+        return Thread.currentThread().isInterrupted() || withCauses(error).anyMatch(InterruptedException.class::isInstance);
+    }
+
+    static Stream<Throwable> withCauses(Throwable error) {
+        return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(MAX_CAUSES);
     }
 
     private static void recordFailure(HeldLock lock, Throwable error) {

@@ -12,8 +12,10 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
 
@@ -52,6 +54,10 @@ class Lease {
     volatile boolean isBoundToThread;
     /** Is told when the hold ends. */
     volatile Reporter reporter;
+    /** For a leader's lease, true until {@code lead} returns. Otherwise null. */
+    volatile AtomicBoolean isCampaigning;
+    /** Is incomplete from a loss until {@code lost} has returned. */
+    private volatile CompletableFuture<Void> lossListener = CompletableFuture.completedFuture(null);
 
     /** Whether the lease has a request of its own. Such a lease does not end with its last lock. */
     boolean isCreatedFirst;
@@ -279,17 +285,11 @@ class Lease {
             cluster.forget(this);
         }
         // The listener and the observer each get a thread, so that they may block and use the client.
-        CountDownLatch listener = new CountDownLatch(lost == null ? 0 : 1);
         if (lost != null) {
-            cluster.background.execute(() -> {
-                try {
-                    lost.accept(error);
-                } finally {
-                    listener.countDown();
-                }
-            });
+            Runnable call = () -> Callbacks.callSafely("the onLost listener", lost, error);
+            lossListener = CompletableFuture.runAsync(call, cluster.background);
         }
-        cluster.background.execute(() -> reporter.reportLossAfter(listener, lostAt, error));
+        cluster.background.execute(() -> reporter.reportLossAfter(lossListener, lostAt, error));
         cluster.warn(error.getMessage());
     }
 
@@ -460,7 +460,12 @@ class Lease {
         }
         long releasedAt = now();
         try {
-            free();
+            if (isCampaigning == null || Callbacks.awaitReturn(lossListener, stopTime)) {
+                free();
+            } else {
+                // The listener may still be stopping the leader's work. It may also be waiting for this thread.
+                lossListener.whenComplete((returned, failure) -> cluster.releaseLater(this::free));
+            }
         } finally {
             reporter.reportEnd(releasedAt, error);
         }
@@ -483,7 +488,7 @@ class Lease {
 
     /**
      * Ends the lease, which releases its locks and ends its waits. An interrupt does not stop this method. If no node
-     * confirms the end within {@link #MAX_RELEASE_WAIT}, the client keeps trying in the background for one TTL.
+     * confirms the end within {@link #MAX_RELEASE_WAIT}, the client keeps trying in the background.
      */
     void free() {
         boolean wasInterrupted = Thread.interrupted();
@@ -504,18 +509,30 @@ class Lease {
         if (isFree) {
             cluster.forget(this);
         } else {
-            cluster.releaseLater(() -> {
-                try {
-                    revoke(now() + ttl);
-                } catch (PalisadeException | InterruptedException error) {
-                    warnNotReleased(error);
-                } finally {
-                    cluster.forget(this);
-                }
-            });
+            cluster.releaseLater(this::retryRevocation);
         }
         if (wasInterrupted) {
             Thread.currentThread().interrupt();
+        }
+    }
+
+    /**
+     * Tries for one TTL, and for a former leader as long as it campaigns. Leases do not expire during an outage, so its
+     * old lease would block the next election.
+     */
+    private void retryRevocation() {
+        try {
+            revoke(now() + ttl);
+        } catch (PalisadeException | InterruptedException error) {
+            if (error instanceof UnavailableException && isCampaigning != null && isCampaigning.get()) {
+                // Back off, because some errors come at once.
+                CompletableFuture.delayedExecutor(Call.MAX_PAUSE, TimeUnit.MILLISECONDS, cluster::releaseLater)
+                        .execute(this::retryRevocation);
+            } else {
+                warnNotReleased(error);
+            }
+        } finally {
+            cluster.forget(this);
         }
     }
 

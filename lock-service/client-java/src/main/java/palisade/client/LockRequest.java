@@ -13,8 +13,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 
 /**
@@ -564,11 +567,15 @@ public final class LockRequest {
      * Waits until this process holds the lock, and calls {@code leader}. If the lock is lost, waits and calls
      * {@code leader} again. Returns when {@code leader} returns while the lock is still held.
      *
+     * <p>An exception after a loss is only logged. The lease is revoked when {@code leader} and the {@link #onLost}
+     * listener have returned, so they must first wait for the tasks that they have started.
+     *
      * <p>The wait continues through outages. An interrupt or {@link PalisadeClient#close} ends it.
      */
     public <T, E extends Exception> T lead(Leader<T, E> leader) throws E, InterruptedException {
         checkNotOneOf("lead(...), because each of the locks would have a leader");
         Set<String> ownLeaseIds = ConcurrentHashMap.newKeySet();
+        AtomicBoolean isCampaigning = new AtomicBoolean(true);
         Thread leaderWatcher = Cluster.daemon("palisade-leader").newThread(() -> reportLeaders(ownLeaseIds));
         try {
             if (leaderListener != null) {
@@ -576,17 +583,31 @@ public final class LockRequest {
             }
             while (true) {
                 HeldLock leadership = acquire(ownLeaseIds);
+                leadership.lease.isCampaigning = isCampaigning;
                 try {
                     return leadership.<T, E>runAndClose(() -> leader.lead(leadership));
                 } catch (LockLostException error) {
                     if (!leadership.lease.wasLost()) {
                         throw error; // The error is about another lock, not about the leadership.
                     }
+                } catch (Throwable error) {
+                    if (!leadership.lease.wasLost() || error instanceof VirtualMachineError || isCancellation(error)) {
+                        throw error;
+                    }
+                    LOG.log(System.Logger.Level.WARNING, names() + ": the work failed after the leadership was lost", error);
                 }
             }
         } finally {
+            isCampaigning.set(false);
             leaderWatcher.interrupt();
         }
+    }
+
+    /** Whether the client is closed or this thread was interrupted. The cause of a future's failure is from another thread. */
+    private boolean isCancellation(Throwable error) {
+        return client.cluster.isClosed || Thread.currentThread().isInterrupted() || JobRunner.withCauses(error)
+                .takeWhile(cause -> !(cause instanceof ExecutionException || cause instanceof CompletionException))
+                .anyMatch(InterruptedException.class::isInstance);
     }
 
     /**
@@ -603,7 +624,7 @@ public final class LockRequest {
                     Map<String, Object> leader = Json.objects(view.get("holders")).stream().findFirst().orElse(Map.of());
                     long token = Json.number(leader, "token");
                     if (token != known && !ownLeaseIds.contains(String.valueOf(leader.get("lease_id")))) {
-                        leaderListener.accept(token == 0 ? null : Holder.of(leader));
+                        Callbacks.callSafely("the onLeader listener", leaderListener, token == 0 ? null : Holder.of(leader));
                     }
                     known = token;
                     // Watch from the position of the read, so that no change is missed.

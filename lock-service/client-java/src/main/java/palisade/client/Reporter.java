@@ -5,8 +5,6 @@ import static palisade.client.BootClock.now;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import palisade.client.Observation.Kind;
@@ -16,7 +14,6 @@ import palisade.client.Observation.Kind;
  * the renewal loop must not call them.
  */
 final class Reporter {
-    private static final System.Logger LOG = System.getLogger("palisade.client");
     /** How many milliseconds the report of a loss waits for the program's own listener. */
     private static final long LISTENER_HEAD_START = 250;
 
@@ -68,13 +65,9 @@ final class Reporter {
         }
     }
 
-    /** Reports a loss, but lets the program's listener go first. The latch opens when the listener has returned. */
-    void reportLossAfter(CountDownLatch listener, long time, LockLostException loss) {
-        try {
-            listener.await(LISTENER_HEAD_START, TimeUnit.MILLISECONDS);
-        } catch (InterruptedException nobodyDoesThis) {
-            // The report only comes earlier.
-        }
+    /** Reports a loss, but lets the program's listener go first. */
+    void reportLossAfter(CompletableFuture<Void> listener, long time, LockLostException loss) {
+        Callbacks.awaitReturn(listener, LISTENER_HEAD_START);
         reportEnd(time, loss);
     }
 
@@ -86,10 +79,6 @@ final class Reporter {
     }
 
     private void tell(Observation observation) {
-        try {
-            observer.accept(observation);
-        } catch (Throwable error) { // Even after an Error, the program must get or release its lock.
-            LOG.log(System.Logger.Level.WARNING, "the observer has failed", error);
-        }
+        Callbacks.callSafely("the observer", observer, observation);
     }
 }
