@@ -195,6 +195,44 @@ async fn nodes_remember_their_cluster_without_bootstrap_until() {
 }
 
 #[tokio::test]
+async fn init_is_rejected_if_the_volume_of_a_single_node_is_missing() {
+    let mut cluster = Cluster::builder(1).start().await;
+    let held = Acquire::new("job")
+        .ttl_ms(600_000)
+        .granted(&cluster.http(0))
+        .await;
+    let data = cluster.files(0).data.clone();
+    let (marker, volume) = (
+        data.with_extension("cluster"),
+        data.with_extension("volume"),
+    );
+    let is_marked = async || marker.join("cluster_id").exists();
+    until("the node writes its marker", is_marked).await;
+    // A node that an earlier release has bootstrapped has none.
+    cluster.terminate(0).await;
+    std::fs::remove_dir_all(&marker).unwrap();
+    cluster.restart_and_wait(0).await;
+    until("the node writes its marker again", is_marked).await;
+    cluster.terminate(0).await;
+
+    let init = format!("init --data-dir {}", data.display());
+    let (_, said) = run_palisaded(&init, 1).await;
+    assert!(said.contains("start the node as it is"), "{said}");
+    std::fs::rename(&data, &volume).unwrap();
+    let (_, said) = run_palisaded(&init, 2).await;
+    assert!(said.contains("mount it") && !data.exists(), "{said}");
+    std::fs::rename(&volume, &data).unwrap();
+    cluster.restart_and_wait(0).await;
+    held.assert_held(&cluster.http(0)).await;
+
+    // Follow the advice for a new cluster.
+    cluster.terminate(0).await;
+    cluster.wipe(0);
+    std::fs::remove_dir_all(&marker).unwrap();
+    run_palisaded(&init, 0).await;
+}
+
+#[tokio::test]
 async fn data_of_one_member_does_not_start_as_another() {
     let mut cluster = Cluster::start().await;
     let held = Acquire::new("job").granted(&cluster.http(2)).await;

@@ -40,7 +40,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) struct BootstrapPermission {
     config: Config,
     /// The cluster to which this node has belonged, according to the file.
-    earlier_cluster: Option<String>,
+    pub earlier_cluster: Option<String>,
     /// `None` if there is no such file, or if it was written with other peers in the settings.
     members: Mutex<Option<NotedMembers>>,
 }
@@ -158,14 +158,9 @@ impl BootstrapPermission {
         ))
     }
 
-    /// Records the cluster of this node and the peer addresses of the other members, unless this node has always been
-    /// alone. Blocking.
+    /// Records the cluster of this node and the peer addresses of the other members. Blocking.
     pub fn remember(&self, cluster: ClusterId, others: BTreeSet<String>) {
         let cluster = cluster.to_string();
-        let names_peers = matches!(self.config.start, Start::InitialPeers(_) | Start::Join(_));
-        if !names_peers && others.is_empty() && self.members().is_none() {
-            return;
-        }
         let members = NotedMembers::new(&self.config, others);
         let before = self.members.lock().replace(members.clone());
         if before.as_ref() == Some(&members) && self.earlier_cluster.as_ref() == Some(&cluster) {
@@ -189,6 +184,9 @@ impl BootstrapPermission {
             (Start::InitialPeers(_), Some(_)) => tracing::info!(
                 "keep the setting `bootstrap_until`: only this setting prevents a new cluster if the disks of all \
                  nodes are missing, because {why}"
+            ),
+            (Start::Existing, _) => tracing::warn!(
+                "if this node's disk were missing, nothing would prevent the bootstrap of a second cluster, because {why}"
             ),
             _ => tracing::debug!("{why}"),
         }
@@ -226,11 +224,12 @@ mod tests {
     #[test]
     fn remember_outlasts_a_change_of_the_settings() {
         let peers = Start::InitialPeers(vec!["a:1".to_owned(), "b:1".to_owned()]);
-        for (start, bootstrap_until, is_remembered) in [
-            (peers.clone(), Some(SystemTime::UNIX_EPOCH), true),
-            (Start::Join(Vec::new()), None, true),
-            (peers.clone(), None, true),
-            (Start::Alone, None, false),
+        for (start, bootstrap_until) in [
+            (peers.clone(), Some(SystemTime::UNIX_EPOCH)),
+            (Start::Join(Vec::new()), None),
+            (peers.clone(), None),
+            (Start::Alone, None),
+            (Start::Existing, None),
         ] {
             let folder = tempfile::tempdir().unwrap();
             let config =
@@ -240,7 +239,7 @@ mod tests {
             BootstrapPermission::read(&first).remember(ClusterId(7), BTreeSet::new());
             let refusal =
                 BootstrapPermission::read(&config(peers.clone())).refusal(SystemTime::UNIX_EPOCH);
-            assert_eq!(refusal.is_some(), is_remembered, "{first:?}");
+            assert!(refusal.is_some(), "{first:?}");
         }
     }
 

@@ -264,9 +264,7 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     }
     text += "\nStart the service on each of them:\n";
     if args.single {
-        text += &format!(
-            "    palisaded init --config {config_dir}/{SETTINGS}    # only once: each run makes a new cluster\n"
-        );
+        text += &format!("    palisaded init --config {config_dir}/{SETTINGS}    # only once\n");
     }
     text += "    systemctl enable --now palisaded\n";
     let login = login_command(&args.out, cluster);

@@ -58,6 +58,13 @@ impl Config {
         let members = BootstrapPermission::read(self).members()?;
         Some(members.into_iter().collect())
     }
+
+    /// Returns the id of the cluster that this node has recorded beside its data directory, as text for a message. If
+    /// it is set and the data directory is empty, a disk is probably missing. Check this before you use
+    /// [`Start::Alone`](crate::Start::Alone) or [`bootstrap_alone`](crate::bootstrap_alone), which do not. Blocking.
+    pub fn recorded_cluster(&self) -> Option<String> {
+        BootstrapPermission::read(self).earlier_cluster
+    }
 }
 
 impl BootstrapState {
