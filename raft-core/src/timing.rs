@@ -124,6 +124,8 @@ pub(crate) struct Timing {
     pub leader_tasks_timeout: Duration,
     /// How long a transfer of the leadership may take.
     pub handover_timeout: Duration,
+    /// Within this time, a healthy majority notices that its leader is gone, and elects another.
+    pub failover_timeout: Duration,
     /// How long a leader that steps down sends nothing.
     pub step_down_duration: Duration,
     /// If no other node has taken over, an unhealthy leader steps down again after this time.
@@ -176,7 +178,7 @@ impl Timing {
         let missed_heartbeats = MISSED_HEARTBEATS * heartbeat_interval;
         let silence = ms(1_000).max(missed_heartbeats + heartbeat_interval);
         // Enough for the followers to notice a silent leader, and for a second election after split votes.
-        let step_down_duration = 8 * (election_max + delay.total());
+        let failover_timeout = 8 * (election_max + delay.total());
         // Longer than a dead connection lasts, and short enough that a new leader is elected before most clients give up.
         let log_write_timeout = ms(3_000).max(2 * election_max);
         Self {
@@ -211,8 +213,9 @@ impl Timing {
 
             leader_tasks_timeout: silence.max(2 * election_max) + delays,
             handover_timeout: ms(3_000) + delays,
-            step_down_duration,
-            step_down_interval: 10 * step_down_duration,
+            failover_timeout,
+            step_down_duration: failover_timeout,
+            step_down_interval: 10 * failover_timeout,
 
             entry_spacing: delay.total() / 3,
             commit_timeout: ms(1_000) + delays,

@@ -25,6 +25,8 @@ const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
 const JOBS_ONLY: &str = "palisade_job_due_timestamp_seconds";
 /// A healthy cluster has no series of this metric.
 const FINDINGS: &str = "palisade_verdict_findings";
+/// This metric exists only while a clone runs, as in the tests of `clones`.
+const CLONE: &str = "palisade_rejected_clone";
 const DAY: f64 = 86_400.0;
 
 #[derive(Clone)]
@@ -237,7 +239,7 @@ async fn alerts_fire_only_for_their_outage() {
     let rules = std::fs::read_to_string(in_repository(RULES)).unwrap();
     for metric in metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD)) {
         let exists = healthy.values(metric).next().is_some();
-        let is_elsewhere = [HTTPS_ONLY, JOBS_ONLY, FINDINGS].contains(&metric);
+        let is_elsewhere = [HTTPS_ONLY, JOBS_ONLY, FINDINGS, CLONE].contains(&metric);
         assert!(exists || is_elsewhere, "no node exports {metric}");
     }
     let aged = |metric, days: f64| healthy.with(metric, |value| value + days * DAY);
@@ -282,6 +284,10 @@ async fn alerts_fire_only_for_their_outage() {
         healthy
             .plus(FINDINGS, r#"topic="clock""#)
             .test("a wrong date", "StatusWarning"),
+        healthy
+            .plus(FINDINGS, r#"topic="clone""#)
+            .plus(CLONE, r#"peer="n2",source="192.0.2.9""#)
+            .test("a clone", "NodeCloned"),
         healthy
             .plus(FINDINGS, r#"topic="upgrade""#)
             .test("an upgrade", ""),

@@ -9,6 +9,7 @@ mod backup;
 mod bad_input;
 mod bench;
 mod bootstrap;
+mod clones;
 mod cluster;
 mod command_line;
 mod dev;

@@ -38,6 +38,8 @@ pub enum Intervention {
 pub struct Faults {
     pub of_hosts: Vec<Fault>,
     pub interventions: Vec<Intervention>,
+    /// Whether a node is cloned before the other faults begin. Its name is `clone`.
+    pub has_clone: bool,
 }
 
 pub struct Nemesis {
@@ -91,14 +93,15 @@ impl Nemesis {
     }
 
     /// Tells the judge that the waiters at these nodes may be overtaken during `trouble`.
-    async fn excuse(&self, nodes: &[usize], trouble: impl Future<Output = ()>) {
+    pub async fn excuse<T>(&self, nodes: &[usize], trouble: impl Future<Output = T>) -> T {
         for node in nodes {
             self.world.judge().queue_order.begin_trouble(*node);
         }
-        trouble.await;
+        let result = trouble.await;
         for node in nodes {
             self.world.judge().queue_order.end_trouble(*node);
         }
+        result
     }
 
     async fn choose_node(&self, fault: Fault) -> usize {
@@ -111,7 +114,8 @@ impl Nemesis {
                 return node;
             }
         }
-        let leader = self.world.testbed.leader().filter(|leader| {
+        let leader = self.world.testbed.leader().filter(|it| NODES.contains(it));
+        let leader = leader.filter(|leader| {
             fault == Fault::HoldRepliesToLeader || (self.targets.contains(leader) && chance(0.3))
         });
         leader.unwrap_or_else(|| random::one_of(&self.targets))

@@ -10,7 +10,7 @@
 //! scripts                              known sequences of faults
 //! scripted                             the cluster and the clients, as scripts see them
 //! campaign, run                        many seeds; one seed
-//! faults                               what goes wrong in the random search
+//! faults, clones                       what goes wrong in the random search
 //! lock_client, session_client,         the clients, which tell the judge what they were told
 //! redis_client, job_client,
 //! reader, settings
@@ -23,6 +23,7 @@
 #![cfg(test)]
 
 mod campaign;
+mod clones;
 mod faults;
 mod habits;
 mod http;

@@ -15,6 +15,7 @@ use serde_json::json;
 use strum::IntoEnumIterator;
 use tokio::time::{sleep, timeout};
 
+use super::clones::ClonedMachine;
 use super::faults::{Faults, Intervention, Nemesis};
 use super::habits::Habits;
 use super::job_client::{self, JobClient};
@@ -70,6 +71,7 @@ fn choose_faults() -> Faults {
         interventions: Intervention::iter()
             .filter(|_| random::chance(0.5))
             .collect(),
+        has_clone: random::chance(0.2),
     }
 }
 
@@ -94,6 +96,16 @@ async fn drive(world: &Arc<World>, faults: Faults) {
         start_http_clients(world, habits);
     }
 
+    let nemesis = Nemesis::new(world.clone(), targets);
+    let mut clone = None;
+    if faults.has_clone {
+        clone = Some(
+            nemesis
+                .excuse(&NODES, ClonedMachine::boot_randomly(world.clone()))
+                .await,
+        );
+    }
+
     let end = now() + Duration::from_secs(random::one_of(&SECONDS_OF_FAULTS));
     let longest_rest_ms = random::one_of(&[1_000, 5_000]);
     let rest = async || {
@@ -101,7 +113,6 @@ async fn drive(world: &Arc<World>, faults: Faults) {
         sleep(random::millis(0..longest_rest_ms)).await;
         goes_on
     };
-    let nemesis = Nemesis::new(world.clone(), targets);
     let inject = async |is_chosen: bool| {
         while is_chosen && !faults.of_hosts.is_empty() && rest().await {
             nemesis.inject(random::one_of(&faults.of_hosts)).await;
@@ -113,8 +124,21 @@ async fn drive(world: &Arc<World>, faults: Faults) {
             administrator.intervene(intervention).await;
         }
     };
+    let partition = async {
+        while let Some(clone) = &clone {
+            nemesis.excuse(&NODES, clone.partition_randomly()).await;
+            if !rest().await {
+                break;
+            }
+        }
+    };
     // The administrator works beside one or two other faults.
-    tokio::join!(intervene, inject(true), inject(random::chance(0.4)));
+    tokio::join!(
+        intervene,
+        partition,
+        inject(true),
+        inject(random::chance(0.4))
+    );
 
     sleep(SETTLE_TIME).await;
     if habits.is_quiet {

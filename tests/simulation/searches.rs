@@ -28,7 +28,8 @@ fn chosen_faults() -> Option<Faults> {
         match (name.parse(), name.parse()) {
             (Ok(fault), _) => faults.of_hosts.push(fault),
             (_, Ok(intervention)) => faults.interventions.push(intervention),
-            _ => panic!("{FAULTS}: {name} is no `Fault` and no `Intervention`"),
+            _ if name == "clone" => faults.has_clone = true,
+            _ => panic!("{FAULTS}: {name} is not a `Fault`, an `Intervention` or `clone`"),
         }
     }
     Some(faults)

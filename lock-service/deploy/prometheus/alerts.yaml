@@ -91,6 +91,14 @@ groups:
           summary: A node has stopped, because its data contradicts the cluster's. A lock may have had two holders.
           description: "`palisade status` names the node. Keep its data directory, and see its log."
 
+      # A clone that exits at each start is visible only for a part of the time.
+      - alert: PalisadeNodeCloned
+        expr: group by (cluster, namespace, service, peer, source) (max_over_time(palisade_rejected_clone[3m]))
+        labels: {severity: critical}
+        annotations:
+          summary: A clone of {{ $labels.peer }} connects from {{ $labels.source }}, and is rejected.
+          description: Stop the clone. See "A cloned machine" in the handbook.
+
       - alert: PalisadeDiskRolledBack
         expr: sum by (cluster, namespace, service) (increase(raft_rolled_back_followers_total[1h])) > 0
         labels: {severity: warning}
@@ -154,7 +162,7 @@ groups:
       - alert: PalisadeStatusWarning
         expr: >
           group by (cluster, namespace, service, topic) (
-            palisade_verdict_findings{topic!~"quorum|election|commits|locks|sick|grants|upgrade"}
+            palisade_verdict_findings{topic!~"quorum|election|commits|locks|sick|clone|grants|upgrade"}
             and ignoring (topic) palisade:best_informed
           )
         for: 1m

@@ -167,7 +167,7 @@ impl BootstrapState {
             tokio::select! {
                 biased;
                 found = self.find_cluster() => found?,
-                () = serve_bootstrap(acceptor, identity.node, self.clone()) => {}
+                () = serve_bootstrap(acceptor, &self.dialer, self.clone()) => {}
                 // A peer has proposed the bootstrap.
                 _ = agreed.wait_for(Option::is_some) => {}
             }
@@ -193,7 +193,7 @@ impl BootstrapState {
             biased;
             found = self.find_second_cluster() => found,
             // Answer questions meanwhile, so that peers that start at the same time find each other.
-            () = serve_bootstrap(acceptor, self.me.node, self.clone()) => None,
+            () = serve_bootstrap(acceptor, &self.dialer, self.clone()) => None,
         };
         found.map_or(Ok(()), |found| Err(StartError::SecondCluster(found)))
     }

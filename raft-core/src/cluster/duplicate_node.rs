@@ -1,4 +1,7 @@
-//! Detects a second process with the id of this node, as after a data directory was copied. Both processes would vote.
+//! Fails the start of a node whose original is running, with an error that says what to do.
+//!
+//! Peers reject a clone at any time: see `network::processes`. This check also covers a single node, which has no peers,
+//! and peers of builds before 0.6.0.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,9 +23,8 @@ const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the other members may take to report the address that they have for this node.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fails if another process with the id of this node answers. Tries each other address of this node that the
-/// memberships on disk or the other members know. The members are asked because only they know of a copy that was
-/// started while this node was stopped.
+/// Fails if another process with the id of this node responds at its address in the newest membership. The other members
+/// are asked for theirs, because only they know of a copy that has moved while this node was stopped.
 ///
 /// Also tries this node's own address if that address belongs to another machine, because a copied machine has the same
 /// settings. An address where nobody answers is ignored: this node may have moved.
@@ -34,28 +36,14 @@ pub(crate) async fn refuse_duplicate(
     member: &Member,
     memberships: [Option<StoredMembership>; 2],
 ) -> Result<(), StartError> {
-    let stored = memberships
+    let others: BTreeSet<_> = memberships
         .iter()
         .flatten()
         .flat_map(|stored| stored.membership().nodes())
-        .map(|(node, member)| (Some(*node), member.peer_address.clone()));
-    let (own, others): (BTreeSet<_>, BTreeSet<_>) = stored.partition(|(node, _)| *node == Some(me));
-    let answers = ask_for_memberships(dialer, others, MEMBERSHIP_TIMEOUT).await;
-    let mut known: BTreeSet<_> = answers
-        .iter()
-        .filter_map(|(_, membership)| membership.members.get(&me))
-        .map(|member| member.peer_address.clone())
+        .filter(|(node, _)| **node != me)
+        .map(|(node, member)| (Some(*node), member.peer_address.clone()))
         .collect();
-    known.extend(own.into_iter().map(|(_, address)| address));
-    known.retain(|address| !address.is_empty() && *address != member.peer_address);
-    for address in &known {
-        if dialer.open(address, Some(me)).await.is_ok() {
-            return Err(StartError::DuplicateNode {
-                node: me,
-                address: address.clone(),
-            });
-        }
-    }
+    let answers = ask_for_memberships(dialer, others, MEMBERSHIP_TIMEOUT).await;
     let newest = memberships
         .iter()
         .flatten()
@@ -63,6 +51,11 @@ pub(crate) async fn refuse_duplicate(
         .chain(answers.into_iter().map(|(_, membership)| membership))
         .max_by_key(|membership| membership.version);
     if let Some(newest) = newest {
+        if let Some(address) = other_address(me, member, &newest)
+            && dialer.open(&address, Some(me)).await.is_ok()
+        {
+            return Err(StartError::DuplicateNode { node: me, address });
+        }
         refuse_taken_place(me, member, &newest)?;
     }
     // This node does not answer yet, so any answer comes from another process.
@@ -75,6 +68,16 @@ pub(crate) async fn refuse_duplicate(
         });
     }
     Ok(())
+}
+
+/// This node's peer address in `membership`, if it differs from that in the settings.
+pub(crate) fn other_address(
+    me: NodeId,
+    member: &Member,
+    membership: &Membership,
+) -> Option<String> {
+    let address = &membership.members.get(&me)?.peer_address;
+    (!address.is_empty() && *address != member.peer_address).then(|| address.clone())
 }
 
 /// Fails if this node has a new peer address, and this address or its new name belongs to another member. The leader

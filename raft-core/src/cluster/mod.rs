@@ -3,7 +3,7 @@
 //! `node/start.rs` calls what every node needs:
 //!
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
-//!   `duplicate_node` looks for a second process with the same identity.
+//!   `duplicate_node` looks for a second process with the same identity, and `clone_marker` persists that one was found.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `free_space` watches the disk. `peer_requests` serves the other members, and `questions` the program on top.
 //!   `moved_members` finds members that have new addresses while there is no leader.
@@ -20,6 +20,7 @@ pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod bootstrap_permission;
 pub(crate) mod checkpoints;
+pub(crate) mod clone_marker;
 mod command_version;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;

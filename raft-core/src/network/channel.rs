@@ -1,6 +1,7 @@
 //! Opens and accepts peer connections, over plain TCP or TLS.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(super) type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 pub(super) struct Stream {
     pub read: ReadHalf,
     pub write: WriteHalf,
+    /// The peer's IP address, if the peer has opened the connection.
+    pub source: Option<IpAddr>,
     /// The peer's certificate; `None` without TLS.
     certificate: Option<CertificateDer<'static>>,
 }
@@ -52,6 +55,7 @@ impl Stream {
         Self {
             read: BufReader::with_capacity(64 << 10, Box::new(read)),
             write: Box::new(write),
+            source: None,
             certificate,
         }
     }
@@ -167,6 +171,7 @@ fn tls_stream(stream: TlsStream<TcpStream>) -> Stream {
 async fn send_refusal<T>(stream: &mut TcpStream, why: &str) -> io::Result<T> {
     let refused = Welcome::Refused {
         why: why.to_owned(),
+        rejection: None,
     };
     stream.write_all(&frame::encode(0, &refused)?).await?;
     close_gently(stream).await;

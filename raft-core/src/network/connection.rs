@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +24,8 @@ use super::channel::{Channel, Stream, WriteHalf};
 use super::detours::Detours;
 use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES};
 use super::log_throttle::LogThrottle;
-use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
+use super::messages::{Hello, MAGIC, Process, Rejection, Reply, Request, VERSION, Welcome};
+use super::processes::{Permit, Processes};
 use super::spare_connections::SpareConnections;
 use super::tls;
 use crate::metrics::count_failed_connection;
@@ -54,22 +55,60 @@ pub(crate) enum CallError {
     TimedOut(Duration),
 }
 
+/// How a connection has reached a node. This decides how the process that responds is checked.
+#[derive(Clone, Copy)]
+enum Route {
+    /// Through the member's address.
+    Address(NodeId),
+    /// Through a spare connection that the member has opened.
+    Spare(NodeId),
+    /// Through any other address. Such a connection carries no Raft messages, so the process is not checked.
+    Unverified(Option<NodeId>),
+}
+
+impl Route {
+    fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Address(node) | Self::Spare(node) => Some(node),
+            Self::Unverified(node) => node,
+        }
+    }
+}
+
+/// A stream after a successful handshake.
+struct Established {
+    node: NodeId,
+    stream: Stream,
+    permit: Arc<Permit>,
+}
+
 /// Opens connections to other nodes, in the name of this node.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(super) me: NodeId,
-    cluster: Option<ClusterId>,
+    pub(super) cluster: Option<ClusterId>,
     channel: Channel,
     refusals: Arc<LogThrottle>,
     pub names: Arc<HostNames>,
     pub spares: Arc<SpareConnections>,
     pub detours: Arc<Detours>,
     pub timing: SharedTiming,
+    pub processes: Arc<Processes>,
+    is_starting: bool,
 }
 
 impl Dialer {
     /// Creates the dialer of node `me`. `cluster` is `None` during the bootstrap.
     pub fn new(me: NodeId, cluster: Option<ClusterId>, channel: Channel) -> Self {
+        Self::with_timing(me, cluster, channel, SharedTiming::default())
+    }
+
+    pub fn with_timing(
+        me: NodeId,
+        cluster: Option<ClusterId>,
+        channel: Channel,
+        timing: SharedTiming,
+    ) -> Self {
         Self {
             me,
             cluster,
@@ -78,7 +117,17 @@ impl Dialer {
             names: Arc::default(),
             spares: Arc::default(),
             detours: Arc::default(),
-            timing: SharedTiming::default(),
+            processes: Arc::new(Processes::new(timing.clone())),
+            timing,
+            is_starting: false,
+        }
+    }
+
+    /// Returns a dialer for the checks at start-up. Its connections must carry no Raft messages.
+    pub fn for_start_up(&self) -> Self {
+        Self {
+            is_starting: true,
+            ..self.clone()
         }
     }
 
@@ -94,7 +143,7 @@ impl Dialer {
         };
         tokio::select! {
             biased;
-            opened = self.open(address, Some(to)) => match opened {
+            opened = self.open_route(address, Route::Address(to)) => match opened {
                 Err(error) if self.spares.has_connection(to) => {
                     self.try_spare(address, to).await.map_err(|_| error)
                 }
@@ -105,8 +154,13 @@ impl Dialer {
     }
 
     /// Resolves the host name in `address` and opens a connection. If `to` is set, the node there must have this id.
+    /// Unlike [`connect`](Self::connect), this does not assume that `address` is the member's, and accepts any process.
     pub async fn open(&self, address: &str, to: Option<NodeId>) -> io::Result<Connection> {
-        let opened = self.open_stream(address, to, false).await;
+        self.open_route(address, Route::Unverified(to)).await
+    }
+
+    async fn open_route(&self, address: &str, route: Route) -> io::Result<Connection> {
+        let opened = self.open_stream(address, route, false).await;
         if let Err(error) = &opened
             // Only errors with an explanation are logged, such as a rejection. A peer that is down causes no such
             // error.
@@ -115,8 +169,7 @@ impl Dialer {
         {
             tracing::warn!(peer = address, "cannot connect to a peer: {error}");
         }
-        let (node, stream) = opened?;
-        Ok(Connection::start(node, stream))
+        opened.map(Connection::start)
     }
 
     /// Opens a new connection, makes one call on it, and closes it. If `to` is `None`, any node may be at `address`.
@@ -141,22 +194,23 @@ impl Dialer {
 
     /// Opens a spare connection, on which node `to` can send requests to this node.
     pub(super) async fn open_spare(&self, address: &str, to: NodeId) -> io::Result<Stream> {
-        let (_, stream) = self.open_stream(address, Some(to), true).await?;
-        Ok(stream)
+        let opened = self.open_stream(address, Route::Address(to), true).await?;
+        Ok(opened.stream)
     }
 
     async fn open_stream(
         &self,
         address: &str,
-        to: Option<NodeId>,
+        route: Route,
         is_spare: bool,
-    ) -> io::Result<(NodeId, Stream)> {
+    ) -> io::Result<Established> {
+        let to = route.node();
         let address = &self.detours.address_of(to, address);
         let step = STEP_TIMEOUT.max(self.timing.get().delay_cap);
         let open = async {
             let connect = self.channel.connect(address, &self.names);
             let stream = within(2 * step, connect).await?;
-            within(step, self.handshake(stream, address, to, is_spare)).await
+            within(step, self.handshake(stream, address, route, is_spare)).await
         };
         let opened = open.await;
         if let (Err(_), Some(peer)) = (&opened, to) {
@@ -179,21 +233,22 @@ impl Dialer {
     async fn use_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
         let stream = self.spares.take_connection(to).await;
         stream.check_host(address)?;
-        let handshake = self.handshake(stream, address, Some(to), false);
-        let (node, stream) = timeout(self.spare_timeout(to), handshake).await??;
-        tracing::debug!(peer = %node, "uses a connection that the peer has opened");
-        Ok(Connection::start(node, stream))
+        let handshake = self.handshake(stream, address, Route::Spare(to), false);
+        let established = timeout(self.spare_timeout(to), handshake).await??;
+        tracing::debug!(peer = %to, "uses a connection that the peer has opened");
+        Ok(Connection::start(established))
     }
 
-    /// Sends the [`Hello`] and checks the reply. Returns the peer's id and the stream. `is_spare` tells the peer that
+    /// Sends the [`Hello`] and checks the reply. `is_spare` tells the peer that
     /// this node will answer requests on the connection, and will send none.
     async fn handshake(
         &self,
         mut stream: Stream,
         address: &str,
-        to: Option<NodeId>,
+        route: Route,
         is_spare: bool,
-    ) -> io::Result<(NodeId, Stream)> {
+    ) -> io::Result<Established> {
+        let (to, sent_at, source) = (route.node(), Instant::now(), stream.source);
         let hello = Hello {
             magic: MAGIC,
             version: VERSION,
@@ -201,16 +256,42 @@ impl Dialer {
             from: self.me,
             to,
             is_spare,
+            process: self.processes.own(),
+            is_starting: self.is_starting,
         };
         stream.write.write_all(&frame::encode(0, &hello)?).await?;
         stream.write.flush().await?;
         let welcome = frame::read(&mut stream.read, &mut Vec::new(), MAX_HANDSHAKE_BYTES).await?;
+        let admit = |process: Process| -> Result<Arc<Permit>, Rejection> {
+            match route {
+                Route::Address(to) if !self.is_starting => {
+                    self.processes.admit_at_address(to, process, sent_at)
+                }
+                Route::Spare(to) => self.processes.admit_caller(to, process, source),
+                Route::Address(_) | Route::Unverified(_) => Ok(Arc::default()),
+            }
+        };
         match welcome.body {
-            Welcome::Accepted { node } if to.is_none_or(|to| to == node) => Ok((node, stream)),
-            Welcome::Accepted { node } => Err(io::Error::other(format!(
+            Welcome::Accepted { node, process } if to.is_none_or(|to| to == node) => {
+                let permit = admit(process).map_err(io::Error::other)?;
+                Ok(Established {
+                    node,
+                    stream,
+                    permit,
+                })
+            }
+            Welcome::Accepted { node, .. } => Err(io::Error::other(format!(
                 "{address} is node {node}, not the node expected there"
             ))),
-            Welcome::Refused { why } => Err(io::Error::new(io::ErrorKind::ConnectionRefused, why)),
+            Welcome::Refused { why, rejection } => {
+                // A clone can have outdated addresses, so only the judgement of a process in use counts.
+                if let Some((rejection, process)) = rejection
+                    && admit(process).is_ok()
+                {
+                    self.processes.record_rejection(rejection);
+                }
+                Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
+            }
         }
     }
 }
@@ -272,6 +353,8 @@ pub(crate) struct Connection {
     frames: mpsc::Sender<Bytes>,
     calls: Arc<Mutex<Calls>>,
     next: AtomicU64,
+    /// Weak, so that a lost connection does not count as open.
+    permit: Weak<Permit>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -299,7 +382,13 @@ impl Drop for PendingReply {
 
 impl Connection {
     /// Starts the task that writes requests to `stream`, and passes each reply to its caller.
-    fn start(node: NodeId, stream: Stream) -> Self {
+    fn start(established: Established) -> Self {
+        let Established {
+            node,
+            stream,
+            permit,
+        } = established;
+        let weak_permit = Arc::downgrade(&permit);
         let Stream {
             mut read, write, ..
         } = stream;
@@ -325,6 +414,7 @@ impl Connection {
             let expects_more = || waiting.lock().has_several_proposals();
             let ended: io::Result<()> = tokio::select! {
                 biased;
+                () = permit.revoked.cancelled() => Ok(()),
                 ended = reader => ended,
                 ended = write_frames(write, queue, expects_more) => ended,
             };
@@ -335,6 +425,7 @@ impl Connection {
             frames,
             calls,
             next: AtomicU64::new(1),
+            permit: weak_permit,
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -413,8 +504,13 @@ impl Connection {
     /// Sends a request and waits for its reply within `limit`.
     pub async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, CallError> {
         let called = async {
+            let sent_at = Instant::now();
             let mut answer = self.send(request).await?;
-            answer.wait().await.ok_or(CallError::Lost)
+            let reply = answer.wait().await.ok_or(CallError::Lost)?;
+            if let Some(permit) = self.permit.upgrade() {
+                permit.record_response(sent_at);
+            }
+            Ok(reply)
         };
         let called = timeout(limit, called).await;
         called.unwrap_or(Err(CallError::TimedOut(limit)))

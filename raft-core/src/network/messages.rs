@@ -27,6 +27,42 @@ pub(super) struct Hello {
     // Older builds neither send nor read this field. They leave a spare connection idle.
     #[serde(deserialize_with = "default_if_absent")]
     pub is_spare: bool,
+    #[serde(deserialize_with = "default_if_absent")]
+    pub process: Process,
+    /// Whether the caller is still starting. It only reads the membership, so even a clone is accepted.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub is_starting: bool,
+}
+
+/// A random number that a node chooses at each start. All processes of builds before 0.6.0 have the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ProcessId(pub u64);
+
+/// The sender of a handshake message. Builds before 0.6.0 neither send nor read it.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Process {
+    pub id: ProcessId,
+    /// Whether a peer has rejected it as a clone.
+    pub is_clone: bool,
+}
+
+/// Why a node does not use a process of another member, from the weakest evidence to the strongest.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
+pub(crate) enum Rejection {
+    #[error(
+        "an earlier process with this node id may still be running; the connection will be retried"
+    )]
+    Undecided,
+    #[error(
+        "rejected as a clone: it has run concurrently with another process that has this node id"
+    )]
+    SecondProcess,
+    #[error(
+        "rejected as a clone: another process with this node id is running at the member's address"
+    )]
+    NotAtAddress,
 }
 
 pub(super) const MAGIC: [u8; 8] = *b"PALIPEER";
@@ -35,8 +71,18 @@ pub(super) const VERSION: u16 = 1;
 /// The reply to [`Hello`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Welcome {
-    Accepted { node: NodeId },
-    Refused { why: String },
+    Accepted {
+        node: NodeId,
+        #[serde(deserialize_with = "default_if_absent")]
+        process: Process,
+    },
+    Refused {
+        why: String,
+        /// Set if only the caller's process is rejected. It has the responder's process, so that two members that reject
+        /// each other still learn who is at the other's address.
+        #[serde(deserialize_with = "default_if_absent")]
+        rejection: Option<(Rejection, Process)>,
+    },
 }
 
 /// A proposal for the leader of `term`.

@@ -6,6 +6,7 @@
 //! handshake, the limit is a few kilobytes.
 //!
 //! Two members can talk as long as one of them can open connections to the other: see `spare_connections`.
+//! A node uses only one process for each node id: see `processes`.
 
 mod append_stream;
 mod certificate_files;
@@ -19,6 +20,7 @@ mod log_throttle;
 mod lost_entries;
 mod messages;
 mod peer_links;
+mod processes;
 mod raft_network;
 mod server;
 mod silence;
@@ -36,8 +38,11 @@ pub(crate) use detours::Detour;
 pub(crate) use frame::Received;
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use lost_entries::LostEntries;
-pub(crate) use messages::{ForwardedProposal, LeadersEntry, Reply, Request, VoteRequest};
+pub(crate) use messages::{
+    ForwardedProposal, LeadersEntry, Rejection, Reply, Request, VoteRequest,
+};
 pub(crate) use peer_links::{AddressResolver, PeerLink, PeerLinks};
+pub(crate) use processes::Processes;
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{
     Acceptor, BootstrapHandler, Caller, Listener, Replies, serve_bootstrap, serve_peers,

@@ -19,13 +19,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::channel::{Channel, ReadHalf, Stream};
-use super::connection::write_frames;
+use super::connection::{Dialer, write_frames};
 use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, MAX_NON_MEMBER_BYTES, Received};
 use super::log_throttle::LogThrottle;
-use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
-use super::spare_connections::SpareConnections;
+use super::messages::{Hello, MAGIC, Rejection, Reply, Request, VERSION, Welcome};
+use super::processes::{Permit, Processes};
 use crate::simulated_host::{SimulatedHost, Socket};
-use crate::types::{ClusterId, NodeId, NodeIdentity};
+use crate::types::{ClusterId, NodeId};
 
 /// Time limit of a handshake, including TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -78,11 +78,12 @@ impl Acceptor {
         }
     }
 
-    /// Creates the handshaker with which `node` accepts callers. `cluster` is `None` during the bootstrap.
-    pub(super) fn handshaker(&self, node: NodeId, cluster: Option<ClusterId>) -> Handshaker {
+    /// Creates the handshaker with which the node of `dialer` accepts callers.
+    pub(super) fn handshaker(&self, dialer: &Dialer) -> Handshaker {
         Handshaker {
-            node,
-            cluster,
+            node: dialer.me,
+            cluster: dialer.cluster,
+            processes: dialer.processes.clone(),
             channel: self.channel.clone(),
             log_throttle: self.log_throttle.clone(),
         }
@@ -172,10 +173,10 @@ impl UnverifiedConnections {
 /// Answers bootstrap questions until this future is dropped.
 pub(crate) async fn serve_bootstrap(
     acceptor: &Acceptor,
-    node: NodeId,
+    dialer: &Dialer,
     bootstrap: Arc<dyn BootstrapHandler>,
 ) {
-    let mut unverified = UnverifiedConnections::new(acceptor.handshaker(node, None), bootstrap);
+    let mut unverified = UnverifiedConnections::new(acceptor.handshaker(dialer), bootstrap);
     loop {
         // The handshake rejects members, because this node belongs to no cluster.
         unverified.next_member(acceptor).await;
@@ -186,13 +187,12 @@ pub(crate) async fn serve_bootstrap(
 /// begin to use a spare connection of this node. `serve` answers one member until its connection ends.
 pub(crate) async fn serve_peers<F: Future<Output = io::Result<()>> + Send + 'static>(
     acceptor: Acceptor,
-    identity: NodeIdentity,
+    dialer: Dialer,
     bootstrap: Arc<dyn BootstrapHandler>,
-    spares: Arc<SpareConnections>,
     mut users: mpsc::Receiver<Caller>,
     serve: impl Fn(Caller) -> F,
 ) {
-    let handshaker = acceptor.handshaker(identity.node, Some(identity.cluster));
+    let handshaker = acceptor.handshaker(&dialer);
     let mut unverified = UnverifiedConnections::new(handshaker, bootstrap);
     let mut members = JoinSet::new();
     loop {
@@ -202,7 +202,7 @@ pub(crate) async fn serve_peers<F: Future<Output = io::Result<()>> + Send + 'sta
             member = unverified.next_member(&acceptor) => member,
         };
         if member.is_spare {
-            spares.hold_connection(member.from, member.stream);
+            dialer.spares.hold_connection(member.from, member.stream);
             continue;
         }
         while members.try_join_next().is_some() {}
@@ -229,10 +229,12 @@ pub(crate) struct Caller {
     /// Whether this is a spare connection: the caller waits for requests from this node, and sends none.
     pub(super) is_spare: bool,
     pub(super) stream: Stream,
+    permit: Arc<Permit>,
 }
 
 impl Caller {
     /// Splits the connection into its requests, its replies, and a future that writes the replies until the end.
+    /// That future also completes when another process replaces the caller.
     pub fn open(self) -> (Requests, Replies, impl Future<Output = io::Result<()>>) {
         let (replies, queue) = mpsc::channel(WRITE_QUEUE);
         let requests = Requests {
@@ -245,11 +247,15 @@ impl Caller {
             },
             memory: Arc::new(Semaphore::new(MAX_MEMORY_BYTES)),
         };
-        (
-            requests,
-            Replies(replies),
-            write_frames(self.stream.write, queue, || false),
-        )
+        let (write, permit) = (self.stream.write, self.permit);
+        let writer = async move {
+            tokio::select! {
+                biased;
+                () = permit.revoked.cancelled() => Ok(()),
+                ended = write_frames(write, queue, || false) => ended,
+            }
+        };
+        (requests, Replies(replies), writer)
     }
 }
 
@@ -312,10 +318,18 @@ async fn serve_bootstrap_questions(
     }
 }
 
+/// Who has opened the connection on which a handshake arrives.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opener {
+    Caller,
+    ThisNode,
+}
+
 #[derive(Clone)]
 pub(super) struct Handshaker {
     node: NodeId,
     cluster: Option<ClusterId>,
+    processes: Arc<Processes>,
     channel: Channel,
     log_throttle: Arc<LogThrottle>,
 }
@@ -327,13 +341,17 @@ impl Handshaker {
         let stream = match incoming {
             Incoming::Tcp(stream) => stream,
             Incoming::Simulated(socket) => {
-                return with_time_limit(self.answer_hello(Stream::simulated(socket))).await;
+                return with_time_limit(
+                    self.answer_hello(Stream::simulated(socket), Opener::Caller),
+                )
+                .await;
             }
         };
         let from = stream.peer_addr()?.ip().to_canonical();
         let greeted = with_time_limit(async {
-            let stream = self.channel.accept(stream).await?;
-            self.answer_hello(stream).await
+            let mut stream = self.channel.accept(stream).await?;
+            stream.source = Some(from);
+            self.answer_hello(stream, Opener::Caller).await
         })
         .await;
         if let Err(error) = &greeted
@@ -348,33 +366,74 @@ impl Handshaker {
 
     /// Does the handshake with a member that begins to use a spare connection of this node.
     pub(super) async fn handshake_on_spare(&self, stream: Stream) -> io::Result<Caller> {
-        with_time_limit(self.answer_hello(stream)).await
+        with_time_limit(self.answer_hello(stream, Opener::ThisNode)).await
     }
 
-    async fn answer_hello(&self, mut stream: Stream) -> io::Result<Caller> {
+    async fn answer_hello(&self, mut stream: Stream, opener: Opener) -> io::Result<Caller> {
         let hello = frame::read::<Hello>(&mut stream.read, &mut Vec::new(), MAX_HANDSHAKE_BYTES)
             .await?
             .body;
-        let refusal = refusal(&hello, self.node, self.cluster);
-        let welcome = match &refusal {
-            None => Welcome::Accepted { node: self.node },
-            Some(why) => Welcome::Refused { why: why.clone() },
+        let admitted = match refusal(&hello, self.node, self.cluster) {
+            Some(why) => Err((why, None)),
+            None => self
+                .admit(&hello, &stream, opener)
+                .map_err(|rejection| (rejection.to_string(), Some(rejection))),
+        };
+        let process = self.processes.own();
+        let welcome = match &admitted {
+            Ok(_) => Welcome::Accepted {
+                node: self.node,
+                process,
+            },
+            Err((why, rejection)) => Welcome::Refused {
+                why: why.clone(),
+                rejection: rejection.map(|rejection| (rejection, process)),
+            },
         };
         let welcome = frame::encode(0, &welcome)?;
         stream.write.write_all(&welcome).await?;
         stream.write.flush().await?;
-        match refusal {
-            None => Ok(Caller {
+        match admitted {
+            Ok(permit) => Ok(Caller {
+                permit,
                 stream,
                 from: hello.from,
                 is_member: hello.cluster.is_some(),
                 is_spare: hello.is_spare,
             }),
-            Some(why) => Err(io::Error::new(
+            Err((why, _)) => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 format!("node {}: {why}", hello.from),
             )),
         }
+    }
+
+    /// Checks the process of a caller that may send Raft messages.
+    fn admit(
+        &self,
+        hello: &Hello,
+        stream: &Stream,
+        opener: Opener,
+    ) -> Result<Arc<Permit>, Rejection> {
+        // A caller with this node's id is looking for its original. Builds before 0.6.0 do not set `is_starting`.
+        if hello.cluster.is_none() || hello.from == self.node {
+            return Ok(Arc::default());
+        }
+        let admit = || {
+            self.processes
+                .admit_caller(hello.from, hello.process, stream.source)
+        };
+        if hello.is_starting {
+            // A known clone is reported even if it exits at each start.
+            if hello.process.is_clone {
+                drop(admit());
+            }
+            return Ok(Arc::default());
+        }
+        if opener == Opener::Caller && hello.to.is_some() {
+            self.processes.confirm_own_address();
+        }
+        admit()
     }
 }
 

@@ -14,7 +14,7 @@ use super::channel::Stream;
 use super::connection::Dialer;
 use super::peer_links::AddressResolver;
 use super::server::{Acceptor, Caller, Handshaker};
-use crate::types::{Member, NodeId, NodeIdentity};
+use crate::types::{Member, NodeId};
 
 /// How often a spare connection is replaced. Replacing shows whether new connections can still be opened. It is also
 /// needed because firewalls forget idle connections.
@@ -40,15 +40,14 @@ impl SpareKeeper {
     /// Creates the keeper, and a channel that delivers each member that begins to use a spare connection.
     pub fn new(
         acceptor: &Acceptor,
-        identity: NodeIdentity,
         dialer: Dialer,
         addresses: AddressResolver,
     ) -> (Self, mpsc::Receiver<Caller>) {
         let (users, receiver) = mpsc::channel(USERS_QUEUE);
         let keeper = Self {
+            handshaker: acceptor.handshaker(&dialer),
             dialer,
             addresses,
-            handshaker: acceptor.handshaker(identity.node, Some(identity.cluster)),
             users,
         };
         (keeper, receiver)

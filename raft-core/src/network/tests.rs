@@ -95,7 +95,9 @@ impl Server {
     /// Accepts the next connection and keeps it open.
     async fn handshake(&self) -> io::Result<Caller> {
         let stream = self.acceptor.accept().await;
-        let handshaker = self.acceptor.handshaker(HERE, Some(CLUSTER));
+        let handshaker =
+            self.acceptor
+                .handshaker(&Dialer::new(HERE, Some(CLUSTER), Channel::Plaintext));
         timeout(LONG, handshaker.handshake(stream)).await.unwrap()
     }
 
@@ -257,7 +259,10 @@ async fn unverified_connections_do_not_keep_members_out() {
     tokio::task::spawn_blocking(move || ended.recv_timeout(LONG));
     let mut server = Server::new(Channel::Plaintext).await;
     server.acceptor.max_connections = MAX;
-    let handshaker = server.acceptor.handshaker(HERE, Some(CLUSTER));
+    let handshaker =
+        server
+            .acceptor
+            .handshaker(&Dialer::new(HERE, Some(CLUSTER), Channel::Plaintext));
     let mut unverified = UnverifiedConnections::new(handshaker, Arc::new(NoBootstrap));
     let address = server.address.to_string();
     let call = async {
@@ -297,7 +302,7 @@ async fn call_through_spare(ca: &Authority, host: &str) -> io::Result<Connection
     let mut tasks = JoinSet::<io::Result<()>>::new();
     tasks.spawn(async move {
         let acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, Channel::Plaintext);
-        let there = acceptor.handshaker(CALLER, Some(CLUSTER));
+        let there = acceptor.handshaker(&caller);
         let user = there.handshake_on_spare(opened?).await?;
         assert!(user.from == HERE && user.is_member && !user.is_spare);
         std::future::pending().await

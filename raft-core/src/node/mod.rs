@@ -9,8 +9,9 @@ mod start;
 pub(crate) mod tests;
 mod watchdog;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -311,6 +312,12 @@ impl RaftNode {
     /// The members to which this node cannot open connections because of TLS, and why.
     pub fn tls_errors(&self) -> BTreeMap<NodeId, String> {
         self.coordinator.dialer.spares.tls_errors()
+    }
+
+    /// The clones that this node has rejected in the last 30 s: the member whose id each uses, and the IP address from
+    /// which it connects. The address is `None` in a simulation.
+    pub fn rejected_clones(&self) -> BTreeSet<(NodeId, Option<IpAddr>)> {
+        self.coordinator.dialer.processes.clones()
     }
 
     /// Whether the data directory, or a part of it, was deleted or replaced since the start. Takes 200 ms at most.

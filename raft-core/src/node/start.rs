@@ -19,8 +19,9 @@ use super::watchdog::watch_main_loop;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::checkpoints::Checkpoints;
+use crate::cluster::clone_marker::CloneMarker;
 use crate::cluster::divergence::Divergence;
-use crate::cluster::duplicate_node::refuse_duplicate;
+use crate::cluster::duplicate_node::{other_address, refuse_duplicate};
 use crate::cluster::free_space::watch_free_space;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
@@ -43,6 +44,7 @@ use crate::liveness::health::HealthWatch;
 use crate::liveness::task::{LivenessTask, News};
 use crate::liveness::{Liveness, turn_off_timer};
 use crate::machine::{Build, ErasedMachine, MachineFailure, Stamper};
+use crate::membership::Membership;
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
     Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
@@ -181,9 +183,12 @@ async fn start_parts(
     if !has_other_members(&memberships, node) {
         bootstrap.refuse_second_cluster(&acceptor).await?;
     }
-    let mut dialer = Dialer::new(node, Some(cluster), channel);
-    dialer.timing = timing.clone();
-    refuse_duplicate(&dialer, node, &config.member, memberships).await?;
+    let dialer = Dialer::with_timing(node, Some(cluster), channel, timing.clone());
+    tasks.spawn(
+        check_for_original(&config, &dialer, node, memberships)
+            .await?
+            .run(),
+    );
 
     // Start openraft, which replicates and applies from now on.
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
@@ -288,14 +293,12 @@ async fn start_parts(
         questions: questions.clone(),
     });
     let serve = move |member| requests.clone().serve(member);
-    let spares = dialer.spares.clone();
-    let (keeper, users) = SpareKeeper::new(&acceptor, identity, dialer, addresses);
+    let (keeper, users) = SpareKeeper::new(&acceptor, dialer.clone(), addresses);
     tasks.spawn(keeper.run());
     tasks.spawn(serve_peers(
         acceptor,
-        identity,
+        dialer,
         bootstrap.clone(),
-        spares,
         users,
         serve,
     ));
@@ -366,6 +369,33 @@ async fn start_parts(
         stops,
         tasks: tasks.into(),
     })
+}
+
+/// Fails if this node is a copy of one that is running. Otherwise returns its marker, which is loaded.
+async fn check_for_original(
+    config: &Config,
+    dialer: &Dialer,
+    me: NodeId,
+    memberships: [Option<StoredMembership>; 2],
+) -> Result<CloneMarker, StartError> {
+    let stored = memberships
+        .iter()
+        .flatten()
+        .map(|stored| Membership::new(stored, false));
+    let newest = stored.max_by_key(|membership| membership.version);
+    let marker = CloneMarker {
+        data_directory: config.data_directory.clone(),
+        processes: dialer.processes.clone(),
+        is_moving: newest.is_some_and(|it| other_address(me, &config.member, &it).is_some()),
+    };
+    marker.load().await?;
+    let has_peers = has_other_members(&memberships, me);
+    let checked = refuse_duplicate(&dialer.for_start_up(), me, &config.member, memberships).await;
+    // Only a peer can clear the marker.
+    if has_peers && matches!(checked, Err(StartError::DuplicateMachine { .. })) {
+        marker.store(true).await;
+    }
+    checked.map(|()| marker)
 }
 
 /// Whether any of these memberships has a member other than this node.

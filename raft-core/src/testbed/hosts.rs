@@ -58,6 +58,8 @@ pub struct HostState {
     pub wanted: Wanted,
     pub disk: Disk,
     pub has_process: bool,
+    /// Whether the address in its settings is routed to another machine, so that it only has outgoing connections.
+    pub is_clone: bool,
     /// The peer address of the last process.
     address: Option<SocketAddr>,
     raft: Option<Weak<dyn Deref<Target = RaftNode> + Send + Sync>>,
@@ -162,6 +164,7 @@ impl Testbed {
         let address = address.parse().ok()?;
         (0..MACHINES)
             .filter(|node| self.host(*node).address == Some(address))
+            .filter(|node| !self.host(*node).is_clone)
             .max_by_key(|node| self.host(*node).has_process)
     }
 

@@ -19,5 +19,6 @@ pub mod clock;
 pub mod faults;
 pub mod hosts;
 pub mod network;
+mod old_handshake;
 mod process;
 pub mod random;

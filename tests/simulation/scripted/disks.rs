@@ -1,7 +1,7 @@
 //! What operators and their tools do with data directories: snapshots of disks, backups and restores.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Command};
 use lock_service::simulated::{Soundness, back_up, restore, verify};
@@ -9,24 +9,12 @@ use raft_core::testbed::clock::note;
 use test_support::new_secret;
 
 use super::Cluster;
+use crate::clones::{ClonedMachine, copy_folder};
 
 /// The files of a node at one moment.
 pub struct DiskSnapshot {
     node: usize,
     folder: PathBuf,
-}
-
-fn copy_folder(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        if from.is_dir() {
-            copy_folder(&from, &to);
-        } else {
-            fs::copy(from, to).unwrap();
-        }
-    }
 }
 
 /// Reads the arguments of a command of `palisaded`.
@@ -58,6 +46,11 @@ impl Cluster {
         let folder = PathBuf::from(new_secret());
         copy_folder(&self.data_dir(node), &folder);
         DiskSnapshot { node, folder }
+    }
+
+    /// Copies the node's data and settings to the machine [`CLONE`](crate::clones::CLONE), which does not run yet.
+    pub fn clone_machine(&self, node: usize) -> ClonedMachine {
+        ClonedMachine::of(self.world.clone(), node)
     }
 
     /// The snapshot's node must be down.

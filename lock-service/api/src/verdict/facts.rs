@@ -1,6 +1,7 @@
 //! The inputs of the verdict, besides the list of members.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,8 @@ pub struct MemberFacts {
     pub blocked: BTreeMap<NodeId, Option<String>>,
     /// The issuers whose keys it cannot fetch, and why.
     pub failing_issuers: BTreeMap<String, String>,
+    /// The clones that it rejects: the id that each uses, and its IP address.
+    pub clones: BTreeSet<(NodeId, Option<IpAddr>)>,
 }
 
 impl MemberFacts {

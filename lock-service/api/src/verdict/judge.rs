@@ -1,6 +1,6 @@
 //! Makes the verdict from the facts, without IO. It is in this crate because the command line calls it for old nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{CRASH_WINDOW_MS, MemberFacts, NodeFacts};
 use super::{Finding, StopVerdict, Verdict};
@@ -29,6 +29,7 @@ impl Verdict {
         let refusal = facts.refusal.as_ref();
         findings.extend(refusal.map(|why| outage("locks", format!("refused: {why}"))));
         let can_grant = findings.is_empty();
+        findings.extend(judge.find_clones());
         findings.extend(judge.find_troubled_members());
         findings.extend(judge.find_crashes());
         findings.extend(judge.find_wrong_clocks());
@@ -134,6 +135,22 @@ impl Judge<'_> {
             ));
         }
         outages
+    }
+
+    fn find_clones(&self) -> impl Iterator<Item = Finding> {
+        let facts = self.members.iter().filter_map(|it| self.facts_of(it));
+        let clones = BTreeSet::from_iter(facts.flat_map(|it| &it.clones));
+        clones.into_iter().filter_map(|(id, host)| {
+            let member = self.members.iter().find(|it| it.node_id == *id)?;
+            let text = format!(
+                "of {} ({}) connects from {}, and is rejected. Stop it: see \"A cloned machine\" in \
+                 docs/operating/disk-snapshots.md",
+                member.name,
+                member.peer_address,
+                host.map_or("an unknown address".to_owned(), |host| host.to_string())
+            );
+            Some(warning("clone", text, &[member]))
+        })
     }
 
     fn find_troubled_members(&self) -> Vec<Finding> {

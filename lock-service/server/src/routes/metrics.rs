@@ -28,7 +28,7 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         let oldest_lock_ms = app.oldest_lock.held_ms(node).await;
         let table = service.table();
         if let Some(verdict) = &cluster.verdict {
-            of_verdict = render_verdict(&cluster, verdict, token_expiries_ms(&table).min());
+            of_verdict = render_verdict(node, &cluster, verdict, token_expiries_ms(&table).min());
         }
         set_table_gauges(&table, oldest_lock_ms);
         let limit = &service.memory_limit;

@@ -72,6 +72,11 @@ impl Members {
                 .map(|id| (NodeId(id.0), tls_errors.remove(id)))
                 .collect(),
             failing_issuers: issuers.map(|it| (it.issuer, it.cause)).collect(),
+            clones: node
+                .rejected_clones()
+                .into_iter()
+                .map(|(id, host)| (NodeId(id.0), host))
+                .collect(),
         }
     }
 

@@ -58,6 +58,8 @@ declare! {
         "1 for each member, by its state: working, unreachable, diverged, or its sickness.";
     describe_gauge VERDICT_FROM_LEADER = "palisade_verdict_from_leader", Count:
         "1 if this node shows the leader's verdict, and 0 if it had to judge by itself.";
+    describe_gauge REJECTED_CLONE = "palisade_rejected_clone", Count:
+        "1 for each clone that this node has rejected in the last 30 s, by its member and its IP address.";
     describe_gauge TOKEN_EXPIRY = "palisade_access_token_expiry_timestamp_seconds", Seconds:
         "When the first access token expires, in Unix time; absent if none does. An expired one counts for a week.";
     describe_counter HTTP_REQUESTS = "palisade_http_requests_total", Count:
@@ -171,6 +173,7 @@ impl Exposition {
 /// Sets `raft_spare_voters`, and returns the other metrics of the verdict as text. They get a new recorder each time,
 /// because a recorder never forgets a series, and findings come and go.
 pub(crate) fn render_verdict(
+    node: &raft_core::RaftNode,
     cluster: &ClusterResponse,
     verdict: &Verdict,
     token_expiry_ms: Option<u64>,
@@ -198,6 +201,12 @@ pub(crate) fn render_verdict(
         for member in &cluster.members {
             let (name, state) = (member.name.clone(), state_of(member).to_owned());
             gauge!(VERDICT_MEMBER, "peer" => name, "state" => state).set(1);
+        }
+        for (id, host) in node.rejected_clones() {
+            if let Some(member) = cluster.members.iter().find(|it| it.node_id.0 == id.0) {
+                let source = host.map(|host| host.to_string()).unwrap_or_default();
+                gauge!(REJECTED_CLONE, "peer" => member.name.clone(), "source" => source).set(1);
+            }
         }
         if let Some(date_ms) = token_expiry_ms {
             gauge!(TOKEN_EXPIRY).set(Duration::from_millis(date_ms));

@@ -38,7 +38,7 @@ impl BootstrapState {
             biased;
             found = self.find_new_cluster() => found,
             // Answer questions meanwhile, so that peers that start at the same time need not wait.
-            () = serve_bootstrap(acceptor, self.me.node, self.clone()) => None,
+            () = serve_bootstrap(acceptor, &self.dialer, self.clone()) => None,
         };
         let Some(cluster) = found else {
             return Ok(None);

@@ -1,0 +1,97 @@
+//! A cloned machine: it has the data and the settings of a node, but the node's address is not routed to it.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use itertools::iproduct;
+use raft_core::testbed::clock::note;
+use raft_core::testbed::faults::both_ways;
+use raft_core::testbed::hosts::Wanted;
+use raft_core::testbed::network::{DisturbedLink, Host};
+use raft_core::testbed::random::{self, chance};
+use tokio::time::sleep;
+
+use super::world::{NODES, World};
+
+/// The machine of the clone.
+pub const CLONE: usize = NODES.len();
+/// Peers can only detect a clone that they see concurrently with its original, so no other fault occurs for this long.
+pub const DETECTION_TIME: Duration = Duration::from_secs(8);
+
+pub fn copy_folder(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_folder(&from, &to);
+        } else {
+            fs::copy(from, to).unwrap();
+        }
+    }
+}
+
+pub struct ClonedMachine {
+    world: Arc<World>,
+    original: usize,
+}
+
+impl ClonedMachine {
+    pub fn of(world: Arc<World>, original: usize) -> Self {
+        note(format_args!("n{original} is cloned to n{CLONE}"));
+        let mut settings = world.node(original).settings.clone();
+        let data = settings.data_dir.replace("clone".into()).unwrap();
+        copy_folder(&data, Path::new("clone"));
+        world.node(CLONE).settings = settings;
+        world.host(CLONE).is_clone = true;
+        Self { world, original }
+    }
+
+    /// Clones a random node, either while it runs or after a shutdown. After a shutdown, either machine boots first.
+    pub async fn boot_randomly(world: Arc<World>) -> Self {
+        let original = random::one_of(&NODES);
+        let mut machines = [original, CLONE];
+        if chance(0.7) {
+            world.host(original).wanted = Wanted::Stopped;
+            while world.host(original).has_process {
+                sleep(Duration::from_millis(100)).await;
+            }
+            machines.rotate_left(random::one_of(&[0, 1]));
+        }
+        let clone = Self::of(world, original);
+        for machine in machines {
+            sleep(random::millis_of_any_scale(1..4_000)).await;
+            clone.world.host(machine).wanted = Wanted::Running;
+        }
+        sleep(DETECTION_TIME).await;
+        clone
+    }
+
+    /// Partitions `partner` and the clone from the original and the third node, until the result is dropped.
+    #[must_use]
+    pub fn partition_with(&self, partner: usize) -> Vec<DisturbedLink> {
+        let others = NODES.into_iter().filter(|node| *node != partner);
+        let links = iproduct!([partner, CLONE].map(Host::Node), others.map(Host::Node));
+        self.world.testbed.hold_back(&both_ways(links.collect()))
+    }
+
+    /// Puts each copy into a majority of its own for a while. The clone may restart meanwhile.
+    pub async fn partition_randomly(&self) {
+        let partner = (self.original + random::one_of(&[1, 2])) % NODES.len();
+        let _partition = self.partition_with(partner);
+        if chance(0.5) {
+            self.world.host(CLONE).wanted = Wanted::Killed;
+            sleep(random::millis(10..3_000)).await;
+            self.world.host(CLONE).wanted = Wanted::Running;
+        }
+        sleep(random::millis(3_000..10_000)).await;
+    }
+
+    /// Routes the node's address to the clone instead of the original.
+    pub fn take_address(&self) {
+        self.world.host(CLONE).is_clone = false;
+        self.world.host(self.original).is_clone = true;
+    }
+}
