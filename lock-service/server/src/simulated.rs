@@ -19,6 +19,7 @@ use crate::connections::tcp_state::ConnectionState;
 pub use crate::offline::restore::restore;
 pub use crate::offline::survivor::back_up;
 pub use crate::offline::verify::{Soundness, verify};
+use crate::redis::Listen;
 pub use crate::replica::machine::LockMachine;
 pub use crate::settings::config::ServeArgs;
 use crate::start::server::{self, Ports, Protection};
@@ -83,8 +84,9 @@ struct SimulatedPorts {
 impl Ports for SimulatedPorts {
     type Clients = SocketListener;
 
-    fn listen_redis(&mut self) -> io::Result<Option<SocketListener>> {
-        Ok(Some(self.host.listen(REDIS_PORT)))
+    fn take_redis(&mut self) -> io::Result<Option<Listen<SocketListener>>> {
+        let host = self.host.clone();
+        Ok(Some(Box::new(move || Ok(host.listen(REDIS_PORT)))))
     }
 
     /// A script ends the process of a node that does not stop.

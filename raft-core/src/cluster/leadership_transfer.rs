@@ -115,7 +115,10 @@ impl MembershipCoordinator {
             Ok(()) => tracing::info!("handed the leadership over after the removal"),
             Err(error) => tracing::warn!(%error, "leaves without handing the leadership over"),
         }
-        if let Err(error) = self.raft.trigger().refresh_server_state(None, None).await {
+        // While the disk hangs, openraft's queue can be full. This node then stops without stepping down.
+        let trigger = self.raft.trigger();
+        if let Ok(Err(error)) = timeout_at(deadline, trigger.refresh_server_state(None, None)).await
+        {
             tracing::debug!(%error, "raft has stopped already");
         }
     }

@@ -155,15 +155,8 @@ impl SelfMembership {
             self.bootstrap.mark_added();
             self.last_member_at = self.last_member_at.max(committed.version);
             let (cluster, others) = (self.coordinator.identity.cluster, self.other_addresses());
-            tokio::select! {
-                biased;
-                followed = self.bootstrap.follow_members(cluster, others) => followed?,
-                // The write can hang, and this node is then likely to be replaced.
-                version = self.wait_for_removal() => {
-                    self.leave(version).await;
-                    return Ok(CHECK_INTERVAL);
-                }
-            }
+            self.write_or_leave(self.bootstrap.follow_members(cluster, others))
+                .await?;
             let is_joining = *self.state.borrow() == State::Joining;
             if is_joining {
                 self.state.send_replace(State::Member);
@@ -289,7 +282,7 @@ impl SelfMembership {
                 change(joined);
             }
         });
-        recorded.await
+        self.write_or_leave(recorded).await
     }
 
     async fn request_change(
@@ -343,7 +336,7 @@ impl SelfMembership {
         }
         // Heartbeats wait for no disk, so slow disks are no reason to ask later.
         let timing = self.coordinator.timing();
-        if self.coordinator.raft.is_leader()
+        if self.leads_quorum()
             || self.coordinator.liveness.leader_silent_for() < timing.heartbeat_timeout
         {
             return None;
@@ -373,6 +366,23 @@ impl SelfMembership {
         None
     }
 
+    /// openraft's role is not enough: while the disk hangs, a deposed leader keeps it.
+    fn leads_quorum(&self) -> bool {
+        self.coordinator.leader() == Some(self.coordinator.identity.node)
+    }
+
+    /// Waits for a write, which can hang. If this node is removed meanwhile, it leaves, and this never returns.
+    async fn write_or_leave<T>(&self, write: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            written = write => written,
+            version = self.wait_for_removal() => {
+                self.leave(version).await;
+                std::future::pending().await
+            }
+        }
+    }
+
     async fn wait_for_removal(&self) -> MembershipVersion {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -385,7 +395,7 @@ impl SelfMembership {
 
     /// Steps down, marks the data directory, and reports the removal.
     async fn leave(&self, version: MembershipVersion) {
-        if self.coordinator.raft.is_leader() {
+        if self.leads_quorum() {
             self.coordinator.step_down_after_removal().await;
         }
         // A node is often removed because of its disk. Without the mark, it learns of its removal again at its next start.

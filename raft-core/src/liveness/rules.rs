@@ -8,6 +8,7 @@
 //! | steps down | it leads, and is unhealthy while the others can take over, or only a minority answers it |
 //! | calls a member lost | it leads a majority, and the member has been silent for a while |
 //! | reports its leader lost | it has had no leader for longer than most elections take |
+//! | is unavailable | it has had no leader, or could not serve, for longer than a failover |
 //!
 //! These rules only affect availability: openraft decides every vote by term and log, and no read relies on a lease.
 
@@ -88,6 +89,7 @@ pub(crate) struct Decision {
     /// The term in which the tasks of a leader may run.
     pub leading_term: Option<u64>,
     pub lost_members: BTreeSet<NodeId>,
+    pub is_unavailable: bool,
     /// When to decide again, at the latest.
     pub next_at: Instant,
 }
@@ -175,6 +177,7 @@ impl Rules {
             actions: Vec::new(),
             leading_term: None,
             lost_members: BTreeSet::new(),
+            is_unavailable: false,
             next_at: facts.now + facts.timing.decision_interval,
         };
         let quorum = match &facts.role {
@@ -192,6 +195,7 @@ impl Rules {
             (self.without_leader_since, self.has_reported_loss) = (None, false);
         } else {
             let since = *self.without_leader_since.get_or_insert(facts.now);
+            decision.is_unavailable = facts.now - since >= facts.timing.failover_timeout;
             if !self.has_reported_loss && facts.now - since >= facts.timing.leader_loss_grace {
                 self.has_reported_loss = true;
                 decision.actions.push(Action::ReportLeaderLost);

@@ -33,6 +33,7 @@ use crate::types::{NodeId, TypeConfig};
 pub(crate) struct News {
     pub leader_losses: watch::Sender<()>,
     pub lost_members: watch::Sender<BTreeSet<NodeId>>,
+    pub is_unavailable: watch::Sender<bool>,
 }
 
 pub(crate) struct LivenessTask {
@@ -79,6 +80,7 @@ impl LivenessTask {
             };
             publish(&self.leading_term, decision.leading_term);
             publish(&self.news.lost_members, decision.lost_members);
+            publish(&self.news.is_unavailable, decision.is_unavailable);
             for action in decision.actions {
                 if action == Action::RunForElection {
                     patience = self.random_patience();

@@ -53,6 +53,12 @@ impl RaftNode {
         self.news.leader_losses.subscribe()
     }
 
+    /// Returns a channel that is `true` while this node has had no [leader](Self::has_leader) for longer than a failover.
+    #[doc(hidden)]
+    pub fn watch_unavailability(&self) -> watch::Receiver<bool> {
+        self.news.is_unavailable.subscribe()
+    }
+
     /// Returns a channel with the members that have not answered this node for two seconds, or for longer if they are
     /// slow. It is empty unless this node leads and hears a majority. A lost member may still run, and may come back.
     pub fn watch_lost_members(&self) -> watch::Receiver<BTreeSet<NodeId>> {

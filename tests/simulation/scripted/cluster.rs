@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::client::Client;
 use super::{Value, eventually, millis, until};
 use crate::redis::RedisConnection;
-use crate::world::{NODES, World, initial_settings, settings};
+use crate::world::{NODES, REDIS_PORT, World, initial_settings, settings};
 
 /// The other nodes of a cluster of three.
 pub fn others(node: usize) -> [usize; 2] {
@@ -88,6 +88,15 @@ impl Cluster {
     pub async fn redis(&self, node: usize) -> RedisConnection {
         let connection = RedisConnection::open(&self.world, "client", node);
         connection.await.unwrap()
+    }
+
+    /// Whether the node accepts connections on its Redis port.
+    pub async fn is_redis_open(&self, node: usize) -> bool {
+        let network = &self.world.testbed.network;
+        network
+            .connect(Host::Clients, Host::Node(node), REDIS_PORT)
+            .await
+            .is_ok()
     }
 
     /// The nodes that have a process, which may be paused.

@@ -181,6 +181,31 @@ fn removed_node_lets_its_clients_go_before_it_has_closed_its_log() {
 }
 
 #[test]
+fn removed_leader_whose_disk_hangs_closes_its_ports() {
+    script(3, async |cluster| {
+        let node = cluster.leader().await;
+        let body = json!({"node_id": cluster.node_id(node).await});
+        let client = cluster.among(others(node)).with_timeout(millis(500));
+        cluster.set_disk(node, Disk::Hangs);
+        tokio::join!(client.take("job", 1), cluster.leader_after(node));
+        sleep(seconds(5)).await;
+        let removal = async {
+            change(&cluster.among(others(node)), path::REMOVE, body).await;
+            let is_closed = async || {
+                cluster
+                    .at(node)
+                    .send(path::HEALTHZ, &Value::Null)
+                    .await
+                    .is_none()
+            };
+            within(seconds(2), "it leaves", until("the port closes", is_closed)).await;
+            cluster.set_disk(node, Disk::Fast);
+        };
+        cluster.assert_fails(node, &[REMOVED], removal).await;
+    });
+}
+
+#[test]
 fn followers_use_a_leader_that_is_being_removed() {
     script(3, async |cluster| {
         slow_down_disks(cluster).await;

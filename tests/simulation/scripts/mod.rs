@@ -16,6 +16,7 @@ mod membership;
 mod memory;
 mod observing;
 mod one_way;
+mod redis_port;
 mod restore;
 mod rollback;
 mod slow_nodes;

@@ -17,6 +17,7 @@ pub mod fuzzing;
 mod operation;
 mod own_holds;
 mod pattern;
+mod port;
 mod protocol;
 mod scan;
 mod script;
@@ -36,6 +37,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, copy, sink};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+pub use self::port::{Listen, Port};
 use self::protocol::{Reply, read_command};
 use self::script_cache::ScriptCache;
 pub use self::session::TtlPolicy;
@@ -62,12 +64,13 @@ const DISCONNECT_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// Serves until `stop` is cancelled, then finishes the commands in progress.
 pub async fn run(
-    listener: impl Listener,
+    port: Port<impl Listener>,
     service: Arc<Service>,
     auth: Arc<Auth>,
     ttl_policy: TtlPolicy,
     stop: CancellationToken,
 ) {
+    let is_unavailable = service.node().watch_unavailability();
     let shared = Arc::new(Shared {
         service,
         auth,
@@ -78,6 +81,11 @@ pub async fn run(
         refused: RefusedCallers::default(),
         next_session_id: AtomicI64::new(1),
     });
+    let serve = |listener, close| serve_connections(listener, shared.clone(), close);
+    port.run(is_unavailable, stop, serve).await;
+}
+
+async fn serve_connections(listener: impl Listener, shared: Arc<Shared>, stop: CancellationToken) {
     let stopping = stop.clone();
     let serve = move |Accepted {
                           stream,
@@ -231,15 +239,15 @@ mod tests {
     pub async fn serve_on(service: &Arc<Service>, auth: Arc<Auth>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let listener = ClientListener {
+        let mut listener = Some(ClientListener {
             listener,
             certificate: None,
             max_connections: 8,
             idle_timeout: None,
-        };
+        });
         let stop = CancellationToken::new();
         tokio::spawn(run(
-            listener,
+            Port::open(Box::new(move || Ok(listener.take().unwrap()))).unwrap(),
             service.clone(),
             auth,
             TtlPolicy::default(),

@@ -22,7 +22,7 @@ use crate::connections::client_connections::{ClientListener, Listener, max_conne
 use crate::connections::listen;
 use crate::events::EventBroadcaster;
 use crate::http::http_server;
-use crate::redis::{self, TtlPolicy};
+use crate::redis::{self, Listen, Port, TtlPolicy};
 use crate::replica::advice::{explain_error, explain_failure, log_advice, warn_of_new_cluster};
 use crate::replica::applied_record::AppliedRecord;
 use crate::replica::expiry_ticker::Ticker;
@@ -86,8 +86,8 @@ fn bind(address: SocketAddr) -> Result<TcpSocket, ServeError> {
 pub(crate) trait Ports {
     type Clients: Listener + Send + 'static;
 
-    /// Begins to accept clients of the Redis port. `None` if the node has no such port.
-    fn listen_redis(&mut self) -> io::Result<Option<Self::Clients>>;
+    /// Returns the function that opens the Redis port. `None` if the node has no such port.
+    fn take_redis(&mut self) -> io::Result<Option<Listen<Self::Clients>>>;
 
     /// Makes sure that the process ends soon, because the node has begun to stop.
     fn limit_stop(&self);
@@ -105,11 +105,16 @@ struct TcpPorts {
     peers: std::net::TcpListener,
     /// Does not listen yet, so that its clients try another node until this node can serve them.
     redis: Option<TcpSocket>,
+    clients: ClientSettings,
+}
+
+#[derive(Clone)]
+struct ClientSettings {
     certificate: Option<Arc<Certificate>>,
     max_connections: usize,
 }
 
-impl TcpPorts {
+impl ClientSettings {
     fn accept_clients(
         &self,
         listener: TcpListener,
@@ -127,12 +132,17 @@ impl TcpPorts {
 impl Ports for TcpPorts {
     type Clients = ClientListener;
 
-    fn listen_redis(&mut self) -> io::Result<Option<ClientListener>> {
+    fn take_redis(&mut self) -> io::Result<Option<Listen<ClientListener>>> {
         let Some(socket) = self.redis.take() else {
             return Ok(None);
         };
-        // No idle timeout, because Redis clients keep their connections open.
-        Ok(Some(self.accept_clients(socket.listen(BACKLOG)?, None)))
+        let (address, clients) = (socket.local_addr()?, self.clients.clone());
+        let mut bound = Some(socket);
+        Ok(Some(Box::new(move || {
+            let socket = bound.take().map_or_else(|| listen::bind(address), Ok)?;
+            // No idle timeout, because Redis clients keep their connections open.
+            Ok(clients.accept_clients(socket.listen(BACKLOG)?, None))
+        })))
     }
 
     fn limit_stop(&self) {
@@ -166,14 +176,17 @@ pub async fn run(
     let protection = Protection::open(&config)?;
     let _reloads =
         AbortOnDropHandle::new(tokio::spawn(protection.clone().reload_on_hangup(hangups)));
-    let ports = TcpPorts {
+    let clients = ClientSettings {
         // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
         max_connections: max_connections() / if redis.is_some() { 2 } else { 1 },
-        peers,
-        redis,
         certificate: protection.certificate.clone(),
     };
-    let http = ports.accept_clients(http, Some(HTTP_IDLE_TIMEOUT));
+    let http = clients.accept_clients(http, Some(HTTP_IDLE_TIMEOUT));
+    let ports = TcpPorts {
+        peers,
+        redis,
+        clients,
+    };
     Box::pin(serve(
         config, http, ports, protection, exposition, recorder, shutdown,
     ))
@@ -239,14 +252,14 @@ pub(crate) async fn serve<P: Ports>(
         .await;
         background.spawn(log_advice(node.clone()));
         let service = serving.service.clone();
-        if let Some(listener) = ports.listen_redis()? {
+        if let Some(listen) = ports.take_redis()? {
             let (service, auth) = (service.clone(), protection.auth.clone());
             let policy = TtlPolicy {
                 must_expire: config.redis_must_expire,
                 is_limited: config.redis_limit_ttl,
             };
             clients.spawn(redis::run(
-                listener,
+                Port::open(listen)?,
                 service,
                 auth,
                 policy,
