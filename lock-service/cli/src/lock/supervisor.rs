@@ -140,6 +140,7 @@ struct Supervisor {
     on_lost: Option<String>,
     /// The process of `--on-lost` while it runs, and the end of its grace period.
     hook: Option<(Child, BootTime)>,
+    has_on_lost: bool,
 }
 
 impl Supervisor {
@@ -214,6 +215,7 @@ impl Supervisor {
             environment,
             on_lost: arguments.on_lost.clone(),
             hook: None,
+            has_on_lost: arguments.on_lost.is_some(),
         }))
     }
 
@@ -530,6 +532,10 @@ impl Supervisor {
         }
         let has_stopped = self.stage == Stage::Gone && self.hook.is_none();
         if lost && has_stopped {
+            // `--on-lost` may only have signalled remote work, which then has the whole grace period to stop.
+            if self.has_on_lost && matches!(held.check(), Err(Loss::NotRenewed { .. })) {
+                tokio::time::sleep((self.deadline + self.grace).remaining()).await;
+            }
             revoke_lost_lease(client, held).await;
         } else if lost {
             held.abandon();

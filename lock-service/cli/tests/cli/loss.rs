@@ -77,6 +77,7 @@ fn lost_lease_is_revoked_only_after_on_lost_has_ended() {
         "exec >/dev/null 2>&1; while [ -d {} ]; do sleep 0.1; done",
         folder.path().display()
     );
+    let started = std::time::Instant::now();
     let runs = [("sleep 0.2", true), (&endless, false)].map(|(hook, is_revoked)| {
         let (server, _) = deaf_cluster();
         let options = ["--ttl", "10s", "--grace", "5s", "--on-lost", hook];
@@ -86,6 +87,10 @@ fn lost_lease_is_revoked_only_after_on_lost_has_ended() {
     for (server, child, is_revoked) in runs {
         assert_ends(&child.wait_with_output(), 70, &["LOCK LOST"]);
         assert_eq!(!server.requests(REVOKE_LEASE).is_empty(), is_revoked);
+        assert!(
+            started.elapsed().as_secs() >= 8,
+            "the grace period was cut short"
+        );
     }
 }
 
