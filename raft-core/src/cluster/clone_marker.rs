@@ -39,8 +39,8 @@ impl CloneMarker {
             self.store(rejection == Some(Rejection::NotAtAddress)).await;
             if let Some(rejection) = rejection {
                 tracing::error!(
-                    "this node is {rejection}. It cannot vote until its peers reach it at the member's address. If this \
-                     machine is a copy, stop the node and delete its data directory"
+                    "this node is {rejection}. It cannot vote until its peers reach it at the member's address. Stop one of \
+                     the two copies. If this one is to remain, restart it afterwards"
                 );
             } else if was_rejected {
                 tracing::info!(

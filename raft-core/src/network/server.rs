@@ -430,10 +430,12 @@ impl Handshaker {
             }
             return Ok(Arc::default());
         }
+        // A rejected caller may have an outdated address, so it confirms nothing.
+        let permit = admit()?;
         if opener == Opener::Caller && hello.to.is_some() {
             self.processes.confirm_own_address();
         }
-        admit()
+        Ok(permit)
     }
 }
 

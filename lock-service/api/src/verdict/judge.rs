@@ -143,7 +143,7 @@ impl Judge<'_> {
         clones.into_iter().filter_map(|(id, host)| {
             let member = self.members.iter().find(|it| it.node_id == *id)?;
             let text = format!(
-                "of {} ({}) connects from {}, and is rejected. Stop it: see \"A cloned machine\" in \
+                "of {} ({}) connects from {}, and is rejected. Stop one copy: see \"A cloned machine\" in \
                  docs/operating/disk-snapshots.md",
                 member.name,
                 member.peer_address,

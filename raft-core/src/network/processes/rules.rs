@@ -21,6 +21,8 @@ use crate::timing::Timing;
 
 /// How many rejected processes are tracked for each member.
 const MAX_REJECTED: usize = 16;
+/// For this long, a response at the address outweighs another peer's rejection. Spare connections renew it every 3 s.
+const ADDRESS_LIFETIME: Duration = Duration::from_secs(5);
 /// Delayed handshakes of a process that has exited arrive within this time of each other.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// A clone is reported for this long after its last handshake.
@@ -45,7 +47,8 @@ impl Permit {
 struct Current {
     id: ProcessId,
     since: Instant,
-    is_at_address: bool,
+    /// When it last responded at the member's address.
+    at_address: Option<Instant>,
     permit: Arc<Permit>,
 }
 
@@ -54,7 +57,7 @@ impl Current {
         Self {
             id,
             since,
-            is_at_address: false,
+            at_address: None,
             permit: Arc::default(),
         }
     }
@@ -111,14 +114,14 @@ impl MemberProcesses {
                 return Err(Rejection::Undecided);
             }
             let has_overlapped = self.rejected.iter().any(|it| it.id == id && it.is_clone);
-            if current.has_connections() && (has_overlapped || !current.is_at_address) {
+            if current.has_connections() && (has_overlapped || current.at_address.is_none()) {
                 self.suspend(now, timing);
             }
             self.current = None;
         }
         self.rejected.retain(|it| it.id != id);
         let current = self.current.get_or_insert_with(|| Current::new(id, now));
-        current.is_at_address = true;
+        current.at_address = Some(sent_at);
         current.permit.record_response(sent_at);
         self.permit(now)
     }
@@ -132,7 +135,10 @@ impl MemberProcesses {
         timing: Timing,
     ) -> Result<Arc<Permit>, Rejection> {
         if let Some(current) = self.current.as_ref().filter(|it| it.id == process.id) {
-            if current.is_at_address || !process.is_clone {
+            let has_address = current
+                .at_address
+                .is_some_and(|at| now - at < ADDRESS_LIFETIME);
+            if has_address || !process.is_clone {
                 return self.permit(now);
             }
             self.suspend(now, timing);
@@ -142,7 +148,7 @@ impl MemberProcesses {
         let current = self.current.as_ref();
         if caller.is_clone {
             let original_alive_at = current
-                .filter(|it| it.is_at_address)
+                .filter(|it| it.at_address.is_some())
                 .and_then(Current::alive_at);
             return Err(match original_alive_at {
                 Some(at) if at > caller.first_seen && is_recent(at) => Rejection::NotAtAddress,

@@ -130,4 +130,10 @@ fn rejection_by_another_peer_counts_unless_the_process_is_at_the_address() {
         Reported(1),
     ]);
     play(&[AtAddress(1, 0, USED), CallsAsClone(1, USED), Reported(0)]);
+    play(&[
+        AtAddress(1, 0, USED),
+        Passes(5_000),
+        Responds(0),
+        CallsAsClone(1, Err(SecondProcess)),
+    ]);
 }
