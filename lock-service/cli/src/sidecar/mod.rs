@@ -349,8 +349,7 @@ enum Next {
 /// Waits for the cluster first, because an outage can outlast the retries of [`Leadership::resign`].
 async fn resign_when_reachable(election: Election, leadership: Leadership) {
     let mut delay = Duration::ZERO;
-    // A live lease is still renewed, so its revocation must not depend on a read.
-    while !leadership.is_leader() && election.leader().await.is_err_and(|it| it.is_outage()) {
+    while election.leader().await.is_err_and(|it| it.is_outage()) {
         delay = DEAD_WAITER_DETECTION;
         sleep(OUTAGE_CHECK_INTERVAL).await;
     }
