@@ -14,6 +14,9 @@ pub const HOLDS_MAX: usize = 100;
 /// How many runs a history keeps. This is a rule of model version 9, so it must not change.
 pub const RUNS_MAX: usize = 1_000;
 
+/// By default, `palisade lock` ends a run's time up to this long before the next run, to leave time for an alert.
+const TIME_FOR_ALERT_MS: u64 = 5 * 60_000;
+
 /// A moment of the cluster clock, and its date. No grant or refusal depends on a date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dated {
@@ -107,6 +110,59 @@ impl History {
         match self.due {
             DueDate::At(unix_ms) => Some(unix_ms),
             DueDate::Unknown | DueDate::Retired => None,
+        }
+    }
+
+    /// The due date that users and alerts see, which allows for an attempt in progress. No rule of the model uses it.
+    ///
+    /// An attempt that began before its run was due gets the run's whole time, counted from its own start. It also
+    /// gets the time for the alert, which only a lost run needs. Neither extends past the next scheduled time.
+    pub fn effective_due_unix_ms(&self) -> Option<u64> {
+        let due = self.due_unix_ms()?;
+        let running = self
+            .open_hold()
+            .and_then(|hold| Some((hold.began.unix_ms, hold.schedule?.starts?)));
+        let Some((began, run)) = running.filter(|(began, run)| *began <= due && run.contains(due))
+        else {
+            return Some(due);
+        };
+        let end = due.saturating_add(began.saturating_sub(run.this_unix_ms));
+        let reaches_next_run = end.saturating_add(TIME_FOR_ALERT_MS) >= run.next_unix_ms;
+        Some(if reaches_next_run {
+            run.next_unix_ms
+        } else {
+            end
+        })
+    }
+
+    /// Sets the schedule of the hold with this token, unless it has one.
+    pub(crate) fn fill_in_schedule(&mut self, token: Token, schedule: Schedule) {
+        let holds = self.holds.iter_mut().chain(&mut self.last_success);
+        for hold in holds.filter(|it| it.token == token) {
+            hold.schedule.get_or_insert(schedule);
+        }
+    }
+
+    /// Records that no run was missed before `expected`, the run that is due. After a change of schedule, the holds of
+    /// the previous run still name a time of the old schedule as the next.
+    pub(crate) fn close_gap_before(&mut self, expected: Schedule) {
+        let Some(time) = expected.starts.map(|it| it.this_unix_ms) else {
+            return;
+        };
+        let times = self
+            .holds
+            .iter()
+            .filter_map(|it| Some(it.schedule?.starts?.this_unix_ms));
+        let previous = times.filter(|it| *it <= time).max();
+        let holds = self.holds.iter_mut().chain(&mut self.last_success);
+        for schedule in holds.filter_map(|it| it.schedule.as_mut()) {
+            if let Some(starts) = &mut schedule.starts
+                && Some(starts.this_unix_ms) == previous
+                && starts.next_unix_ms < time
+            {
+                starts.next_unix_ms = time;
+                schedule.next_due_unix_ms = expected.due_unix_ms();
+            }
         }
     }
 

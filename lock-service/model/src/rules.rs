@@ -64,4 +64,8 @@ rules! {
     V11 keeps_due_date_of_later_runs;
     /// A run keeps a due date that lies before the next run, even if that next run gets less time.
     V11 keeps_announced_due_date;
+    /// A late start neither moves the due date back nor reactivates a retired job.
+    V12 ignores_late_starts;
+    /// A request can fill in or correct the schedule of an earlier hold.
+    V12 amends_recorded_schedules;
 }

@@ -29,6 +29,8 @@ pub enum ModelVersion {
     V10 = 10,
     /// The overdue items of others never keep a live lease from going on.
     V11 = 11,
+    /// A late start of a job does not affect later runs.
+    V12 = 12,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +38,7 @@ pub enum ModelVersion {
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::V1,
         Self::V3,
         Self::V4,
@@ -47,9 +49,10 @@ impl ModelVersion {
         Self::V9,
         Self::V10,
         Self::V11,
+        Self::V12,
     ];
     /// The newest version that this build knows.
-    pub const LATEST: Self = Self::V11;
+    pub const LATEST: Self = Self::V12;
 }
 
 impl From<ModelVersion> for u32 {

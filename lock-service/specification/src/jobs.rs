@@ -19,6 +19,34 @@ fn is_attempt_of(hold: &RecordedHold, run: &RunName) -> bool {
     hold.attempt.iter().any(|attempt| attempt.run == *run)
 }
 
+fn all_holds(history: &mut History) -> impl Iterator<Item = &mut RecordedHold> {
+    history.last_success.iter_mut().chain(&mut history.holds)
+}
+
+/// Lets the last run up to `time` announce `time` as the next one, if it has announced an earlier one.
+fn announce(history: &mut History, time: u64, due: u64) {
+    let starts = |hold: &RecordedHold| hold.schedule?.starts;
+    let runs = history
+        .holds
+        .iter()
+        .filter_map(starts)
+        .map(|it| it.this_unix_ms);
+    let Some(last) = runs.filter(|it| *it <= time).max() else {
+        return;
+    };
+    for hold in all_holds(history) {
+        if starts(hold).is_some_and(|it| it.this_unix_ms == last && it.next_unix_ms < time) {
+            hold.schedule = Some(Schedule {
+                next_due_unix_ms: due,
+                starts: Some(ScheduledStarts {
+                    this_unix_ms: last,
+                    next_unix_ms: time,
+                }),
+            });
+        }
+    }
+}
+
 impl Specification {
     pub(crate) fn take_date(&mut self, command: &Command) {
         let unix_ms = match command {
@@ -104,11 +132,24 @@ impl Specification {
         dates
     }
 
+    /// Whether a known job has moved on from this run.
+    fn has_moved_on(&self, lock: &LockName, own: Schedule) -> bool {
+        if self.model_version < 12 || self.histories[lock].due == DueDate::Unknown {
+            return false;
+        }
+        matches!(own.starts, Some(run) if self.now().unix_ms >= run.next_unix_ms)
+            || !self.later_dates(lock, own).is_empty()
+    }
+
     /// A success sets the due date. After the success of a later run, it can only move the date on.
     fn set_next_due(&mut self, lock: &LockName, schedule: Schedule) {
         let mut dates = self.later_dates(lock, schedule);
+        let has_moved_on = self.has_moved_on(lock, schedule);
         let history = self.histories.entry(lock.clone()).or_default();
-        if let (DueDate::At(before), false) = (history.due, dates.is_empty()) {
+        if has_moved_on && history.due == DueDate::Retired {
+            return;
+        }
+        if let (DueDate::At(before), true) = (history.due, has_moved_on || !dates.is_empty()) {
             dates.push(before);
         }
         history.due = DueDate::At(dates.into_iter().fold(schedule.next_due_unix_ms, u64::max));
@@ -124,6 +165,11 @@ impl Specification {
             .filter(|it| counts && it.starts.is_some_and(is_near))
         {
             self.set_next_due(lock, schedule);
+            for hold in all_holds(self.histories.entry(lock.clone()).or_default()) {
+                if self.model_version >= 12 && hold.token == last.token && hold.schedule.is_none() {
+                    hold.schedule = Some(schedule);
+                }
+            }
             self.note_change(Thing::History(lock.clone()));
         }
     }
@@ -131,6 +177,10 @@ impl Specification {
     /// The job is due when this run is, unless it is due before, the run has its date, or a later run has succeeded.
     pub(crate) fn watch_job(&mut self, lock: &LockName, job: &Job) {
         let Some(schedule) = job.schedule else { return };
+        self.note_change(Thing::History(lock.clone()));
+        if self.has_moved_on(lock, schedule) {
+            return;
+        }
         let later = self.later_dates(lock, schedule).into_iter().max();
         let history = self.histories.entry(lock.clone()).or_default();
         let mut due = i128::from(schedule.next_due_unix_ms);
@@ -141,6 +191,11 @@ impl Specification {
             due += i128::from(starts.this_unix_ms) - i128::from(starts.next_unix_ms);
         }
         let due = u64::try_from(due).unwrap_or(0);
+        if let (Some(run), 12..) = (schedule.starts, self.model_version)
+            && history.due == DueDate::At(due)
+        {
+            announce(history, run.this_unix_ms, due);
+        }
         let has_own_date = matches!(
             (history.due, schedule.starts, self.model_version),
             (DueDate::At(at), Some(run), 11..) if run.this_unix_ms <= at && at < run.next_unix_ms
@@ -150,7 +205,6 @@ impl Specification {
         {
             history.due = DueDate::At(later.unwrap_or(due));
         }
-        self.note_change(Thing::History(lock.clone()));
     }
 
     pub(crate) fn retire(&mut self, lock: &LockName) -> Answer {

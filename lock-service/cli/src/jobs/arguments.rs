@@ -27,6 +27,8 @@ pub(crate) struct OnceArguments {
 
     /// How long after its scheduled time a run must have succeeded [default: 1h or --maximum-hold, whichever is longer,
     /// but it ends 5m before the next run, or halfway between frequent runs]
+    ///
+    /// While an attempt is running, this time counts from its start, and can last until the next scheduled time.
     #[arg(long, value_name = "DURATION", help_heading = ONCE, requires = "schedule", conflicts_with_all = ["once", "once_per"], value_parser = duration::parse)]
     pub(crate) overdue_after: Option<Duration>,
 

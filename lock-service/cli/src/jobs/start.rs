@@ -2,7 +2,7 @@
 //!
 //! - Only the expected *twin* may be silent when it runs nothing: a start near the scheduled time, whose run another
 //!   machine does. A start that does not fit the node's date or the job's history always says so.
-//! - A run is overdue some minutes before the next one starts, so that the next success cannot hide it.
+//! - A lost run is overdue some minutes before the next one starts, so that the next success cannot hide it.
 //!
 //! A mismatch never keeps a job from running, because it may be the node or the other machine that is wrong.
 
@@ -25,6 +25,8 @@ pub(super) const ALERT_DELAY_MS: u64 = 90_000;
 const TWIN_DELAY: Duration = Duration::from_hours(1);
 /// How much the clocks of a healthy fleet may differ.
 const CLOCK_TOLERANCE_MS: u64 = 15 * 60_000;
+const HOUR_MS: u64 = 3_600_000;
+const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 
 /// What a request tells the cluster, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +37,10 @@ pub(crate) struct Dates {
 }
 
 impl Dates {
+    fn interval_ms(self) -> u64 {
+        self.next_scheduled.saturating_sub(self.scheduled)
+    }
+
     /// How long after its scheduled time the next run is due.
     fn allowed_ms(self) -> u64 {
         self.next_due.saturating_sub(self.next_scheduled)
@@ -105,10 +111,17 @@ impl ScheduledStart {
         ))
     }
 
-    /// A clock that is a little ahead, or a long `--overdue-after`, can begin this run before the alert for the last.
+    /// This run can begin before the alert for the previous one fires: if that run has failed late, if a clock is a
+    /// little ahead, or if `--overdue-after` is long.
     fn find_hidden_failure(&self, history: &HistoryResponse) -> Option<String> {
         let previous = self.previous_run(history)?;
-        let due = previous.scheduled.saturating_add(previous.allowed_ms());
+        let due = dated_holds(history)
+            .filter(|(_, dates)| dates.scheduled == previous.scheduled)
+            .filter_map(|(hold, _)| hold.ended_unix_ms)
+            .fold(
+                previous.scheduled.saturating_add(previous.allowed_ms()),
+                u64::max,
+            );
         let is_hidden = history.unix_ms < due.saturating_add(ALERT_DELAY_MS)
             && !times_of_successes(history).any(|time| time == previous.scheduled);
         is_hidden.then(|| {
@@ -193,7 +206,7 @@ fn find_wrong_clock(own: u64, of_node: u64) -> Option<String> {
 }
 
 /// The dates for `--once` with the name of a missed run. No attempt has announced the run after it, so this assumes
-/// the shortest times in the history: an alert too many is better than a hidden run.
+/// the shortest interval of the runs a week earlier, or else of all: a false alert is better than a hidden run.
 pub(crate) fn estimate_dates(run: &RunName, history: &HistoryResponse) -> Option<Dates> {
     let scheduled = unix_ms(ScheduledRun::time_of(run.as_str())?);
     let past = || {
@@ -204,10 +217,13 @@ pub(crate) fn estimate_dates(run: &RunName, history: &HistoryResponse) -> Option
     let last = past().max_by_key(|it| it.scheduled)?;
     let is_missed =
         (last.scheduled + 1..=history.unix_ms).contains(&scheduled) && !history.health.retired;
-    let next_scheduled = scheduled
-        + past()
-            .map(|it| it.next_scheduled.saturating_sub(it.scheduled))
-            .min()?;
+    // Daylight saving time can shift a run by an hour.
+    let week_earlier = past().filter(|it| (it.scheduled + WEEK_MS).abs_diff(scheduled) <= HOUR_MS);
+    let interval_ms = week_earlier
+        .map(Dates::interval_ms)
+        .min()
+        .or_else(|| past().map(Dates::interval_ms).min())?;
+    let next_scheduled = scheduled + interval_ms;
     is_missed.then_some(Dates {
         scheduled,
         next_scheduled,

@@ -46,12 +46,29 @@ impl LockTable {
             .max()
     }
 
+    /// Whether a request for this run comes too late to reset the due date: the next run's time has come, or a later
+    /// run has succeeded. A job's first request is never late.
+    fn is_late(&self, lock: &LockName, schedule: Schedule) -> bool {
+        let now = self.date.at(self.clock).unix_ms;
+        self.rules().ignores_late_starts()
+            && self
+                .history(lock)
+                .is_some_and(|it| it.due != DueDate::Unknown)
+            && (schedule.starts.is_some_and(|it| it.next_unix_ms <= now)
+                || self.due_after_later_runs(lock, schedule).is_some())
+    }
+
     /// Sets the due date for a run that has succeeded.
     fn count_success(&mut self, lock: &LockName, schedule: Schedule) {
         let later = self.due_after_later_runs(lock, schedule);
+        let is_late = self.is_late(lock, schedule);
+        let next_due = schedule.next_due_unix_ms.max(later.unwrap_or(0));
         self.change_history(lock, |history| {
-            let earliest = later.map_or(0, |later| later.max(history.due_unix_ms().unwrap_or(0)));
-            history.due = DueDate::At(schedule.next_due_unix_ms.max(earliest));
+            history.due = match history.due {
+                DueDate::Retired if is_late => DueDate::Retired,
+                DueDate::At(due) if is_late || later.is_some() => DueDate::At(due.max(next_due)),
+                _ => DueDate::At(next_due),
+            };
         });
     }
 
@@ -118,7 +135,15 @@ impl Transition<'_> {
         let later = self.table.due_after_later_runs(lock, schedule);
         let keeps_date = self.table.rules().keeps_announced_due_date();
         let is_announced = |due| keeps_date && schedule.starts.is_some_and(|it| it.contains(due));
+        let is_late = self.table.is_late(lock, schedule);
+        let amends = self.table.rules().amends_recorded_schedules();
         self.table.change_history(lock, |history| {
+            if is_late {
+                return;
+            }
+            if amends && history.due == DueDate::At(schedule.due_unix_ms()) {
+                history.close_gap_before(schedule);
+            }
             history.due = DueDate::At(match history.due_unix_ms() {
                 Some(due) if later.is_some() || is_announced(due) => due,
                 Some(due) => due.min(schedule.due_unix_ms()),
@@ -140,6 +165,10 @@ impl Transition<'_> {
             && self.table.rules().shares_dates_of_runs()
         {
             self.table.count_success(&only.lock, schedule);
+            if self.table.rules().amends_recorded_schedules() {
+                self.table
+                    .change_history(&only.lock, |it| it.fill_in_schedule(over.token, schedule));
+            }
             self.record_change(Subject::History(only.lock.clone()));
         }
     }

@@ -152,7 +152,7 @@ impl Frozen {
             Some(ModelVersion::V7) => 6,
             Some(ModelVersion::V8) => 7,
             Some(ModelVersion::V9) => 10,
-            Some(ModelVersion::V10 | ModelVersion::V11) => 12,
+            Some(ModelVersion::V10 | ModelVersion::V11 | ModelVersion::V12) => 12,
         };
         to.write_all(&format.to_le_bytes())?;
         let mut writer = Writer {

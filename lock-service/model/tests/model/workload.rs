@@ -61,7 +61,7 @@ pub struct Workload {
     moments: Vec<String>,
 }
 
-const VERSIONS: [u64; 11] = [1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 11];
+const VERSIONS: [u64; 11] = [1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
 
 /// The values to choose from for each setting. They are small, so that limits and caps are sometimes reached.
 const SETTINGS: [(&str, &[u64]); 16] = [
@@ -190,9 +190,9 @@ impl Workload {
             let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
             let version = self.random.from(&VERSIONS);
             let version = if self.has_long_entries {
-                self.random.rarely(4, 10, 11)
+                self.random.rarely(4, 10, 12)
             } else if self.has_jobs || self.has_pools {
-                self.random.rarely(5, 9, 11)
+                self.random.from(&[9, 11, 12, 12, 12])
             } else if self.has_absent_clients {
                 version.max(7)
             } else {

@@ -23,7 +23,7 @@ pub fn summary(lock: &LockName, history: &History, now: Dated) -> HistorySummary
 }
 
 pub fn health(history: &History, now: Dated) -> JobHealth {
-    let due = history.due_unix_ms();
+    let due = history.effective_due_unix_ms();
     let overdue = due.is_some_and(|due| due < now.unix_ms);
     let is_hanging = |hold: &lock_model::RecordedHold| match due {
         // A run that has begun after its due date gets the usual time.

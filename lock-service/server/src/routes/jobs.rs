@@ -334,6 +334,6 @@ fn render(table: &LockTable, prefix: &str, only_scheduled: bool) -> Result<Strin
     })
     .map_err(internal)?;
     let help = "When the job's next success is due, in Unix time.";
-    write_gauge(DUE, help, History::due_unix_ms).map_err(internal)?;
+    write_gauge(DUE, help, History::effective_due_unix_ms).map_err(internal)?;
     Ok(text)
 }

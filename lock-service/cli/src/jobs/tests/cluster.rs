@@ -5,6 +5,9 @@ use lock_model::*;
 
 use crate::jobs::start::Dates;
 
+/// Longer than any run, so that no lease needs a renewal.
+const TTL_MS: u64 = 4 * 3_600_000;
+
 pub(super) enum Answer {
     Granted(LeaseId, Token),
     Held,
@@ -28,7 +31,10 @@ impl Cluster {
         let bootstrap = Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             token_floor: Token(0),
-            settings: Settings::default(),
+            settings: Settings {
+                ttl_max_ms: TTL_MS,
+                ..Settings::default()
+            },
             model_version: ModelVersion::LATEST,
         };
         cluster.apply(0, bootstrap);
@@ -61,7 +67,7 @@ impl Cluster {
                 lock: self.lock.clone(),
                 mode: Mode::Exclusive,
             }],
-            ttl_ms: Some(Settings::default().ttl_max_ms),
+            ttl_ms: Some(TTL_MS),
             owner: Owner::new("cron").unwrap(),
             wait_ms: 0,
             value: None,
@@ -105,7 +111,7 @@ impl Cluster {
     }
 
     pub(super) fn due(&self) -> Option<u64> {
-        self.table.history(&self.lock)?.due_unix_ms()
+        self.table.history(&self.lock)?.effective_due_unix_ms()
     }
 
     /// Has only what the decisions of a start look at.
@@ -141,7 +147,7 @@ fn show(hold: &lock_model::RecordedHold) -> RecordedHold {
         token: hold.token,
         owner: None,
         attempt: None,
-        ended_unix_ms: None,
+        ended_unix_ms: hold.end.map(|(ended, _)| ended.unix_ms),
         duration_ms: 0,
         message: None,
         note: None,

@@ -22,8 +22,11 @@ fn overlaps(spans: &[Range<u64>], time: &Range<u64>) -> bool {
 
 #[test]
 fn healthy_fleet_gets_no_message_and_no_alert() {
-    for seed in seeds(8) {
-        let plan = Plan::draw(seed, None);
+    for (seed, has_long_runs) in seeds(8).cartesian_product([false, true]) {
+        let mut plan = Plan::draw(seed, None);
+        if has_long_runs {
+            plan.lengthen_runs();
+        }
         let seen = play(&plan);
         assert_eq!(seen.messages.first(), None);
         assert_eq!(seen.alerts.first(), None);

@@ -2,6 +2,7 @@
 
 use std::iter::successors;
 use std::ops::Range;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -159,6 +160,18 @@ impl Plan {
                 .random
                 .random_range(1..(self.shortest_interval_ms / 5).min(15 * MINUTE)),
             result: JobResult::Succeeded,
+        }
+    }
+
+    /// Gives the job a `--maximum-hold` of most of its interval, and lets each run use nearly all of it.
+    pub(super) fn lengthen_runs(&mut self) {
+        let hold_ms = (self.shortest_interval_ms * 2 / 3).min(3 * HOUR);
+        let hold = Some(Duration::from_millis(hold_ms));
+        for process in &mut self.processes {
+            let own_date = timestamp(process.at.saturating_add_signed(process.clock_ahead_ms));
+            process.start =
+                ScheduledStart::new(&self.schedule, &self.zone, own_date, None, hold).unwrap();
+            process.work_ms = self.random.random_range(hold_ms * 9 / 10..hold_ms);
         }
     }
 
