@@ -101,7 +101,7 @@ fn encode<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u8> {
 }
 
 pub const RELEASE: &str =
-    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
+    "return redis.call('get', KEYS[1]) ~= ARGV[1] and 0 or redis.call('del', KEYS[1])";
 
 #[tokio::test]
 async fn redis_and_http_clients_exclude_each_other() {

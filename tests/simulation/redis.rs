@@ -15,8 +15,8 @@ pub const OBTAIN: &str = "local holder = redis.call('get', KEYS[1]) \
                           if ARGV[2] == '' then redis.call('set', KEYS[1], ARGV[1]) \
                           else redis.call('set', KEYS[1], ARGV[1], 'px', ARGV[2]) end \
                           if holder then return 2 end return 1";
-pub const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] \
-                           then return redis.call('del', KEYS[1]) else return 0 end";
+pub const RELEASE: &str =
+    "return redis.call('get', KEYS[1]) ~= ARGV[1] and 0 or redis.call('del', KEYS[1])";
 
 /// Dropping it closes the connection.
 pub struct RedisConnection {

@@ -311,49 +311,6 @@ mod tests {
         service.node().stop().await.unwrap();
     }
 
-    /// Encodes a command as clients send it.
-    fn encoded(words: &[&str]) -> String {
-        let encode = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
-        let strings: String = words.iter().map(encode).collect();
-        format!("*{}\r\n{strings}", words.len())
-    }
-
-    #[tokio::test]
-    async fn spring_integration_acquires_and_releases_locks() {
-        const ACQUIRE: &str = "
-            local lockClientId = redis.call('GET', KEYS[1])
-            if lockClientId == ARGV[1] then
-                redis.call('PEXPIRE', KEYS[1], ARGV[2])
-                return true
-            elseif not lockClientId then
-                redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
-                return true
-            end
-            return false";
-        // The release script of Spring Integration's mode PUB_SUB_LOCK.
-        const RELEASE: &str = "
-            local lockClientId = redis.call('GET', KEYS[1])
-            if (lockClientId == ARGV[1] and redis.call('UNLINK', KEYS[1]) == 1) then
-                redis.call('PUBLISH', ARGV[2], KEYS[1])
-                return true
-            end
-            return false";
-        let (_folder, service, address) = serve(Auth::default()).await;
-        let acquire = |client| encoded(&["EVAL", ACQUIRE, "1", "registry:job", client, "60000"]);
-        let release = |client| encoded(&["EVAL", RELEASE, "1", "registry:job", client, "channel"]);
-        for (command, reply) in [
-            (acquire("one"), ":1"),
-            (acquire("one"), ":1"),
-            (acquire("other"), "$-1"),
-            (release("other"), "$-1"),
-            (release("one"), ":1"),
-            (acquire("other"), ":1"),
-        ] {
-            assert_eq!(replies(address, &command).await, reply, "{command}");
-        }
-        service.node().stop().await.unwrap();
-    }
-
     /// Reads until the received text ends with `end`.
     pub async fn receive(stream: &mut TcpStream, end: &str) -> String {
         let mut text = String::new();

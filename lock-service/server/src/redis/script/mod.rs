@@ -1,7 +1,7 @@
 //! Runs the Lua scripts with which Redis clients release and extend their locks, such as this one:
 //!
 //! ```text
-//! if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end
+//! return redis.call('get', KEYS[1]) ~= ARGV[1] and 0 or redis.call('del', KEYS[1])
 //! ```
 //!
 //! `lexer` splits the script into words, `parser` makes a syntax tree of them, and `interpreter` executes the tree.

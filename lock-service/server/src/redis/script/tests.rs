@@ -30,11 +30,12 @@ fn fails(text: &str, problem: &str) {
 #[test]
 fn run_deletes_a_lock_only_by_its_value() {
     let script = r#"
-        -- the recipe of Redis
-        if redis.call("get", KEYS[1]) == ARGV[1] then
-            return redis.call("del", KEYS[1])
-        else
+        -- Only the holder may release.
+        local holder = redis.call("get", KEYS[1])
+        if holder ~= ARGV[1] then
             return 0
+        else
+            return redis.call("del", KEYS[1])
         end"#;
     assert_eq!(run(script, &["a"], &["mine"]), Ok(Reply::Integer(1)));
     assert_eq!(run(script, &["a"], &["yours"]), Ok(Reply::Integer(0)));
