@@ -17,6 +17,8 @@ use crate::service::SeenLock;
 
 /// A value that is not UTF-8 is stored as this prefix, followed by the value in base64.
 const BASE64_PREFIX: &str = "base64:";
+/// The value of a lock that has no holder but cannot be acquired, where a missing value would mean that it can.
+const UNAVAILABLE_VALUE: &[u8] = b"palisade:unavailable";
 /// As a maximum number of arguments.
 pub const ANY: usize = usize::MAX;
 
@@ -158,6 +160,16 @@ impl<'a> Keys<'a> {
     pub fn run(&mut self, name: &str, arguments: &[Vec<u8>]) -> Reply {
         self.command(name, arguments)
             .unwrap_or_else(|error| self.fail(error))
+    }
+
+    /// Like [`Self::run`], for a script. Scripts acquire a lock with a plain SET if GET finds no value.
+    pub fn run_in_script(&mut self, name: &str, arguments: &[Vec<u8>]) -> Reply {
+        if let ("GET", [key]) = (name, arguments)
+            && self.find(key).is_ok_and(|at| self.is_unavailable(at))
+        {
+            return Reply::Bulk(UNAVAILABLE_VALUE.to_vec());
+        }
+        self.run(name, arguments)
     }
 
     /// Returns the reply to a failed command, and remembers a refusal.
@@ -413,6 +425,10 @@ impl<'a> Keys<'a> {
         match before {
             Some(_) if options.only_new => Ok(refused),
             _ if !is_met => Ok(refused),
+            // With NX and GET, nil would tell the client that it has acquired the lock.
+            None if options.only_new && options.get && self.is_unavailable(at) => {
+                Ok(Reply::Bulk(UNAVAILABLE_VALUE.to_vec()))
+            }
             None if options.only_existing || (options.only_new && self.is_unavailable(at)) => {
                 Ok(refused)
             }

@@ -100,7 +100,7 @@ impl Operation {
                     return select(&words, names, keys, batch.seen, &mut batch.unread)
                         .unwrap_or_else(|error| keys.fail(error));
                 }
-                keys.run(&name, &words)
+                keys.run_in_script(&name, &words)
             };
             Ok(script.run(names, values, &mut batch.steps, &mut call)?)
         })

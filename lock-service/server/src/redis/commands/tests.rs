@@ -88,6 +88,8 @@ fn run_replies_like_redis() {
         a=v                | SET a w NX GET PX 5000               | $1 v     |
         a=v                | SETNX a v                            | :0       |
         a?                 | SET a v NX                           | $-1      |
+        a?                 | SET a v NX GET                       | $20 palisade:unavailable |
+        a?                 | GET a                                | $-1      |
         a?                 | EXISTS a                             | :1       |
         a=v                | SET a v PX 5000                      | +OK      | keep a 5000
         a=v                | SET a v XX EX 5                      | +OK      | keep a 5000
