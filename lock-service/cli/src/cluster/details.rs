@@ -41,7 +41,7 @@ impl<'a> Details<'a> {
         let details = join_all(members.map(async |member| {
             let (node, error) = match ask(member, connection).await {
                 Ok(node) => (Some(node), None),
-                Err(error) => (None, Some(format!("{error:#}"))),
+                Err(error) => (None, Some(explain(member, &error))),
             };
             let name = member.name.clone();
             MemberDetails { name, node, error }
@@ -116,6 +116,18 @@ impl<'a> Details<'a> {
     }
 }
 
+/// Behind a proxy or load balancer, a member can be healthy although this machine cannot connect to it.
+fn explain(member: &MemberView, error: &anyhow::Error) -> String {
+    if member.reachable {
+        format!(
+            "is running, but its details need a direct request to {}, which failed from this machine ({error:#})",
+            member.http_address
+        )
+    } else {
+        format!("{error:#}")
+    }
+}
+
 async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<NodeResponse> {
     let client = connection.client_of_member(member)?;
     let ask = async {
@@ -141,7 +153,7 @@ async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<Nod
     };
     match timeout(ANSWER_TIMEOUT, ask).await {
         Ok(answer) => Ok(answer?),
-        Err(_) => bail!("it does not answer"),
+        Err(_) => bail!("the request timed out"),
     }
 }
 

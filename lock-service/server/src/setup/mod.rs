@@ -277,7 +277,8 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
              Programs know only the endpoints that they were given, and lose their locks when all of these are down. \
              As soon as the new nodes run, restart each program with all endpoints:\n    \
              PALISADE_ENDPOINTS={endpoints}\n\
-             On this machine:\n    {login}\n",
+             On this machine:\n    {login}\n\n\
+             If Prometheus monitors the cluster, add the new nodes to the targets in prometheus.yml.\n",
             old_nodes = cluster.nodes.keys().filter(is_old).join(", "),
             join = join_line(cluster.addresses(Purpose::Peer)),
             endpoints = endpoints(cluster),
