@@ -76,8 +76,8 @@ pub use membership::{
 // For programs of this workspace that read their own certificates in the same way.
 #[doc(hidden)]
 pub use network::{
-    certificate_validity, certificates_with_key, check_peer_certificates, read_certificate_file,
-    server_name,
+    certificate_validity, certificates_with_key, chain_validity, check_peer_certificates,
+    read_certificate_file, server_name,
 };
 pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};

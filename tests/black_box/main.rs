@@ -9,6 +9,7 @@ mod backup;
 mod bad_input;
 mod bench;
 mod bootstrap;
+mod certificates;
 mod clones;
 mod cluster;
 mod command_line;

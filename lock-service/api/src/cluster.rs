@@ -105,6 +105,10 @@ open_enum! {
         DataLost = "data_lost",
         /// It has crashed several times, and last within a minute.
         KeepsCrashing = "keeps_crashing",
+        /// Clients reject its HTTPS certificate.
+        CertificateInvalid = "certificate_invalid",
+        /// It could not serve again after a restart, because its configuration or a file named there is unusable.
+        CannotRestart = "cannot_restart",
     }
 }
 

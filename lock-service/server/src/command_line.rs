@@ -278,7 +278,7 @@ async fn serve(
             return fail(FAILED, &format_args!("cannot handle signals: {error}"));
         }
     };
-    let config = match args.resolve() {
+    let config = match args.clone().resolve() {
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error),
     };
@@ -296,7 +296,7 @@ async fn serve(
     let shutdown = told_to_stop(config.stop_with_stdin);
     let data_dir = config.node.data_directory.clone();
     let _owner = FileOwner::of(&data_dir);
-    let served = server::run(config, exposition, &recorder, hangups, shutdown);
+    let served = server::run(args, config, exposition, &recorder, hangups, shutdown);
     end_node(served.await, &data_dir)
 }
 

@@ -9,6 +9,7 @@
 //! A node uses only one process for each node id: see `processes`.
 
 mod append_stream;
+mod certificate_chain;
 mod certificate_files;
 mod channel;
 mod connection;
@@ -31,6 +32,7 @@ mod spare_keeper;
 mod tests;
 mod tls;
 
+pub use certificate_chain::{certificate_validity, chain_validity};
 pub use certificate_files::{certificates_with_key, read_certificate_file};
 pub(crate) use channel::Channel;
 pub(crate) use connection::{CallError, Dialer};
@@ -50,4 +52,4 @@ pub(crate) use server::{
 pub(crate) use silence::Silence;
 pub(crate) use snapshot_transfers::SnapshotTransfers;
 pub(crate) use spare_keeper::SpareKeeper;
-pub use tls::{certificate_validity, check_peer_certificates, server_name};
+pub use tls::{check_peer_certificates, server_name};

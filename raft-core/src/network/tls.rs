@@ -4,7 +4,6 @@
 //! logged.
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -21,9 +20,8 @@ use rustls::version::TLS13;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use x509_cert::der::{AnyRef, Decode};
-use x509_cert::time::Validity;
 
+use super::certificate_chain::chain_validity;
 use super::certificate_files::{certificates, certificates_with_key, read_certificate_file};
 use super::log_throttle::LogThrottle;
 use crate::config::{MutualTls, Pem};
@@ -138,7 +136,8 @@ fn load(
         (&format!("the peer key {}", settings.key), key),
     )?;
     let ca = format!("the peer CA {}", settings.ca);
-    let verifier = CertificateVerifier::new(certificates(&ca, authorities)?)
+    let authorities = certificates(&ca, authorities)?;
+    let verifier = CertificateVerifier::new(authorities.clone())
         .map_err(|error| format!("{ca} cannot be used: {error}"))?;
     let verifier = Arc::new(verifier);
     let unusable = |why: String| format!("{certificate} cannot be used: {why}");
@@ -163,24 +162,14 @@ fn load(
     client.resumption = Resumption::disabled();
 
     check_own_certificate(&chain, &verifier, own_address).map_err(unusable)?;
-    if let Some(validity) = chain.first().and_then(|own| certificate_validity(own)) {
+    let now = Duration::from_secs(UnixTime::now().as_secs());
+    if let Some(validity) = chain_validity(&[chain, authorities].concat(), now) {
         gauge!(CERTIFICATE_EXPIRY).set(validity.end);
     }
     Ok(TlsConfigs {
         connector: TlsConnector::from(Arc::new(client)),
         acceptor: TlsAcceptor::from(Arc::new(server)),
     })
-}
-
-/// Returns the period in which a DER certificate is valid, in Unix time. `None` if the certificate is malformed.
-pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
-    // Decode only the dates. The parser refuses some fields that rustls accepts, such as an extension named by a UUID.
-    let parts = Vec::<AnyRef>::from_der(certificate).ok()?;
-    let signed_fields: Vec<AnyRef> = parts.first()?.decode_as().ok()?;
-    let validity: Validity = signed_fields
-        .iter()
-        .find_map(|field| field.decode_as().ok())?;
-    Some(validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration())
 }
 
 /// Checks this node's certificate like a peer would, so that a problem is reported here.
@@ -327,49 +316,7 @@ pub(super) struct TlsError(String);
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{
-        BasicConstraints, CertificateParams, CustomExtension, IsCa, KeyPair, date_time_ymd,
-    };
-
     use super::*;
-
-    /// Returns a certificate that is valid from the first day of one year to the first day of another.
-    fn certificate(years: Range<i32>, change: fn(&mut CertificateParams)) -> Vec<u8> {
-        let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
-        params.not_before = date_time_ymd(years.start, 1, 1);
-        params.not_after = date_time_ymd(years.end, 1, 1);
-        change(&mut params);
-        let key = KeyPair::generate().unwrap();
-        params.self_signed(&key).unwrap().der().to_vec()
-    }
-
-    #[test]
-    fn certificate_validity_reads_both_dates() {
-        let changes: [fn(&mut CertificateParams); 4] = [
-            |_| (),
-            |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
-            // RFC 5280 allows 20 bytes, but rustls accepts more.
-            |params| params.serial_number = Some(vec![1; 32].into()),
-            |params| {
-                params.custom_extensions = vec![CustomExtension::from_oid_content(
-                    &[2, 25, u64::MAX],
-                    vec![5, 0],
-                )]
-            },
-        ];
-        // Dates from 2050 on have another encoding.
-        for (years, start, end) in [
-            (1970..2001, 0, 978_307_200),
-            (2001..2050, 978_307_200, 2_524_608_000),
-            (2050..9999, 2_524_608_000, 253_370_764_800),
-        ] {
-            for change in changes {
-                let found = certificate_validity(&certificate(years.clone(), change));
-                let expected = Duration::from_secs(start)..Duration::from_secs(end);
-                assert_eq!(found, Some(expected), "{years:?}");
-            }
-        }
-    }
 
     #[test]
     fn expired_certificate_is_explained_with_the_clock_and_in_the_same_words_all_day() {
@@ -380,13 +327,5 @@ mod tests {
         });
         assert!(first.contains("clock says 1970-01-02"), "{first}");
         assert_eq!(first, later);
-    }
-
-    #[test]
-    fn certificate_validity_rejects_a_cut_certificate() {
-        let whole = certificate(2001..2050, |_| ());
-        for length in 0..whole.len() {
-            assert_eq!(certificate_validity(&whole[..length]), None, "{length}");
-        }
     }
 }

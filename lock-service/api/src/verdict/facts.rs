@@ -38,6 +38,33 @@ pub struct NodeFacts {
     pub shortest_ttl_ms: Option<u64>,
 }
 
+impl NodeFacts {
+    /// Why the cluster cannot rely on a member because of its certificates or its configuration.
+    pub fn sickness_of_files(&self, member: NodeId) -> Option<MemberSickness> {
+        if self.certificate_defect(member).is_some() {
+            return Some(MemberSickness::CertificateInvalid);
+        }
+        self.restart_obstacle(member)
+            .map(|_| MemberSickness::CannotRestart)
+    }
+
+    pub(super) fn certificate_defect(&self, member: NodeId) -> Option<&str> {
+        let own = self.members.get(&member)?;
+        // If no member's certificate has its advertised host, clients evidently connect by other names.
+        let lacks_host = own.certificate_has_host == Some(false)
+            && self
+                .members
+                .values()
+                .any(|it| it.certificate_has_host == Some(true));
+        let wrong_host = lacks_host.then_some("is not valid for the host in advertise_http");
+        own.certificate_defect.as_deref().or(wrong_host)
+    }
+
+    pub(super) fn restart_obstacle(&self, member: NodeId) -> Option<&str> {
+        self.members.get(&member)?.restart_obstacle.as_deref()
+    }
+}
+
 /// What only a member itself knows. Members send it to each other as JSON, so fields may only be added.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -48,6 +75,12 @@ pub struct MemberFacts {
     pub crashes_ms_ago: Vec<u64>,
     /// Whether its data directory was deleted or replaced.
     pub has_lost_data: bool,
+    /// Why all clients reject its HTTPS certificate, such as "has expired".
+    pub certificate_defect: Option<String>,
+    /// Whether its HTTPS certificate is valid for its advertised host. `None` without HTTPS.
+    pub certificate_has_host: Option<bool>,
+    /// The check of `palisaded check` that the files on its disk fail.
+    pub restart_obstacle: Option<String>,
     /// Whether it has so many proposals in flight that it refuses new locks.
     pub is_overloaded: bool,
     /// The memory that its lock table may take, if there is a limit.

@@ -160,7 +160,9 @@ impl Judge<'_> {
         for member in select(&listed, |it| {
             it.sickness != Some(MemberSickness::KeepsCrashing)
         }) {
-            found.extend(describe_trouble(member).map(|text| warning("sick", text, &[member])));
+            found.extend(
+                describe_trouble(member, self.facts).map(|text| warning("sick", text, &[member])),
+            );
         }
         for member in &self.members {
             let name = &member.name;
@@ -418,6 +420,12 @@ impl Judge<'_> {
 
     fn may_stop(&self, member: &MemberView, is_up: bool) -> MayStop {
         let (name, all, majority) = (&member.name, self.voters.len(), self.majority);
+        if let Some(check) = self
+            .facts_of(member)
+            .and_then(|it| it.restart_obstacle.as_ref())
+        {
+            return MayStop::No(format!("{name} {}", describe_restart_obstacle(check)));
+        }
         if !member.voter {
             return MayStop::Yes(format!("{name} is a learner, which has no vote"));
         }
@@ -457,7 +465,7 @@ impl Judge<'_> {
         } else if left.len() < majority {
             let troubles = select(&self.voters, |voter| voter.node_id != member.node_id)
                 .into_iter()
-                .filter_map(describe_trouble);
+                .filter_map(|it| describe_trouble(it, self.facts));
             format!(
                 "{majority} of {all} voters must work, and without {name} only {} would: {}",
                 left.len(),
@@ -557,7 +565,7 @@ fn count_reached(from: &MemberView, voters: &[&MemberView]) -> usize {
 }
 
 /// Says why the cluster cannot rely on this member, and what to check. `None` if the member works.
-fn describe_trouble(member: &MemberView) -> Option<String> {
+fn describe_trouble(member: &MemberView, facts: &NodeFacts) -> Option<String> {
     let trouble = match &member.sickness {
         _ if member.diverged => {
             "has stopped, because its data contradicts the cluster's: changes may be lost. See its log"
@@ -579,7 +587,22 @@ fn describe_trouble(member: &MemberView) -> Option<String> {
             "has lost its data directory, and cannot start again: make a backup now, and then replace the node"
         }
         Some(MemberSickness::KeepsCrashing) => "keeps crashing",
+        Some(MemberSickness::CertificateInvalid) => &format!(
+            "has an HTTPS certificate that clients reject: it {}. Replace it, and reload the node",
+            facts
+                .certificate_defect(member.node_id)
+                .unwrap_or("is invalid")
+        ),
+        Some(MemberSickness::CannotRestart) => {
+            &describe_restart_obstacle(facts.restart_obstacle(member.node_id).unwrap_or("files"))
+        }
         Some(other) => return Some(format!("{} is sick: {other}", member.name)),
     };
     Some(format!("{} {trouble}", member.name))
+}
+
+fn describe_restart_obstacle(check: &str) -> String {
+    format!(
+        "cannot restart with the {check} on its disk: run `palisaded check` there, and keep the node running"
+    )
 }

@@ -126,6 +126,10 @@ fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
         ("ok disk_hangs ok", NOTHING, false, "b has a disk that hangs"),
         ("ok data_lost ok", NOTHING, false, "b has lost its data"),
         ("data_lost ok ok", NOTHING, true, "2 of 3 voters work"),
+        ("ok certificate_invalid certificate_invalid", NOTHING, false, "b has an HTTPS certificate that clients reject"),
+        ("certificate_invalid ok ok", NOTHING, true, "2 of 3 voters work"),
+        ("cannot_restart ok ok", |_, it| of(it, 0xa).restart_obstacle = Some("settings".into()), false, "a cannot restart with the settings"),
+        ("ok cannot_restart ok", NOTHING, false, "b cannot restart"),
         ("ok ok keeps_crashing", NOTHING, false, "c keeps crashing"),
         ("ok ok learner", NOTHING, false, "two voters"),
         ("ok learner learner", NOTHING, false, "only voter"),
@@ -158,5 +162,15 @@ fn member_that_keeps_crashing_works_again_after_a_minute() {
             ..MemberFacts::default()
         };
         assert_eq!(facts.sickness().is_some(), is_sick, "{facts:?}");
+    }
+}
+
+#[test]
+fn certificate_needs_the_advertised_host_only_if_another_member_has_it() {
+    for (other, is_sick) in [(Some(true), true), (Some(false), false), (None, false)] {
+        let mut facts = NodeFacts::default();
+        of(&mut facts, 0xa).certificate_has_host = Some(false);
+        of(&mut facts, 0xb).certificate_has_host = other;
+        assert_eq!(facts.sickness_of_files(A).is_some(), is_sick, "{other:?}");
     }
 }

@@ -8,12 +8,14 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use metrics::gauge;
 use parking_lot::RwLock;
-use raft_core::{certificate_validity, certificates_with_key, read_certificate_file, server_name};
-use rustls::ServerConfig;
+use raft_core::{certificates_with_key, chain_validity, read_certificate_file, server_name};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::verify_server_name;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ServerConfig};
 use tokio_rustls::TlsAcceptor;
+use user_input::CertificateVerifier;
 
 use crate::cluster_clock::unix_ms;
 use crate::telemetry::metrics::CERTIFICATE_EXPIRY;
@@ -35,9 +37,12 @@ impl Certificate {
         if let Some(why) = &loaded.wrong_host {
             tracing::warn!("{why}");
         }
-        if let Err(why) = check_validity(chain, &loaded.validity) {
+        if let Some(defect) = loaded.defect() {
             // The node starts nevertheless, because its peers need it.
-            tracing::error!("{why:#}, so clients reject it; replace it and send SIGHUP");
+            tracing::error!(
+                "--http-cert {} {defect}, so clients reject it; replace it and send SIGHUP",
+                chain.display()
+            );
         }
         gauge!(CERTIFICATE_EXPIRY).set(loaded.validity.end);
         Ok(Self {
@@ -48,24 +53,16 @@ impl Certificate {
         })
     }
 
-    /// Fails if a node cannot start with these files. Returns a reason if clients would reject the certificate.
-    /// Blocking.
-    pub fn verify(chain: &Path, key: &Path, address: &str) -> anyhow::Result<Option<String>> {
-        let loaded = load_certificate(chain, key, address)?;
-        let not_valid_now = check_validity(chain, &loaded.validity).err();
-        Ok(not_valid_now
-            .map(|why| format!("{why:#}: clients reject it"))
-            .or(loaded.wrong_host))
-    }
-
-    /// Reloads the certificate and its key for new connections. If the reload fails, or the new certificate is not
-    /// valid now, the old certificate stays in use. Blocking.
+    /// Reloads the certificate and its key for new connections. If the reload fails, or clients would accept only
+    /// the old certificate, the old one stays in use. Blocking.
     pub fn reload(&self) -> anyhow::Result<()> {
         let new = load_certificate(&self.chain, &self.key, &self.address)?;
         if let Some(why) = &new.wrong_host {
             tracing::warn!("{why}");
         }
-        check_validity(&self.chain, &new.validity)?;
+        if let (Some(defect), None) = (new.defect(), self.defect()) {
+            bail!("--http-cert {} {defect}", self.chain.display());
+        }
         gauge!(CERTIFICATE_EXPIRY).set(new.validity.end);
         *self.current.write() = new;
         Ok(())
@@ -75,21 +72,31 @@ impl Certificate {
         self.current.read().acceptor.clone()
     }
 
-    /// When the current certificate expires, in Unix time.
+    /// Why all clients reject the current certificate.
+    pub fn defect(&self) -> Option<Defect> {
+        self.current.read().defect()
+    }
+
+    /// Why clients that use the advertised address reject the current certificate.
+    pub fn wrong_host(&self) -> Option<String> {
+        self.current.read().wrong_host.clone()
+    }
+
+    /// When the current certificate's chain expires, in Unix time.
     pub fn expires_at(&self) -> Duration {
         self.current.read().validity.end
     }
 }
 
-/// Fails if a certificate is not valid now.
-fn check_validity(chain: &Path, validity: &Range<Duration>) -> anyhow::Result<()> {
-    let now = Duration::from_millis(unix_ms());
-    let why = match (now < validity.start, now < validity.end) {
-        (true, _) => "is not valid yet",
-        (_, false) => "has expired",
-        _ => return Ok(()),
-    };
-    bail!("--http-cert {} {why}", chain.display())
+/// Why all clients reject a certificate. The text continues the certificate's name.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum Defect {
+    #[error("has expired, or a CA in its chain has")]
+    Expired,
+    #[error("is not valid yet")]
+    NotValidYet,
+    #[error("lacks the extended key usage serverAuth")]
+    WrongUsage,
 }
 
 /// Fails if clients and peers that connect to `address` reject the certificate.
@@ -103,10 +110,37 @@ pub fn check_host(own: &CertificateDer<'_>, address: &str) -> anyhow::Result<()>
 
 struct Loaded {
     acceptor: TlsAcceptor,
-    /// When the certificate is valid, in Unix time.
+    /// When the whole chain is valid, in Unix time.
     validity: Range<Duration>,
+    has_wrong_usage: bool,
     /// A warning if the certificate is not for the advertised host. This is no error: clients may use other host names.
     wrong_host: Option<String>,
+}
+
+impl Loaded {
+    fn defect(&self) -> Option<Defect> {
+        let now = Duration::from_millis(unix_ms());
+        if now >= self.validity.end {
+            Some(Defect::Expired)
+        } else if now < self.validity.start {
+            Some(Defect::NotValidYet)
+        } else {
+            self.has_wrong_usage.then_some(Defect::WrongUsage)
+        }
+    }
+}
+
+/// Whether the extended key usage excludes servers. rustls checks this before the issuer, which only clients know.
+fn has_wrong_usage(own: &CertificateDer<'static>) -> anyhow::Result<bool> {
+    let verifier = CertificateVerifier::new(vec![own.clone()])?;
+    let verified =
+        verifier.verify_server_cert(own, &[], &"localhost".try_into()?, &[], UnixTime::now());
+    Ok(matches!(
+        verified,
+        Err(rustls::Error::InvalidCertificate(
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
+        ))
+    ))
 }
 
 fn load_certificate(chain: &Path, key: &Path, address: &str) -> anyhow::Result<Loaded> {
@@ -120,7 +154,10 @@ fn load_certificate(chain: &Path, key: &Path, address: &str) -> anyhow::Result<L
     .map_err(anyhow::Error::msg)?;
     // The chain has at least the certificate that belongs to the key.
     let own = &certificates[0];
-    let validity = certificate_validity(own).unwrap_or(Duration::ZERO..Duration::MAX);
+    let now = Duration::from_millis(unix_ms());
+    let validity = chain_validity(&certificates, now).unwrap_or(Duration::ZERO..Duration::MAX);
+    let has_wrong_usage =
+        has_wrong_usage(own).with_context(|| format!("{certificate} cannot be used"))?;
     let wrong_host = check_host(own, address).err().map(|why| {
         format!(
             "clients that connect to {address} (--advertise-http) reject --http-cert {}: {why:#}",
@@ -137,6 +174,7 @@ fn load_certificate(chain: &Path, key: &Path, address: &str) -> anyhow::Result<L
     Ok(Loaded {
         acceptor: TlsAcceptor::from(Arc::new(config)),
         validity,
+        has_wrong_usage,
         wrong_host,
     })
 }

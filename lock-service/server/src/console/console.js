@@ -836,6 +836,8 @@ const SICKNESSES = new Map([
   ['behind', 'has not stored the newest entries'],
   ['stuck', 'does not apply committed entries'],
   ['data_lost', 'has lost its data directory'],
+  ['certificate_invalid', 'has an HTTPS certificate that clients reject'],
+  ['cannot_restart', 'cannot restart with the files on its disk'],
   ['keeps_crashing', 'keeps crashing'],
 ]);
 

@@ -68,14 +68,15 @@ pub struct Shared {
     exposition: Exposition,
     oldest_lock: OldestLock,
     auth: Arc<Auth>,
-    details: NodeDetails,
+    details: Arc<NodeDetails>,
 }
 
 impl Shared {
     pub fn new(exposition: Exposition, auth: Arc<Auth>, details: NodeDetails) -> Self {
+        let details = Arc::new(details);
         Self {
             service: OnceLock::new(),
-            verdicts: Arc::new(Verdicts::new(auth.clone())),
+            verdicts: Arc::new(Verdicts::new(auth.clone(), details.clone())),
             exposition,
             oldest_lock: OldestLock::default(),
             last_hour: LastHour::default(),

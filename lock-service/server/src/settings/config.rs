@@ -1,7 +1,7 @@
 //! Reads and validates the settings of one node. Flags override `PALISADE_*` variables, variables override the file,
 //! and the file overrides the defaults. No setting can change what the lock table answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -273,6 +273,22 @@ pub struct ServeConfig {
 }
 
 impl ServeConfig {
+    /// The files with certificates, keys and access tokens.
+    pub fn named_files(&self) -> BTreeSet<PathBuf> {
+        let mut files: BTreeSet<PathBuf> = self.auth_file.iter().cloned().collect();
+        if let Some((chain, key)) = &self.http_certificate {
+            files.extend([chain.clone(), key.clone()]);
+        }
+        if let PeerSecurity::MutualTls(tls) = &self.node.security {
+            for pem in [&tls.certificate, &tls.key, &tls.ca] {
+                if let Pem::File(path) = pem {
+                    files.insert(path.clone());
+                }
+            }
+        }
+        files
+    }
+
     /// Returns the settings that are usually the same on all nodes. The keys are those of the TOML file.
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let node = &self.node;

@@ -11,22 +11,17 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{anyhow, ensure};
 use humantime::format_rfc3339_seconds;
-use raft_core::{
-    MutualTls, PeerSecurity, Pem, Start, StartError, certificates_with_key,
-    check_peer_certificates, read_certificate_file,
-};
+use raft_core::{Start, StartError};
 use rustix::fs::{Access, access, statvfs};
 use rustix::process::geteuid;
-use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::grant_read::grant_read;
-use crate::auth::Auth;
 use crate::cluster_clock::unix_ms;
-use crate::connections::certificate::{Certificate, check_host};
 use crate::connections::listen::bind;
 use crate::files::file_owner::existing_part;
 use crate::replica::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::settings::config::{ServeArgs, ServeConfig};
+use crate::status::file_checks::{Finding, check_named_files};
 
 /// How long a peer's machine may take to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,9 +30,6 @@ const MAX_SLEW_RATE: f64 = 5000.0;
 
 /// How far in the future a file's time may be, because file systems and clocks are not exact.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
-
-/// The result of a check: `Ok(None)` is success, `Ok(Some(_))` is a warning, and `Err` prevents the node's start.
-type Finding = anyhow::Result<Option<String>>;
 
 /// Prints one line for each check.
 struct Report<'a> {
@@ -143,21 +135,8 @@ fn check_files(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
         .map_err(anyhow::Error::from);
     report.add(&format!("data directory {}", directory.display()), writable)?;
     report.add("disk space", check_disk_space(existing, config))?;
-    let member = &config.node.member;
-    if let Some((chain, key)) = &config.http_certificate {
-        let usable = Certificate::verify(chain, key, &member.service_address);
-        report.add("certificate for clients", usable)?;
-    }
-    if let PeerSecurity::MutualTls(tls) = &config.node.security {
-        let usable = check_certificate_for_peers(tls, &member.peer_address);
-        report.add("certificate for peers", usable)?;
-    }
-    if let Some(path) = &config.auth_file {
-        let valid = Auth::open(Some(path), config.initial_admin);
-        report.add("access tokens", valid.map(|_| None))?;
-    }
-    if let Err(error) = config.issuer_access.check_files() {
-        report.add("files for issuers", Err(error))?;
+    for (what, finding) in check_named_files(config) {
+        report.add(what, finding)?;
     }
     Ok(())
 }
@@ -173,25 +152,6 @@ fn check_disk_space(directory: &Path, config: &ServeConfig) -> Finding {
             free >> 20,
             floor >> 20
         )
-    }))
-}
-
-/// Fails if the node cannot start with its certificate. Warns if peers that connect to `address` would reject it.
-fn check_certificate_for_peers(tls: &MutualTls, address: &str) -> Finding {
-    // Turn logging off, because this call would log the warning that is returned below.
-    with_default(NoSubscriber::default(), || {
-        check_peer_certificates(tls, address)
-    })
-    .map_err(anyhow::Error::msg)?;
-    let (Pem::File(chain), Pem::File(key)) = (&tls.certificate, &tls.key) else {
-        return Ok(None);
-    };
-    let read = |path| read_certificate_file("it", path).map_err(anyhow::Error::msg);
-    let (certificates, _) = certificates_with_key(("it", &read(chain)?), ("its key", &read(key)?))
-        .map_err(anyhow::Error::msg)?;
-    let rejected = check_host(&certificates[0], address).err();
-    Ok(rejected.map(|why| {
-        format!("other nodes cannot connect to {address} (--advertise-peer), because they refuse --peer-cert: {why:#}")
     }))
 }
 

@@ -1,30 +1,12 @@
 //! Lets the service's group read the settings, keys and certificates. Administrators usually copy these files as root.
 
-use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use raft_core::{PeerSecurity, Pem};
-
 use crate::files::file_owner::open_unless_link;
-use crate::settings::config::{ServeArgs, ServeConfig};
-
-fn named_files(settings: &ServeConfig) -> BTreeSet<PathBuf> {
-    let mut files: BTreeSet<PathBuf> = settings.auth_file.iter().cloned().collect();
-    if let Some((chain, key)) = &settings.http_certificate {
-        files.extend([chain.clone(), key.clone()]);
-    }
-    if let PeerSecurity::MutualTls(tls) = &settings.node.security {
-        for pem in [&tls.certificate, &tls.key, &tls.ca] {
-            if let Pem::File(path) = pem {
-                files.insert(path.clone());
-            }
-        }
-    }
-    files
-}
+use crate::settings::config::ServeArgs;
 
 /// Lets the group of the data directory read the file `config`, its folder, and the files in this folder that the
 /// settings name. Does not change files that the service can already read.
@@ -39,7 +21,8 @@ pub fn grant_read(config: &Path) -> io::Result<()> {
     else {
         return Ok(());
     };
-    let named: Vec<PathBuf> = named_files(&settings)
+    let named: Vec<PathBuf> = settings
+        .named_files()
         .into_iter()
         .map(std::path::absolute)
         .collect::<io::Result<_>>()?;

@@ -30,11 +30,12 @@ use crate::replica::machine::LockMachine;
 use crate::replica::node_context::NodeContext;
 use crate::routes::{Shared, router};
 use crate::service::{MemoryLimit, Service};
-use crate::settings::config::ServeConfig;
+use crate::settings::config::{ServeArgs, ServeConfig};
 use crate::settings::machine_memory;
 use crate::start::signals::end_process_in_time;
 use crate::status::crashes;
 use crate::status::node_details::NodeDetails;
+use crate::status::restart_check::RestartCheck;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::traces::{Exporter, SpanRecorder};
 
@@ -162,8 +163,9 @@ impl Ports for TcpPorts {
     }
 }
 
-/// Opens the ports of this machine, and calls [`serve`].
+/// Opens the ports of this machine, and calls [`serve`]. `config` was resolved from `args`.
 pub async fn run(
+    args: ServeArgs,
     config: ServeConfig,
     exposition: Exposition,
     recorder: &SpanRecorder,
@@ -176,6 +178,9 @@ pub async fn run(
     let protection = Protection::open(&config)?;
     let _reloads =
         AbortOnDropHandle::new(tokio::spawn(protection.clone().reload_on_hangup(hangups)));
+    let restart_check = protection.restart_check.clone();
+    let checks = restart_check.run(args, protection.certificate.clone());
+    let _checks = AbortOnDropHandle::new(tokio::spawn(checks));
     let clients = ClientSettings {
         // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
         max_connections: max_connections() / if redis.is_some() { 2 } else { 1 },
@@ -216,7 +221,7 @@ pub(crate) async fn serve<P: Ports>(
     let sampling = traces
         .filter(|_| exporter.is_some())
         .map(|traces| traces.sampling);
-    let details = NodeDetails::new(&config, protection.certificate.clone());
+    let details = NodeDetails::new(&config, protection.certificate, protection.restart_check);
     let auth = protection.auth.clone();
     let app = Arc::new(Shared::new(exposition.clone(), auth, details));
     // Accept clients from now on. Until the node has started, they get 503.
@@ -414,6 +419,7 @@ async fn catch_up(node: Arc<Node<LockMachine>>, caught_up: CancellationToken) {
 pub(crate) struct Protection {
     auth: Arc<Auth>,
     certificate: Option<Arc<Certificate>>,
+    restart_check: RestartCheck,
 }
 
 impl Protection {
@@ -434,6 +440,7 @@ impl Protection {
         Ok(Self {
             auth: Arc::new(auth),
             certificate: certificate.map(Arc::new),
+            restart_check: RestartCheck::default(),
         })
     }
 

@@ -37,6 +37,7 @@ pub fn describe_cluster(
             seen
         } else {
             told.or(seen)
+                .or_else(|| facts.sickness_of_files(NodeId(node.0)))
         }
     };
     let mut working = checked.view.working();

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use raft_core::RaftNode;
 use tokio::time::sleep;
 
+use super::node_details::NodeDetails;
 use super::questions::Question;
 use crate::auth::{Auth, FailingIssuer};
 use crate::cluster_clock::{unix_ms, whole_ms};
@@ -26,6 +27,7 @@ const MAX_FAILING_ISSUERS: usize = 8;
 
 pub struct Members {
     auth: Arc<Auth>,
+    details: Arc<NodeDetails>,
     /// When this node has started after its crashes, in Unix time.
     pub crash_dates_ms: Mutex<Vec<u64>>,
     answers: Mutex<BTreeMap<raft_core::NodeId, Answer>>,
@@ -37,9 +39,10 @@ struct Answer {
 }
 
 impl Members {
-    pub fn new(auth: Arc<Auth>) -> Self {
+    pub fn new(auth: Arc<Auth>, details: Arc<NodeDetails>) -> Self {
         Self {
             auth,
+            details,
             crash_dates_ms: Mutex::default(),
             answers: Mutex::default(),
         }
@@ -57,6 +60,7 @@ impl Members {
             .filter(is_worth_a_warning)
             .take(MAX_FAILING_ISSUERS);
         let crash_dates_ms = self.crash_dates_ms.lock();
+        let certificate = self.details.http_certificate.as_ref();
         MemberFacts {
             unix_ms: now,
             crashes_ms_ago: crash_dates_ms
@@ -64,6 +68,9 @@ impl Members {
                 .map(|date| now.abs_diff(*date))
                 .collect(),
             has_lost_data,
+            certificate_defect: certificate.and_then(|it| Some(it.defect()?.to_string())),
+            certificate_has_host: certificate.map(|it| it.wrong_host().is_none()),
+            restart_obstacle: self.details.restart_check.obstacle().map(str::to_owned),
             is_overloaded: node.is_overloaded(),
             table_limit_bytes: service.memory_limit.table_bytes(),
             requires_token: self.auth.requires_token(),

@@ -5,12 +5,10 @@ use std::sync::Arc;
 
 use lock_api::{NodeId, NodeResponse};
 use lock_model::LockTable;
-use raft_core::{
-    MutualTls, PeerSecurity, Pem, certificate_validity, certificates_with_key,
-    check_peer_certificates, read_certificate_file,
-};
-use tracing::subscriber::{NoSubscriber, with_default};
+use raft_core::{MutualTls, PeerSecurity, check_peer_certificates};
 
+use super::file_checks::{dry_run, read_peer_certificate};
+use super::restart_check::RestartCheck;
 use crate::COMMIT;
 use crate::auth::Auth;
 use crate::cluster_clock::unix_ms;
@@ -21,13 +19,18 @@ use crate::settings::config::ServeConfig;
 #[derive(Default)]
 pub struct NodeDetails {
     settings: BTreeMap<String, String>,
-    http_certificate: Option<Arc<Certificate>>,
+    pub(super) http_certificate: Option<Arc<Certificate>>,
+    pub(super) restart_check: RestartCheck,
     peer_tls: Option<MutualTls>,
     peer_address: String,
 }
 
 impl NodeDetails {
-    pub fn new(config: &ServeConfig, http_certificate: Option<Arc<Certificate>>) -> Self {
+    pub fn new(
+        config: &ServeConfig,
+        http_certificate: Option<Arc<Certificate>>,
+        restart_check: RestartCheck,
+    ) -> Self {
         let peer_tls = match &config.node.security {
             PeerSecurity::MutualTls(tls) => Some(tls.clone()),
             PeerSecurity::Plaintext => None,
@@ -35,6 +38,7 @@ impl NodeDetails {
         Self {
             settings: config.common_settings(),
             http_certificate,
+            restart_check,
             peer_tls,
             peer_address: config.node.member.peer_address.clone(),
         }
@@ -66,16 +70,8 @@ impl NodeDetails {
 /// Returns when the certificate for peers expires, in Unix time, or `None` if its files cannot be used for another
 /// reason.
 fn certificate_expiry(tls: &MutualTls, address: &str) -> Option<u64> {
-    // Turn logging off, because this call would repeat a warning of the start.
-    let checked = with_default(NoSubscriber::default(), || {
-        check_peer_certificates(tls, address)
-    });
-    let read = |pem: &Pem| match pem {
-        Pem::Text(text) => Some(text.clone()),
-        Pem::File(path) => read_certificate_file("", path).ok(),
-    };
-    let (chain, key) = (read(&tls.certificate)?, read(&tls.key)?);
-    let (certificates, _) = certificates_with_key(("", &chain), ("", &key)).ok()?;
-    let end = certificate_validity(certificates.first()?)?.end.as_secs();
+    let checked = dry_run(|| check_peer_certificates(tls, address));
+    let (_, expiry) = read_peer_certificate(tls).ok()?;
+    let end = expiry.as_secs();
     (checked.is_ok() || end < unix_ms() / 1_000).then_some(end)
 }

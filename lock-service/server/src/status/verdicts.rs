@@ -14,6 +14,7 @@ use super::commit_check::{Checked, CommitCheck};
 use super::description::describe_cluster;
 use super::facts;
 use super::member_facts::Members;
+use super::node_details::NodeDetails;
 use super::questions::{Asking, Question};
 use crate::auth::Auth;
 use crate::http::problem::Failure;
@@ -30,9 +31,9 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
-    pub fn new(auth: Arc<Auth>) -> Self {
+    pub fn new(auth: Arc<Auth>, details: Arc<NodeDetails>) -> Self {
         Self {
-            members: Members::new(auth),
+            members: Members::new(auth, details),
             commit_check: CommitCheck::default(),
         }
     }
