@@ -1,0 +1,19 @@
+# shellcheck shell=bash
+# shellcheck source=tests/support/common.sh
+. "$(dirname "${BASH_SOURCE[0]}")/common.sh"
+
+# exec_pytest PROGRAMS PYTEST-ARGUMENT...: runs pytest at the repository's root, in namespaces that end with it. Needs root.
+exec_pytest() {
+    local programs python requirements isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+    programs=$(realpath "$1")
+    cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
+    quietly "${isolated[@]}" true || skip "it needs root and namespaces"
+    mapfile -t requirements <tests/election/requirements.txt
+    python=$(scripts/python-client-env python3 "${requirements[@]}")
+
+    export PATH=$programs:$PATH:/usr/sbin PALISADED=$programs/palisaded PYTHONPATH=$PWD/lock-service/client-python/tests
+    export PYTHONDONTWRITEBYTECODE=1 INSIDE_NAMESPACES=yes no_proxy='*'
+    # The shell stays as the first process, to reap orphans.
+    # shellcheck disable=SC2016 # for the inner shell
+    exec "${isolated[@]}" bash -ec 'ip link set lo up; "$@"; exit' bash "$python" -m pytest -q -p no:cacheprovider "${@:2}"
+}
