@@ -1,20 +1,19 @@
 //! Tests the alerts and the dashboard in `lock-service/deploy`. The tests record the metrics of a real cluster during outages.
-//! Then promtool evaluates the alert rules as if each outage lasted for half an hour.
+//! Then promtool evaluates the alert rules as if each outage lasted for half an hour. `tests/alerts` has the cases
+//! that change over time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use lock_api::path;
 use serde_json::{Value, json};
 use tests::{
-    Acquire, Authority, Cluster, Scrape, SendAcquire, eventually, free_in_a_row, run_to_end, until,
+    Acquire, Authority, Cluster, Scrape, SendAcquire, eventually, free_in_a_row, run_to_end,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::backup::back_up;
 use crate::in_repository;
 
 const RULES: &str = "lock-service/deploy/prometheus/alerts.yaml";
@@ -138,8 +137,6 @@ impl Recording {
         let series = self.series.iter().map(|(name, value)| {
             let (start, step) = match metric_of(name) {
                 "palisade_uptime_seconds" => (*value, 60.0 * self.clock_rate),
-                // 0 means that the node knows of no backup, for example after a restart. It must stay 0.
-                "palisade_backup_timestamp_seconds" if *value == 0.0 => (0.0, 0.0),
                 name if name.ends_with("_timestamp_seconds") => (value - now.as_secs_f64(), 0.0),
                 _ => (*value, 0.0),
             };
@@ -170,7 +167,7 @@ async fn evaluate(tests: &[Value], folder: &Path) {
     let file = folder.join("alerts-test.yaml");
     let content = json!({
         "rule_files": [in_repository(RULES)],
-        // Each evaluation of each rule costs time. No rule waits for longer than 15 minutes.
+        // Each evaluation of each rule costs time. The rules that these tests expect wait for at most 10 minutes.
         "evaluation_interval": "5m",
         "tests": tests,
     });
@@ -207,22 +204,7 @@ async fn alerts_fire_only_for_their_outage() {
     redis.read_exact(&mut [0; 7]).await.unwrap();
     let http = cluster.http(0);
     let job = Acquire::new("job").ttl_ms(3_600_000);
-    let held = job.granted(&http).await;
-    let waits = Acquire::new("job").wait_ms(3_600_000);
-    let waiting = waits.queue_up(&http).await;
-    until("the lock and the wait have an age", async || {
-        let scrape = Scrape::of(&http).await;
-        let is_positive = |metric| scrape.get(metric, &[]) > Some(0.0);
-        is_positive("palisade_oldest_lock_seconds")
-            && is_positive("palisade_longest_wait_seconds")
-            && is_positive("raft_has_quorum")
-    })
-    .await;
-
-    back_up(&http, cluster.folder()).await;
-    let backup = "palisade_backup_timestamp_seconds";
-    let is_known = async || Scrape::of(&http).await.get(backup, &[]) > Some(0.0);
-    until("the node knows of the backup", is_known).await;
+    job.granted(&http).await;
 
     let is_settled = |it: &Recording| {
         let mut informed = it
@@ -255,13 +237,6 @@ async fn alerts_fire_only_for_their_outage() {
         clocks(1.008).test("a fast clock", "ClockRate"),
         clocks(0.992).test("a slow clock", "ClockRate"),
         clocks(1.002).test("clocks within the rules", ""),
-        healthy
-            .with_first("palisade_auth_file_hash", 1.0)
-            .test("an old file of tokens", "TokensDiffer"),
-        aged("palisade_oldest_lock_seconds", 8.0).test("an old lock", "OldLock"),
-        aged("palisade_longest_wait_seconds", 0.1).test("a wait", "LongWait"),
-        aged(backup, -1.0).test("a backup of yesterday", ""),
-        aged(backup, -2.0).test("no backup today", "BackupMissing"),
         aged(certificate, -340.0).test("25 days before a certificate ends", ""),
         aged(certificate, -355.0).test("10 days before", "PeerCertificateExpires"),
         all("raft_free_space_bytes", 400e6).test("a disk nearly full", "DiskNearlyFull"),
@@ -269,8 +244,7 @@ async fn alerts_fire_only_for_their_outage() {
         table_of(720.0).test("a leak", "MemoryNearlyFull"),
         table_of(990.0).test("no memory", "MemoryFull MemoryNearlyFull"),
         all("palisade_history_memory_ratio", 0.9).test("many histories", "MemoryNearlyFull"),
-        all("palisade_quota_used_ratio", 1.0)
-            .test("one access token leaks", "MemoryFull QuotaNearlyUsed"),
+        all("palisade_quota_used_ratio", 1.0).test("one access token leaks", "MemoryFull"),
         all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),
         all("palisade_verdict_can_grant", 0.0).test("no commits", "NoGrants"),
         all("raft_diverged_members", 1.0).test("a node differs", "NodeDiverged"),
@@ -297,20 +271,11 @@ async fn alerts_fire_only_for_their_outage() {
             .test("a node that judges alone", ""),
     ];
 
-    waiting.abort();
-    let body = json!({"lock": "job", "token": held.token, "lease_id": job.lease_id()});
-    http.post(path::FORCE_RELEASE, &body).await.expect(200);
-    let is_held_back = |it: &Recording| {
-        has_spare(it) && it.values("palisade_delayed_locks").any(|locks| locks > 0.0)
-    };
-    let held_back = Recording::when("the lock is held back", &cluster, is_held_back).await;
-    tests.push(held_back.test("a hold-back", "LocksHeldBack"));
-
     cluster.kill9(cluster.leader().await);
     let is_silent =
         |it: &Recording| is_settled(it) && it.values("palisade_verdict_may_fail").eq([0.0; 2]);
     let one_lost = Recording::when("the old leader is silent", &cluster, is_silent).await;
-    tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
+    tests.push(one_lost.test("one node lost", "NodeLost"));
 
     // Kill all nodes except the leader. For a moment, the leader believes that it still leads.
     cluster.kill9_others(cluster.leader().await);
@@ -322,14 +287,11 @@ async fn alerts_fire_only_for_their_outage() {
             && it.values("raft_spare_voters").next().is_none()
     };
     let no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
-    let expected = "LocksHeldBack NoQuorum";
+    let expected = "NoQuorum";
     tests.push(no_quorum.test("no quorum", expected));
     for label in ["cluster", "namespace", "service"] {
         let both = no_quorum.beside(&healthy, label);
         tests.push(both.test(&format!("no quorum in one {label}"), expected));
-        // Clusters with different access tokens are normal.
-        let both = all("palisade_auth_file_hash", 1.0).beside(&healthy, label);
-        tests.push(both.test(&format!("other tokens in one {label}"), ""));
     }
 
     cluster.restart_all_and_wait().await;

@@ -55,9 +55,18 @@ def expected_alerts(verdict: dict[str, Any]) -> set[str]:
         alerts.add("NoQuorum" if verdict["topics"] & {"quorum", "election"} else "NoGrants")
     if 2 * len(lost) < len(states):
         alerts |= {f"NodeLost {name}" for name in lost}
-    if verdict["may_fail"] == 0 and not lost and len(states) > 2:
+    if verdict["may_fail"] == 0 and not lost and len(states) > 1:
         alerts.add("NoSpareNode")
     return alerts
+
+
+def may_also_fire(alert: str, states: dict[str, str]) -> bool:
+    """Whether the alert depends on failed scrapes, or can remain from before a node became unreachable."""
+    lost = [name for name, state in states.items() if state == "unreachable"]
+    if alert == "NodeLost":
+        return any(state != "working" for state in states.values())
+    held = ("NoSpareNode", *(f"NodeSick {name} " for name in lost))
+    return 2 * len(lost) >= len(states) or (bool(lost) and alert.startswith(held))
 
 
 def require_equal(what: str, found: object, expected: object) -> None:
@@ -72,7 +81,9 @@ def main(nodes: list[str]) -> None:
             for field, value in read(f"{node}.{kind}").items():
                 require_equal(f"{node}.{kind}: {field}", value, verdict[field])
     firing = [line.removeprefix("Palisade") for line in Path("alerts.firing").read_text().splitlines()]
-    require_equal("alerts", {it for it in firing if it.startswith(ALERTS)}, expected_alerts(verdict))
+    expected = expected_alerts(verdict)
+    optional = {it for it in firing if may_also_fire(it, verdict["states"])} - expected
+    require_equal("alerts", {it for it in firing if it.startswith(ALERTS)} - optional, expected)
 
 
 main(sys.argv[1:])
