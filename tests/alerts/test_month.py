@@ -1,0 +1,80 @@
+"""No alert fires during a healthy month of a real cluster.
+
+promtool would need half an hour to evaluate a month every 15 s, as prometheus.yml does. So it evaluates each
+procedure at that interval, and the whole month every 30 minutes.
+"""
+
+import subprocess
+from bisect import bisect_right
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from month import PROCEDURES, operate
+from promtool import DAY, MINUTE, RULES, Samples, firing, metric_of
+from recorder import START, Deployment
+
+COARSE = 30 * MINUTE
+RELEASE_0_5_0 = "613b884"
+
+
+@dataclass
+class Month:
+    recording: dict[int, Samples]
+    periods: dict[str, tuple[int, int]]
+
+    def stretch(self, now: int, origin: int) -> Samples:
+        """Returns the last scrape before `now`, with its ages advanced, and its timestamps relative to `origin`."""
+        times = list(self.recording)
+        recorded = times[bisect_right(times, now) - 1]
+        samples = dict(self.recording[recorded])
+        for name, value in samples.items():
+            metric = metric_of(name)
+            if metric.endswith("_timestamp_seconds"):
+                samples[name] = value - START.timestamp() - origin
+            elif metric == "palisade_uptime_seconds":
+                samples[name] = value + now - recorded
+            elif metric == "palisade_oldest_lock_seconds" and value:
+                samples[name] = now - times[0]
+            elif metric == "palisade_longest_wait_seconds" and value:
+                samples[name] = (now - times[0]) % DAY
+        return samples
+
+    def alerts(self, period: str, interval: int = 15, rules: Path = RULES) -> set[str]:
+        start, end = self.periods[period]
+        scrapes = [self.stretch(now, start) for now in range(start, end, interval)]
+        return firing(scrapes, interval, [range(len(scrapes))], rules)[0]
+
+
+@pytest.fixture(scope="module")
+def month(tmp_path_factory: pytest.TempPathFactory) -> Month:
+    with closing(Deployment(tmp_path_factory.mktemp("month"))) as site:
+        periods = operate(site)
+        periods["month"] = (min(site.recording), site.now)
+        periods["neglect"] = (site.now, site.now + DAY)
+        site.stop("e")
+        site.record()
+        return Month(site.recording, periods)
+
+
+def test_no_alert_fires_in_the_month(month: Month) -> None:
+    assert month.alerts("month", COARSE) == set()
+
+
+@pytest.mark.parametrize("procedure", ["install", *(it.__name__ for it in PROCEDURES.values())])
+def test_no_alert_fires_during_a_procedure(month: Month, procedure: str) -> None:
+    assert month.alerts(procedure) == set()
+
+
+def test_alerts_fire_after_a_node_and_cron_stop(month: Month) -> None:
+    assert month.alerts("neglect", COARSE) == {"NodeLost", "JobOverdue", "BackupMissing"}
+
+
+def test_recording_shows_the_false_alarms_of_0_5_0(month: Month, tmp_path: Path) -> None:
+    rules = tmp_path / "alerts.yaml"
+    rules.write_bytes(subprocess.check_output(["git", "show", f"{RELEASE_0_5_0}:{RULES.relative_to(Path.cwd())}"]))
+    assert month.alerts("month", 8 * COARSE, rules) >= {"LongWait", "OldLock", "BackupMissing"}
+    assert month.alerts("reboot", rules=rules) >= {"NodeLost"}
+    assert month.alerts("upgrade", rules=rules) >= {"Elections"}
+    assert month.alerts("force_release", rules=rules) >= {"LocksHeldBack"}
