@@ -12,6 +12,7 @@ use test_support::properties::seeds;
 
 use self::plan::{Mistake, Plan, Way};
 use self::play::play;
+use super::start::ALERT_DELAY_MS;
 use crate::text::date;
 
 fn overlaps(spans: &[Range<u64>], time: &Range<u64>) -> bool {
@@ -98,8 +99,12 @@ fn alert_fires_for_each_lost_run_and_ends_with_its_success() {
         for (&time, &next) in plan.times.iter().tuple_windows() {
             let run = date(time);
             let Some(found) = successes.get(&time) else {
-                let is_seen =
-                    overlaps(&seen.alerts, &(time..next)) || overlaps(&plan.outages, &(time..next));
+                // If an attempt fails at the end of its interval, the alert is late, or the next run warns instead.
+                let failure = seen.last_failures.get(&time);
+                let until = failure.map_or(next, |at| next.max(at + ALERT_DELAY_MS + 1));
+                let is_seen = overlaps(&seen.alerts, &(time..until))
+                    || overlaps(&plan.outages, &(time..until))
+                    || (until > next && seen.messages.iter().any(|it| it.run == next));
                 assert!(is_seen, "no alert for {run}");
                 continue;
             };

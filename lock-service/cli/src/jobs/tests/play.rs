@@ -25,6 +25,8 @@ pub(super) struct Message {
 #[derive(Default)]
 pub(super) struct Seen<'a> {
     pub(super) successes: Vec<Success<'a>>,
+    /// When the last failed attempt ended, by the scheduled time of its run.
+    pub(super) last_failures: BTreeMap<u64, u64>,
     /// What `palisade lock --quiet` has printed. A command that fails prints nothing.
     pub(super) messages: Vec<Message>,
     pub(super) alerts: Vec<Range<u64>>,
@@ -81,6 +83,11 @@ pub(super) fn play(plan: &Plan) -> Seen<'_> {
                         process,
                         held: began..now,
                     });
+                } else {
+                    player
+                        .seen
+                        .last_failures
+                        .insert(process.start.dates.scheduled, now);
                 }
             }
         }
