@@ -194,7 +194,7 @@ async fn forced_old_lock_stays_blocked_in_all_databases() {
 
 #[tokio::test]
 async fn script_finds_a_force_released_lock_taken() {
-    let acquire = "EVAL return(redis.call('get',KEYS[1])and(0)or(redis.call('set',KEYS[1],'me','ex',600))) 1 job";
+    let acquire = r#"EVAL "return redis.call('get', KEYS[1]) and 0 or redis.call('set', KEYS[1], 'me', 'ex', 600)" 1 job"#;
     let node = Upgrading::start().await;
     node.expect(acquire, "+OK").await;
     node.force_release("job").await;
