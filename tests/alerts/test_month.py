@@ -72,6 +72,8 @@ def test_alerts_fire_after_a_node_and_cron_stop(month: Month) -> None:
 
 
 def test_recording_shows_the_false_alarms_of_0_5_0(month: Month, tmp_path: Path) -> None:
+    if subprocess.run(["git", "cat-file", "-e", RELEASE_0_5_0], check=False).returncode:
+        pytest.skip("the rules of 0.5.0 need the git history")
     rules = tmp_path / "alerts.yaml"
     rules.write_bytes(subprocess.check_output(["git", "show", f"{RELEASE_0_5_0}:{RULES.relative_to(Path.cwd())}"]))
     assert month.alerts("month", 8 * COARSE, rules) >= {"LongWait", "OldLock", "BackupMissing"}
