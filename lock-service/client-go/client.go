@@ -89,7 +89,7 @@ type Client struct {
 	http        *http.Client
 	closeIdle   func()
 	hasProxy    bool
-	headers     http.Header
+	newHeaders  func() http.Header // A function, so that fmt cannot print credentials.
 	pathPrefix  string
 	bearer      *bearer
 	owner       string
@@ -159,7 +159,7 @@ func New(config Config) (*Client, error) {
 		http:        httpClient,
 		closeIdle:   closeIdle,
 		hasProxy:    config.Proxy != "",
-		headers:     headers,
+		newHeaders:  headers.Clone,
 		pathPrefix:  pathPrefix,
 		observer:    config.Observer,
 		waitContext: config.WaitContext,

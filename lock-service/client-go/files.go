@@ -195,7 +195,8 @@ func decodePEM(text []byte, label string) ([][]byte, error) {
 type bearer struct {
 	file  string
 	mutex sync.Mutex
-	token string
+	// A pointer, because fmt prints only the address of a string.
+	token *string
 	// The access token that a node has accepted last, or nil.
 	accepted atomic.Pointer[string]
 }
@@ -204,7 +205,7 @@ func newBearer(token, file string) (*bearer, error) {
 	if token != "" && file != "" {
 		return nil, errors.New("set Token or TokenFile, not both")
 	}
-	b := &bearer{file: file, token: trimPadding(token)}
+	trimmed := trimPadding(token)
 	if file != "" {
 		text, err := readText(file)
 		var why *fs.PathError
@@ -213,12 +214,12 @@ func newBearer(token, file string) (*bearer, error) {
 			return nil, fmt.Errorf("cannot read the file with the access token: %w; TokenFile and PALISADE_TOKEN_FILE take its name,"+
 				" Token and PALISADE_TOKEN the access token itself", why.Err)
 		}
-		b.token = trimPadding(string(text))
+		trimmed = trimPadding(string(text))
 	}
-	if (token != "" || file != "") && !isToken(b.token) {
+	if (token != "" || file != "") && !isToken(trimmed) {
 		return nil, errors.New("the access token is empty, or has characters that no access token has")
 	}
-	return b, nil
+	return &bearer{file: file, token: &trimmed}, nil
 }
 
 func isToken(text string) bool {
@@ -228,7 +229,7 @@ func isToken(text string) bool {
 
 func (b *bearer) current() string {
 	if b.file == "" {
-		return b.token
+		return *b.token
 	}
 	text, err := readText(b.file)
 	b.mutex.Lock()
@@ -236,9 +237,9 @@ func (b *bearer) current() string {
 	// If the file has no valid access token, it is probably being replaced. Keep the previous access token in that
 	// case.
 	if token := trimPadding(string(text)); err == nil && isToken(token) {
-		b.token = token
+		b.token = &token
 	}
-	return b.token
+	return *b.token
 }
 
 func (b *bearer) choose(keepsToken bool) string {

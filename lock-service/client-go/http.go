@@ -110,7 +110,7 @@ func (c *Client) newRequest(
 	}
 	// Some proxies, such as tinyproxy, close each connection after one response without saying so. Tunnels stay open.
 	request.Close = c.hasProxy && request.URL.Scheme == "http" || n.hasSuspectConnection.Swap(false)
-	request.Header = c.headers.Clone()
+	request.Header = c.newHeaders()
 	// The node should answer shortly before this client hangs up.
 	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-minTime(limit/10, time.Second)), 10))
 	if body != nil {
