@@ -236,7 +236,10 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		var refusal *Error
 		switch {
 		case ctx.Err() != nil:
-			if blocked != nil && errors.Is(err, context.DeadlineExceeded) {
+			// A response can arrive just as ctx is done.
+			err = o.explain(err)
+			isBusy := errors.Is(err, ErrHeld) && errors.As(err, &blocked)
+			if isBusy || blocked != nil && errors.Is(err, context.DeadlineExceeded) {
 				blocked.cause = ctx.Err()
 				return nil, blocked
 			}
