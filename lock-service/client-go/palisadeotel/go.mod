@@ -9,4 +9,6 @@ require (
 	go.opentelemetry.io/otel/trace v1.1.0
 )
 
+require golang.org/x/sys v0.0.0-20210423185535-09eb48e85fd7 // indirect
+
 replace example.invalid/palisade/lock-service/client-go => ../
