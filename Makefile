@@ -141,6 +141,7 @@ test-internals: programs
 test-clients: programs
 	@scripts/set-up clients
 	tests/clients/test-clients suites '$(target_dir)/debug'
+	tests/frameworks/run '$(target_dir)/debug'
 	tests/compatibility/check-interfaces '$(target_dir)/debug' --only $(client_interfaces)
 test-library: programs
 	@scripts/set-up check

@@ -2,7 +2,6 @@ package palisade.client;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.io.ByteArrayOutputStream;
 import java.io.PrintStream;
@@ -34,45 +33,18 @@ class PageTest {
             }
             """;
 
-    /**
-     * Starts two instances of a service. It lists the beans that {@code @EnableScheduling} and
-     * {@code @EnableAspectJAutoProxy} would add, because Debian's Spring cannot subclass configurations with Java 17.
-     */
-    private static final String SERVICE = """
-
-            interface Job {
-                void makeReport();
-            }
-
-            public class Application {
-                static final java.util.concurrent.CountDownLatch REPORTED = new java.util.concurrent.CountDownLatch(1);
-
-                @SuppressWarnings("try")
-                public static void main(String[] endpoints) throws Exception {
-                    System.setProperty("palisade.endpoints", endpoints[0]);
-                    Class<?>[] beans = {Locks.class, LockedAspect.class, Reports.class, ScheduledAnnotationBeanPostProcessor.class,
-                            org.springframework.aop.aspectj.annotation.AnnotationAwareAspectJAutoProxyCreator.class};
-                    try (var one = new AnnotationConfigApplicationContext(beans);
-                            var two = new AnnotationConfigApplicationContext(beans)) {
-                        REPORTED.await(60, java.util.concurrent.TimeUnit.SECONDS);
-                        // Both instances try again each second, and must not make a second report.
-                        Thread.sleep(3_000);
-                    }
-                }
-            }
-            """;
-
     private final List<String> examples;
 
     PageTest() throws Exception {
-        String page = Files.readString(Path.of(System.getProperty("palisade.page")));
+        String page = Files.readString(Path.of("../../docs/reference/java.md"));
+        // Quoted files have their own tests, in tests/frameworks.
+        page = page.replaceAll("<!-- quotes: .*\n```java", "```");
         examples = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL).matcher(page).results().map(block -> block.group(1)).toList();
     }
 
     @Test
     void the_examples_run(@TempDir Path folder) throws Exception {
-        List<String> statements = examples.stream()
-                .filter(block -> !block.contains("springframework") && !block.contains("Path.of(")).toList();
+        List<String> statements = examples.stream().filter(block -> !block.contains("Path.of(")).toList();
         try (var node = TestNode.start()) {
             // The other examples continue the first one's `main`.
             String code = String.join("\n", statements).replaceFirst("(?s)class First \\{.*?\\{\n(.*?)\n    }\n}", "$1");
@@ -83,19 +55,6 @@ class PageTest {
             assertTrue(Pattern.compile("nobody else is here; fencing token \\d+\nmade the report\nSUCCEEDED 1\n"
                     + "held 1 time.*granted.*released.*SUPERSEDED", Pattern.DOTALL)
                     .matcher(printed).find(), printed);
-        }
-    }
-
-    @Test
-    void the_annotation_for_spring_runs_a_method_on_one_instance(@TempDir Path folder) throws Exception {
-        assumeTrue(System.getProperty("java.class.path").contains("spring") || "true".equals(System.getenv("CI")),
-                "Spring is not installed");
-        String example = examples.stream().filter(block -> block.contains("springframework")).findFirst().orElseThrow();
-        String service = example.replaceAll("@Configuration\n|@Enable.*\n", "").replace("0 0 3 * * *", "* * * * * *")
-                .replace("the report\");", "the report\"); Application.REPORTED.countDown();")
-                .replace("class Reports", "class Reports implements Job") + SERVICE;
-        try (var node = TestNode.start()) {
-            assertEquals("this instance makes the report\n", run(folder, "Application", service, node.endpoint()));
         }
     }
 
@@ -119,7 +78,6 @@ class PageTest {
         ByteArrayOutputStream printed = new ByteArrayOutputStream();
         try (var classes = new URLClassLoader(new URL[] {folder.toUri().toURL()})) {
             System.setOut(new PrintStream(printed, true));
-            Thread.currentThread().setContextClassLoader(classes);
             classes.loadClass(name).getMethod("main", String[].class).invoke(null, (Object) arguments);
         } finally {
             System.setOut(output);
