@@ -25,7 +25,7 @@ createInterface({ input: process.stdin }).on("line", async (line) => {
   let result = {};
   if (request.f === "open") {
     client = new Redis(request.endpoints);
-    const release = 'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0';
+    const release = 'local isMine = ARGV[1] == redis.call("get", KEYS[1]) return isMine and redis.call("del", KEYS[1]) or 0';
     client.defineCommand("release", { numberOfKeys: 1, lua: release });
   } else {
     result = await countCycles(request.workers, request.ms);

@@ -19,7 +19,7 @@ async function main() {
 
   client.defineCommand("unlock", {
     numberOfKeys: 1,
-    lua: `if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0`,
+    lua: `local isMine = ARGV[1] == redis.call("get", KEYS[1]) return isMine and redis.call("del", KEYS[1]) or 0`,
   });
   assert.equal(await client.set("ioredis", "mine", "PX", 30000, "NX"), "OK");
   assert.equal(await other.set("ioredis", "yours", "PX", 30000, "NX"), null);

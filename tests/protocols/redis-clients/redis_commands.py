@@ -16,7 +16,7 @@ ODD_TIMES: list[Word] = [0, -1, -(2**63), -(2**63) // 1000, 2**63 - 1, (2**63 - 
 # No range ends with a byte above 127, which Redis compares differently on x86 and on ARM.
 PATTERN_PARTS = ["*", "*", "?", "a", "b", "job", ":", "1", "[", "]", "[a-b]", "[^a]", "[b-a", "^", "-", "\\", "xöx"]
 SCRIPTS = [
-    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0",
+    "local isMine = ARGV[1] == redis.call('get', KEYS[1]) return isMine and redis.call('del', KEYS[1]) or 0",
     "redis.call('del', KEYS[1]) return redis.call('get')",
     "redis.call('set', KEYS[1], ARGV[1], 'nx') return redis.error_reply('ERR sorry')",
     "redis.call('select', ARGV[2]) return redis.call('set', KEYS[1], ARGV[1], 'nx')",

@@ -1,2 +1,3 @@
 -- Releases a lock.
-if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) elseif not a then return 0 else return nil end
+local holder = redis.call("get", KEYS[1])
+if not holder then return nil elseif ARGV[1] == holder then return redis.call("del", KEYS[1]) else return 0 end
