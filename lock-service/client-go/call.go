@@ -55,7 +55,7 @@ type request struct {
 	about subject
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
 	until time.Duration
-	// When the program's call began, if that was before this request. A later Close ends the retries.
+	// When the program's call began, if that was before this request. See isClosedSince.
 	since time.Duration
 	// How long one node may take in the first round. Default: attemptTime.
 	attempt time.Duration
@@ -273,6 +273,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		a.err = a.giveUp(ctx.Err())
 		return 0, true
 	}
+	// An attempt has been failing since its response was due.
+	c.noteFailure(minTime(sent+a.wait, now()))
 	if limit >= attemptTime || a.failures[number] == "" {
 		// Do not overwrite an earlier reason with that of a short attempt, which says less about the node.
 		a.failures[number] = why

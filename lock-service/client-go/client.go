@@ -109,6 +109,8 @@ type Client struct {
 	accepted atomic.Bool
 	// When Close has last returned. The program may use the client again afterwards.
 	closedAt atomic.Int64
+	// The time of the first failure since a node last served a request. It is forever if there is none, and zero at first.
+	failingSince atomic.Int64
 
 	mutex sync.Mutex
 	// How many goroutines are freeing locks in the background.
@@ -200,7 +202,7 @@ func New(config Config) (*Client, error) {
 // Close waits until the client has finished freeing locks in the background, for example after a cancelled Lock. It
 // waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still hold.
 //
-// Calls that still run are then no longer retried, so a wait in an outage ends with ErrUnavailable.
+// During an outage, calls that still run then return ErrUnavailable. Otherwise they continue, also through later outages.
 func (c *Client) Close() {
 	c.leader.stopSearching()
 	until := now() + c.timeout
@@ -218,7 +220,17 @@ func (c *Client) Close() {
 	c.closeIdle()
 }
 
-func (c *Client) isClosedSince(t time.Duration) bool { return c.closedAt.Load() > int64(t) }
+// isClosedSince reports whether Close was called after t, and during the current outage.
+func (c *Client) isClosedSince(t time.Duration) bool {
+	closedAt := c.closedAt.Load()
+	return closedAt > int64(t) && closedAt >= c.failingSince.Load()
+}
+
+func (c *Client) noteServed() { c.failingSince.Store(int64(forever)) }
+
+func (c *Client) noteFailure(at time.Duration) {
+	c.failingSince.CompareAndSwap(int64(forever), int64(at))
+}
 
 // cleanUp runs work, which frees these locks, in another goroutine. Close waits for this goroutine. work must have a
 // deadline.

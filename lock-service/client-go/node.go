@@ -86,6 +86,7 @@ func (n *node) retryTime() time.Duration {
 
 // recordSuccess records that the node served a request.
 func (n *node) recordSuccess() {
+	n.client.noteServed()
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	n.backoffUntil, n.backoff = 0, 0

@@ -93,6 +93,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 	defer func() {
 		if !stopped && err == nil {
 			n.recordFailure()
+			c.noteFailure(now())
 		}
 	}()
 	bearer := c.bearer.current()
@@ -128,6 +129,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 		}
 		switch fields["event"] {
 		case "heartbeat":
+			c.noteServed()
 			*token = rejections{}
 		case "problem":
 			var problem reply
@@ -136,6 +138,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 			}
 			return false, c.fatalWatchError(&problem, token, bearer)
 		default:
+			c.noteServed()
 			*token = rejections{}
 			var event Event
 			if json.Unmarshal([]byte(data), &event) == nil && !yield(event) {
