@@ -32,7 +32,7 @@ class Jobs {
     }
 
     @Scheduled(fixedDelay = 200)
-    public void useRegistry() throws InterruptedException {
+    public void useRegistry() throws Throwable {
         registry.executeLocked("account", () -> {
             System.out.println("enter " + ProcessHandle.current().pid());
             registry.executeLocked("account", () -> Thread.sleep(200));
