@@ -7,15 +7,23 @@ import (
 
 const redacted = "REDACTED"
 
-// Format prints the Config without the access token, passwords and header values. The package fmt does not call it for
-// a Config in an unexported field.
-func (c Config) Format(out fmt.State, verb rune) {
-	// This type has no methods, so printing it does not recurse.
-	type settings Config
-	shown := settings(c)
-	shown.Endpoints, shown.Proxy, shown.Headers = nil, withoutUser(c.Proxy), c.Headers.Clone()
-	for _, endpoint := range c.Endpoints {
-		shown.Endpoints = append(shown.Endpoints, withoutUser(endpoint))
+// redactedConfig has no methods, so printing it does not recurse.
+type redactedConfig Config
+
+// String returns the settings without the access token, passwords and header values. The package fmt does not call it
+// for a Config in an unexported field.
+func (c Config) String() string { return fmt.Sprintf("%+v", c.redact()) }
+
+// GoString is like String, for %#v.
+func (c Config) GoString() string {
+	return strings.Replace(fmt.Sprintf("%#v", c.redact()), "redactedConfig", "Config", 1)
+}
+
+func (c Config) redact() redactedConfig {
+	shown := redactedConfig(c)
+	shown.Proxy, shown.Headers = withoutCredentials(c.Proxy), c.Headers.Clone()
+	if all := strings.Join(c.Endpoints, ","); withoutCredentials(all) != all {
+		shown.Endpoints = []string{redacted}
 	}
 	for name := range shown.Headers {
 		shown.Headers[name] = []string{redacted}
@@ -23,20 +31,14 @@ func (c Config) Format(out fmt.State, verb rune) {
 	if c.Token != "" {
 		shown.Token = redacted
 	}
-	switch {
-	case verb == 'v' && out.Flag('#'):
-		fmt.Fprint(out, strings.Replace(fmt.Sprintf("%#v", shown), "settings", "Config", 1))
-	case out.Flag('+'):
-		fmt.Fprintf(out, "%+v", shown)
-	default:
-		fmt.Fprint(out, shown)
-	}
+	return shown
 }
 
-// withoutUser hides the user and password of a URL, even if it is invalid.
-func withoutUser(url string) string {
-	if at := strings.LastIndex(url, "@"); at >= 0 {
-		return redacted + url[at:]
+// withoutCredentials returns the part of a URL between its password and its query, even if the URL is invalid.
+func withoutCredentials(url string) string {
+	beforeQuery, query, _ := strings.Cut(url, "?")
+	if strings.Contains(query, "@") {
+		return redacted
 	}
-	return url
+	return beforeQuery[strings.LastIndex(beforeQuery, "@")+1:]
 }

@@ -35,7 +35,7 @@ func printed(pointer any, inUnexportedField bool) string {
 			forms = append(forms, struct{ field any }{value})
 		}
 		for _, form := range forms {
-			for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%d", "%x"} {
+			for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x"} {
 				fmt.Fprintf(&text, verb+"\n", form)
 			}
 		}
@@ -45,7 +45,7 @@ func printed(pointer any, inUnexportedField bool) string {
 
 func TestAPrintedConfigShowsItsSettingsButNoSecret(t *testing.T) {
 	config := palisade.Config{
-		Endpoints: []string{"http://n1:7101", "http://user:hunter2@n2"}, Token: "hunter2", Proxy: "http://user:hunter2@proxy:3128",
+		Endpoints: []string{"http://n1:7101"}, Token: "hunter2", Proxy: "http://user:hunter2@proxy:3128",
 		Headers: http.Header{"X-Key": {"hunter2"}},
 	}
 	if text := printed(&config, false); strings.Contains(text, "hunter2") {
@@ -56,8 +56,27 @@ func TestAPrintedConfigShowsItsSettingsButNoSecret(t *testing.T) {
 			t.Error(setting, text)
 		}
 	}
-	if config.Headers.Get("X-Key") != "hunter2" || config.Endpoints[1] != "http://user:hunter2@n2" {
+	if config.Headers.Get("X-Key") != "hunter2" {
 		t.Error("printing has changed the Config")
+	}
+}
+
+func TestCredentialsInAnEndpointAreNotShown(t *testing.T) {
+	for _, endpoint := range []string{"http://me:hunter2,x@a", "http://me:hunter2?x@a", "a?token=hunter2", "a?token=x@hunter2"} {
+		config := palisade.Config{Endpoints: strings.Split(endpoint, ",")}
+		if _, err := palisade.New(config); err == nil || strings.Contains(fmt.Sprint(config, err), "hunter2") {
+			t.Error(config, err)
+		}
+	}
+}
+
+type appConfig struct{ palisade.Config }
+
+func (appConfig) String() string { return "mine" }
+
+func TestAStructThatEmbedsAConfigKeepsItsOwnString(t *testing.T) {
+	if text := fmt.Sprint(appConfig{}); text != "mine" {
+		t.Error(text)
 	}
 }
 

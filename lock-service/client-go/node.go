@@ -162,11 +162,20 @@ func (n *node) probeDuringWaits() {
 	}
 }
 
+func invalidEndpoint(text string) error {
+	return fmt.Errorf("invalid endpoint %q: expected http://HOST:PORT or https://HOST:PORT", text)
+}
+
 // parseEndpoints reads addresses that are separated by commas, semicolons or spaces.
 func parseEndpoints(texts []string) ([]*node, error) {
+	all := strings.Join(texts, ",")
+	// Check before splitting, because a password can contain a separator.
+	if shown := withoutCredentials(all); shown != all {
+		return nil, fmt.Errorf("%w, without a user or a query", invalidEndpoint(shown))
+	}
 	var nodes []*node
 	isSeparator := func(c rune) bool { return isPadding(c) || c == ',' || c == ';' }
-	for _, text := range strings.FieldsFunc(strings.Join(texts, ","), isSeparator) {
+	for _, text := range strings.FieldsFunc(all, isSeparator) {
 		scheme, host, found := strings.Cut(text, "://")
 		if !found {
 			scheme, host = "http", text
@@ -181,9 +190,7 @@ func parseEndpoints(texts []string) ([]*node, error) {
 		isIPv6 := err == nil && strings.Contains(parsed.Hostname(), ":")
 		if !known || err != nil || portErr != nil || number == 0 || parsed.Hostname() == "" || parsed.Host != host ||
 			isIPv6 != strings.HasPrefix(host, "[") {
-			// Leave out the parts that may contain a password.
-			shown, _, _ := strings.Cut(text[strings.LastIndex(text, "@")+1:], "?")
-			return nil, fmt.Errorf("invalid endpoint %q: expected http://HOST:PORT or https://HOST:PORT", shown)
+			return nil, invalidEndpoint(text)
 		}
 		nodes = append(nodes, &node{url: scheme + "://" + net.JoinHostPort(parsed.Hostname(), port)})
 	}

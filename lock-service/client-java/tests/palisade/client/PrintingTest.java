@@ -37,7 +37,7 @@ class PrintingTest {
                         () -> PalisadeClient.builder(cluster.url).token("Bearer " + TOKEN).build(),
                         () -> PalisadeClient.builder(cluster.url).tokenFile(Path.of(TOKEN)).build(),
                         () -> PalisadeClient.builder(cluster.url).proxy("http://user:" + TOKEN + " @127.0.0.1").build(),
-                        () -> PalisadeClient.of("http://user:" + TOKEN + "@127.0.0.1"))) {
+                        () -> PalisadeClient.of("http://user:" + TOKEN + ",x@127.0.0.1"))) {
                     assertThrows(RuntimeException.class, failing).printStackTrace(new PrintWriter(text));
                 }
                 String printed = text.toString() + seen;

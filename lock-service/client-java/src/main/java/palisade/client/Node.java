@@ -62,7 +62,12 @@ final class Node {
 
     /** Parses endpoints. One argument may contain several endpoints, separated by commas, semicolons or spaces. */
     static List<Node> parseAll(String... endpoints) {
-        List<Node> nodes = Arrays.stream(String.join(",", endpoints).split(TextFile.PADDING + "|[,;]"))
+        String all = String.join(",", endpoints);
+        // No message may show a password or an access token, and these can contain separators.
+        if (all.contains("@") || all.contains("?")) {
+            throw new IllegalArgumentException("an endpoint has a user or a query; expected http://HOST:PORT or https://HOST:PORT");
+        }
+        List<Node> nodes = Arrays.stream(all.split(TextFile.PADDING + "|[,;]"))
                 .filter(endpoint -> !endpoint.isEmpty())
                 .map(Node::of)
                 .toList();
@@ -81,9 +86,7 @@ final class Node {
         String port = hasPort ? authority.substring(host.length() + 1) : scheme.equals("https") ? "443" : "7101";
         if (!List.of("http", "https").contains(scheme) || !host.matches("[\\p{Alnum}._~-]+|\\[[\\p{XDigit}:.]+]")
                 || !port.matches("[0-9]{1,5}") || Integer.parseInt(port) < 1 || Integer.parseInt(port) > 65535) {
-            // The message must not show a password or an access token.
-            String shown = endpoint.substring(endpoint.lastIndexOf('@') + 1).split("\\?", 2)[0];
-            throw new IllegalArgumentException("'" + shown
+            throw new IllegalArgumentException("'" + endpoint
                     + "' is not the address of a node; expected http://HOST:PORT or https://HOST:PORT");
         }
         return new Node(scheme, host, Integer.parseInt(port));
