@@ -103,6 +103,24 @@ impl RecordedHold {
     pub fn result(&self) -> Option<JobResult> {
         self.report.as_ref().map(|report| report.result)
     }
+
+    /// An attempt that began before its run was due gets the run's whole time, counted from its own start. It also
+    /// gets the time for the alert, which only a lost run needs. Neither extends past the next scheduled time.
+    fn extend_due_date(&self, due: u64) -> Option<u64> {
+        let (began, schedule) = (self.began.unix_ms, self.schedule?);
+        let run = schedule
+            .starts
+            .filter(|run| began <= due && run.contains(due))?;
+        let delay_ms = began.saturating_sub(run.this_unix_ms);
+        // The previous run has set `due`, possibly with a shorter time.
+        let end = due.max(schedule.due_unix_ms()).saturating_add(delay_ms);
+        let reaches_next_run = end.saturating_add(TIME_FOR_ALERT_MS) >= run.next_unix_ms;
+        Some(if reaches_next_run {
+            run.next_unix_ms
+        } else {
+            end
+        })
+    }
 }
 
 impl History {
@@ -114,25 +132,10 @@ impl History {
     }
 
     /// The due date that users and alerts see, which allows for an attempt in progress. No rule of the model uses it.
-    ///
-    /// An attempt that began before its run was due gets the run's whole time, counted from its own start. It also
-    /// gets the time for the alert, which only a lost run needs. Neither extends past the next scheduled time.
     pub fn effective_due_unix_ms(&self) -> Option<u64> {
         let due = self.due_unix_ms()?;
-        let running = self
-            .open_hold()
-            .and_then(|hold| Some((hold.began.unix_ms, hold.schedule?.starts?)));
-        let Some((began, run)) = running.filter(|(began, run)| *began <= due && run.contains(due))
-        else {
-            return Some(due);
-        };
-        let end = due.saturating_add(began.saturating_sub(run.this_unix_ms));
-        let reaches_next_run = end.saturating_add(TIME_FOR_ALERT_MS) >= run.next_unix_ms;
-        Some(if reaches_next_run {
-            run.next_unix_ms
-        } else {
-            end
-        })
+        let extended = self.open_hold().and_then(|hold| hold.extend_due_date(due));
+        Some(extended.unwrap_or(due))
     }
 
     /// Sets the schedule of the hold with this token, unless it has one.

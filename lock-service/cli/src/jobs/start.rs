@@ -206,7 +206,7 @@ fn find_wrong_clock(own: u64, of_node: u64) -> Option<String> {
 }
 
 /// The dates for `--once` with the name of a missed run. No attempt has announced the run after it, so this assumes
-/// the shortest interval of the runs a week earlier, or else of all: a false alert is better than a hidden run.
+/// the interval of the run a week earlier, or else the shortest one: a false alert is better than a hidden run.
 pub(crate) fn estimate_dates(run: &RunName, history: &HistoryResponse) -> Option<Dates> {
     let scheduled = unix_ms(ScheduledRun::time_of(run.as_str())?);
     let past = || {
@@ -217,11 +217,13 @@ pub(crate) fn estimate_dates(run: &RunName, history: &HistoryResponse) -> Option
     let last = past().max_by_key(|it| it.scheduled)?;
     let is_missed =
         (last.scheduled + 1..=history.unix_ms).contains(&scheduled) && !history.health.retired;
+    let distance = |it: &Dates| (it.scheduled + WEEK_MS).abs_diff(scheduled);
     // Daylight saving time can shift a run by an hour.
-    let week_earlier = past().filter(|it| (it.scheduled + WEEK_MS).abs_diff(scheduled) <= HOUR_MS);
+    let week_earlier = past()
+        .min_by_key(distance)
+        .filter(|it| distance(it) <= HOUR_MS);
     let interval_ms = week_earlier
         .map(Dates::interval_ms)
-        .min()
         .or_else(|| past().map(Dates::interval_ms).min())?;
     let next_scheduled = scheduled + interval_ms;
     is_missed.then_some(Dates {

@@ -207,6 +207,28 @@ fn repaired_run_gets_the_interval_of_its_weekday() {
 }
 
 #[test]
+fn repaired_last_run_of_the_week_gets_the_weekend() {
+    let mut cluster = Cluster::new();
+    for time in ["08T16:00", "08T17:00", "15T16:00"] {
+        machine("0 16,17 * * fri").start(&mut cluster, time, Succeeded);
+    }
+    succeed_by_name(&mut cluster, "15T19:00", "15T17:00");
+    assert_eq!(cluster.due(), Some(january("22T16:55")));
+}
+
+#[test]
+fn first_run_with_a_longer_time_gets_it() {
+    let (mut cluster, old) = (Cluster::new(), machine("0 3 * * *"));
+    let new = Machine {
+        overdue_after: Some(Duration::from_hours(4)),
+        ..old
+    };
+    old.start(&mut cluster, "04T03:00", Succeeded);
+    let (_, due) = new.run(&mut cluster, "05T03:00", 180, Succeeded);
+    assert_eq!(due, Some(january("05T07:00")));
+}
+
+#[test]
 fn changed_schedule_leaves_a_gap_only_if_its_own_run_is_missed() {
     for (start, has_gap) in [("11T03:00", false), ("18T03:00", true)] {
         let (mut cluster, weekly) = (Cluster::new(), machine("0 3 * * mon"));
