@@ -29,6 +29,10 @@ const EXPIRED: Chain = Chain {
     intermediate_days: -1,
     ..VALID
 };
+const WRONG_HOST: Chain = Chain {
+    host: "elsewhere",
+    ..VALID
+};
 
 fn in_days(days: i64) -> u64 {
     UNIX_EPOCH
@@ -138,14 +142,7 @@ async fn node_whose_certificate_clients_reject_is_no_spare() {
             "serverAuth",
             75,
         ),
-        (
-            Chain {
-                host: "elsewhere",
-                ..VALID
-            },
-            "advertise_http",
-            75,
-        ),
+        (WRONG_HOST, "advertise_http", 75),
         (VALID, "2 of 3 voters work", 0),
     ] {
         secured.cluster.terminate(1).await;
@@ -174,6 +171,7 @@ async fn node_may_not_stop_while_a_file_prevents_its_restart() {
         ),
         ("http", String::new(), "certificate for clients"),
         ("http", secured.issue(EXPIRED), "certificate for clients"),
+        ("http", secured.issue(WRONG_HOST), "certificate for clients"),
         ("toml", "auth_file = 'missing'".to_owned(), "access tokens"),
         ("toml", "misspelt = 1".to_owned(), "settings"),
     ] {
@@ -220,11 +218,16 @@ async fn certificates_expire_with_their_intermediate_ca() {
     let mut curl = Command::new("curl");
     curl.args([
         "--insecure",
+        "--include",
         "--noproxy",
         "*",
         &format!("{}/metrics", secured.url()),
     ]);
     let (metrics, _) = run_to_end(&mut curl, 0).await;
+    assert!(
+        metrics.contains("connection: close"),
+        "each scrape must verify the certificate"
+    );
     for prefix in ["raft", "palisade"] {
         let name = format!("{prefix}_certificate_expiry_timestamp_seconds ");
         let value = metrics

@@ -10,7 +10,7 @@ scrape_configs:
     # If your nodes run with --insecure, leave out the next three lines.
     scheme: https
     tls_config: {ca_file: http-ca.crt}                     # from the folder `operator` of `palisaded setup`
-    authorization: {credentials_file: prometheus.token}    # `palisade token add prometheus --role read`
+    authorization: {credentials_file: prometheus.token}    # `palisade token add prometheus --role read --out prometheus.token`
     static_configs:
       - targets: ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]
 

@@ -603,6 +603,6 @@ fn describe_trouble(member: &MemberView, facts: &NodeFacts) -> Option<String> {
 
 fn describe_restart_obstacle(check: &str) -> String {
     format!(
-        "cannot restart with the {check} on its disk: run `palisaded check` there, and keep the node running"
+        "cannot restart with the {check} on its disk: keep the node running, and fix the file that its log names"
     )
 }

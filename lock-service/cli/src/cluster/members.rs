@@ -5,8 +5,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures::future::try_join_all;
 use lock_api::{
-    AddressRequest, FinishChangeRequest, MemberRequest, MemberView, MembershipResponse,
-    MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest, majority_of,
+    AddressRequest, FinishChangeRequest, MemberRequest, MemberSickness, MemberView,
+    MembershipResponse, MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest,
+    TransferRequest, majority_of,
 };
 use lock_client::Client;
 
@@ -285,8 +286,15 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let verdict = health::verdict(&cluster);
     let (voters, healthy) = (verdict.voters, verdict.working_voters);
     let mut members = cluster.members.iter();
-    let is_healthy = |it: &&MemberView| it.node_id == id && it.voter && it.is_working();
-    let Some(member) = members.find(is_healthy) else {
+    // A member with a broken certificate or configuration file still votes, and has its data.
+    let is_intact = |it: &MemberView| {
+        it.is_working()
+            || matches!(
+                it.sickness,
+                Some(MemberSickness::CertificateInvalid | MemberSickness::CannotRestart)
+            )
+    };
+    let Some(member) = members.find(|it| it.node_id == id && it.voter && is_intact(it)) else {
         return Ok(());
     };
     let left = voters - 1;
@@ -294,7 +302,7 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
         "{} works, and is one of {voters} voters. {left} voters remain, of which {} work; {} must. The removed node can \
          only return as a new one, without its data.",
         member.name,
-        healthy - 1,
+        healthy - u32::from(member.is_working()),
         majority_of(left as usize),
     ));
     confirm(false, "Remove it?")

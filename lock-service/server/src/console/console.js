@@ -890,7 +890,9 @@ function health() {
   const findings = verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic), ` ${text}`));
   if (!verdict.can_grant) return ['bad', [...sentences, 'No new lock is granted.', ...findings]];
   if (silent.length + findings.length > 0) {
-    const last = `If one ${silent.length > 0 ? 'more' : 'node'} fails, nobody can acquire, renew or release a lock.`;
+    const last = silent.length > 0
+      ? 'If one more fails, nobody can acquire, renew or release a lock.'
+      : 'The cluster may not survive the failure of a node.';
     const spare = verdict.may_fail === 0 ? last : `${count(verdict.may_fail, 'more node', 'more nodes')} may fail.`;
     return ['warn', [...sentences, spare, ...findings]];
   }

@@ -40,6 +40,10 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         );
         set_request_gauges(service.waiters.len(), service.events.watches());
     }
-    let headers = [(header::CONTENT_TYPE, CONTENT_TYPE)];
+    // Each scrape then needs a new connection, and fails if a certificate or firewall keeps new clients out.
+    let headers = [
+        (header::CONTENT_TYPE, CONTENT_TYPE),
+        (header::CONNECTION, "close"),
+    ];
     Ok((headers, app.exposition.render() + &of_verdict))
 }

@@ -179,7 +179,7 @@ pub async fn run(
     let _reloads =
         AbortOnDropHandle::new(tokio::spawn(protection.clone().reload_on_hangup(hangups)));
     let restart_check = protection.restart_check.clone();
-    let checks = restart_check.run(args, protection.certificate.clone());
+    let checks = restart_check.run(args, config.clone(), protection.certificate.clone());
     let _checks = AbortOnDropHandle::new(tokio::spawn(checks));
     let clients = ClientSettings {
         // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
