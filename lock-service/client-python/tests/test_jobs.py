@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import itertools
 import pickle
 import sqlite3
 import threading
@@ -150,9 +149,6 @@ class Agreement:
             submit,
             lambda: self.pool.map(int, "1"),
             lambda: {Future(): "a"},
-            lambda: [("a", Future())],
-            lambda: itertools.starmap(print, "a"),
-            lambda: pool.imap(int, "1"),
             lambda: pool.apply_async(timer.join),
         ):
             with self.subTest(make):
@@ -163,6 +159,18 @@ class Agreement:
         self.assertRaises(TypeError, asyncio.run, once_in_task(lambda: asyncio.ensure_future(asyncio.sleep(PATIENCE))))
         self.assertEqual(self.state(), "failed")
         self.assertEqual(was_held, [True, True])
+
+    def test_result_that_only_resembles_unfinished_work_is_a_success(self) -> None:
+        class Response:
+            __iter__ = __next__ = __aiter__ = __anext__ = __await__ = fail
+
+        class Pages(list[object]):
+            __iter__ = fail
+
+        exhausted = (letter for letter in "ab")
+        list(exhausted)
+        for result in (Response(), [Response()], Pages(), iter([1]), zip("ab"), exhausted):
+            self.assertIs(self.client.record(self.name, lambda _, result=result: result), result)
 
     def test_cursor_of_a_database_is_a_true_result(self) -> None:
         with contextlib.closing(sqlite3.connect(":memory:")) as database:

@@ -1,7 +1,6 @@
 /** Jobs are holds that the cluster records, together with the result of their work. */
 
 import { ChildProcess } from "node:child_process";
-import { Readable, Writable } from "node:stream";
 import { types } from "node:util";
 import { Worker } from "node:worker_threads";
 
@@ -11,8 +10,6 @@ import type { Lock } from "./lock.js";
 import { warn } from "./log.js";
 
 const MAX_MESSAGE_BYTES = 512;
-/** How deep the client looks into the collections that a job returns. They may contain themselves. */
-const MAX_DEPTH = 3;
 
 /** What the work has thrown. That can be any value, even `undefined`. */
 export interface Failure {
@@ -57,7 +54,7 @@ export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
   const value = await returned;
   // In a race, a promise that has settled wins against a later entry.
   const pending = Symbol();
-  const parts = partsOf(value, MAX_DEPTH);
+  const parts: unknown[] = Array.isArray(value) || types.isSet(value) ? Array.from<unknown>(value) : [value];
   const results = await Promise.all(
     parts.filter(types.isPromise).map((each) => Promise.race([each, Promise.resolve(pending)])),
   );
@@ -66,26 +63,11 @@ export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
   return value;
 }
 
-function partsOf(value: unknown, depth: number): unknown[] {
-  if (depth < 0 || typeof value !== "object" || value === null) return [];
-  if (Array.isArray(value) || types.isSet(value) || types.isMap(value)) {
-    return Array.from<unknown>(value.values()).flatMap((each) => partsOf(each, depth - 1));
-  }
-  // True results, such as the responses of HTTP libraries, can have open streams in their fields.
-  const isPlain = Object.getPrototypeOf(value) === Object.prototype;
-  return isPlain ? [value, ...Object.values(value).filter(types.isPromise)] : [value];
-}
-
-/** Describes the value if it stands for work that has not been done. */
+/** Describes unfinished work. Only built-in types count: a library's finished response can be an iterator or a stream. */
 function unendedWork(value: unknown): string | undefined {
-  if (typeof value !== "object" || value === null) return undefined;
   if (value instanceof ChildProcess && value.exitCode !== 0) return "a child process that has not succeeded";
   if (value instanceof Worker && value.threadId !== -1) return "a running worker";
-  const isOpen =
-    value instanceof Writable ? !value.writableFinished : value instanceof Readable && !value.readableEnded;
-  if (isOpen || value instanceof ReadableStream) return "a stream";
-  const isIterable = Symbol.iterator in value || Symbol.asyncIterator in value;
-  return isIterable && "next" in value && typeof value.next === "function" ? "a generator or iterator" : undefined;
+  return types.isGeneratorObject(value) ? "a generator" : undefined;
 }
 
 /** Others can read the history, so it does not get the error's message, which may contain secrets. */

@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import os from "node:os";
 import path from "node:path";
-import { PassThrough, Readable } from "node:stream";
+import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -140,8 +140,6 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   const cases: [() => unknown, ErrorConstructor][] = [
     [() => generate(), TypeError],
     [() => [generate()], TypeError],
-    [() => Readable.from("ab").pipe(new PassThrough()), TypeError],
-    [() => ({ sent: new Promise(() => undefined) }), TypeError],
     [() => [Promise.resolve(), new Promise(() => undefined)], TypeError],
     [() => [Promise.resolve(), Promise.reject(new RangeError())], RangeError],
     [() => spawn(process.execPath, ["--version"]), TypeError],
@@ -153,6 +151,20 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   }
   assert.equal((await client.history("early")).last_success, undefined);
   assert.equal((await client.record("early", () => [Promise.resolve(), "done"]))[1], "done");
+});
+
+onBoth("a result that only resembles unfinished work is a success", async (_, client) => {
+  const page = { next: never, [Symbol.asyncIterator]: never };
+  const results = [
+    new Map([[1, 2]]).values(),
+    "a".matchAll(/a/g),
+    page,
+    [page],
+    Readable.from("ab"),
+    new Response("a").body,
+    { closed: new Promise(() => undefined) },
+  ];
+  for (const result of results) assert.equal(await client.record("finished", () => result), result);
 });
 
 onBoth("work that may be incomplete records no result", async (cluster, client) => {

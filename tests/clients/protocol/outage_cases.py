@@ -54,11 +54,19 @@ def work_that_was_told_to_stop_has_no_result(user: User) -> None:
 def work_that_returns_before_its_end_has_failed(user: User) -> None:
     """In the other languages, the work returns no value to the client."""
     user.open(healthy)
-    for kind in ("generator", "iterator", "futures"):
+    for kind in ("generator", "futures"):
         answer = user.once(returns=kind)
         assert answer.get("error") == "usage" and "the work has returned" in answer["message"], (kind, answer)
         lease = user.nodes.to(START)[-1].body["lease"]
         assert {it.body["result"] for it in user.nodes.to(FINISH) if it.body["lease"] == lease} == {"failed"}, kind
+
+
+@case(without="rust go java")
+def work_that_returns_an_iterator_has_succeeded(user: User) -> None:
+    user.open(healthy)
+    answer = user.once(returns="iterator")
+    assert answer.get("ok", {}).get("ran"), answer
+    assert {it.body["result"] for it in user.nodes.to(FINISH)} == {"succeeded"}
 
 
 def assert_job_waits_until_its_limit(user: User, end_outage: Callable[[], object]) -> None:

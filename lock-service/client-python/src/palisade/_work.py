@@ -10,14 +10,12 @@ import math
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import Coroutine
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
 FUTURES = (asyncio.Future, concurrent.futures.Future)
-# How deep the client looks into the collections and futures that a job returns. They may contain themselves.
-MAX_DEPTH = 3
 
 
 class Work(Generic[T]):
@@ -91,18 +89,18 @@ def check_ended(result: object) -> None:
 
     Either is a failure of the job, so nobody takes over. Futures end first, so that they do not outlast the lock.
     """
-    parts = list(_parts_of(result))
+    parts = _parts_of(result)
     try:
-        _check_parts(parts, is_blocking=True)
+        _check_parts(parts)
     finally:
         concurrent.futures.wait(_cancel_pool_futures(parts))
 
 
 async def check_ended_in_loop(result: object) -> None:
     """Like `check_ended`, and also ends the tasks of the running loop."""
-    parts, loop = list(_parts_of(result)), asyncio.get_running_loop()
+    parts, loop = _parts_of(result), asyncio.get_running_loop()
     try:
-        _check_parts(parts, is_blocking=False)
+        _check_parts(parts)
     finally:
         running = _cancel_pool_futures(parts)
         await cancel_and_wait({it for it in parts if isinstance(it, asyncio.Future) and it.get_loop() is loop})
@@ -114,23 +112,21 @@ def _cancel_pool_futures(parts: list[object]) -> list[concurrent.futures.Future[
     return [it for it in parts if isinstance(it, concurrent.futures.Future) and not (it.done() or it.cancel())]
 
 
-def _parts_of(result: object, depth: int = MAX_DEPTH) -> Iterator[object]:
-    if depth < 0 or result is None or isinstance(result, (str, bytes, int, float)):
-        return
-    if isinstance(result, (list, tuple, set, dict)):
-        for part in (*result, *result.values()) if isinstance(result, dict) else result:
-            yield from _parts_of(part, depth - 1)
-    elif isinstance(result, FUTURES) and result.done() and not result.cancelled() and result.exception() is None:
-        yield from _parts_of(result.result(), depth - 1)
-    else:
-        yield result
+def _parts_of(result: Any) -> list[object]:
+    """The result or its items, with each future that has succeeded replaced by its own result."""
+    parts = list(result) if type(result) in (list, tuple, set, dict) else [result]
+    return [part.result() if _has_succeeded(part) else part for part in parts]
 
 
-def _check_parts(parts: list[object], is_blocking: bool) -> None:
+def _has_succeeded(part: object) -> bool:
+    return isinstance(part, FUTURES) and part.done() and not part.cancelled() and part.exception() is None
+
+
+def _check_parts(parts: list[object]) -> None:
     for part in parts:
         if isinstance(part, FUTURES) and part.done() and not part.cancelled() and (error := part.exception()):
             raise error
-        if _is_running(part) or _is_lazy(part, is_blocking):
+        if _is_running(part) or _is_lazy(part):
             raise TypeError(f"the work has returned {part!r} instead of waiting for it")
 
 
@@ -145,12 +141,13 @@ def _is_running(result: Any) -> bool:
         return result.poll() is None
     if isinstance(result, asyncio.subprocess.Process):
         return result.returncode is None
-    return isinstance(result, FUTURES)
+    return isinstance(result, FUTURES) and not _has_succeeded(result)
 
 
-def _is_lazy(result: object, is_blocking: bool) -> bool:
-    # Files and the cursors of databases are iterators too, but they are true results.
-    if inspect.isgenerator(result) or (isinstance(result, (Iterator, AsyncIterator)) and not hasattr(result, "close")):
-        return True
-    # Asynchronous libraries have awaitable objects that are true results, such as connections and rows.
-    return isinstance(result, Coroutine) or (is_blocking and inspect.isawaitable(result))
+def _is_lazy(result: object) -> bool:
+    """Only Python's own types count. A library's finished response can have `__next__` or `__await__` too."""
+    if inspect.isgenerator(result):
+        return inspect.getgeneratorstate(result) == inspect.GEN_CREATED
+    if inspect.isasyncgen(result):
+        return result.ag_frame is not None
+    return result.cr_frame is not None if inspect.iscoroutine(result) else type(result) in (map, filter)
