@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import itertools
 import json
@@ -18,7 +19,7 @@ from typing import Any, Callable
 from unittest import mock
 
 import palisade
-from cluster import PATIENCE, eventually
+from cluster import PATIENCE, Cluster, eventually
 from palisade import _call, _nodes
 
 Request = dict[str, Any]
@@ -166,6 +167,22 @@ class Retries(unittest.TestCase):
         eventually("it asks", lambda: nodes.requests)
         client.close()
         self.assertIsInstance(leading.exception(PATIENCE), palisade.Unavailable)
+
+    def test_lead_and_watch_survive_a_restart_after_close(self) -> None:
+        stop = threading.Event()
+        with contextlib.closing(Cluster(1)) as cluster, ThreadPoolExecutor(2) as pool, contextlib.ExitStack() as end:
+            client, other = (palisade.Client(cluster.urls, timeout=PATIENCE) for _ in range(2))
+            leader = other.lock("a", ttl=600).acquire()
+            events = end.enter_context(contextlib.closing(client.watch("a", after="1.0")))
+            end.callback(stop.set)
+            leading = pool.submit(client.lead, "a", lambda _: "led", stop=stop)
+            pool.submit(next, (it for it in events if it["type"] == "queued")).result(PATIENCE)
+            watching = pool.submit(next, (it for it in events if it["type"] == "released"))
+            client.close()
+            cluster.kill(0)
+            cluster.restart(0)
+            leader.release()
+            self.assertEqual((leading.result(PATIENCE), watching.result(PATIENCE)["lock"]), ("led", "a"))
 
     def test_a_wait_survives_a_long_outage(self) -> None:
         rounds = 50  # If the time of an attempt doubled in each, it would soon be too long for a socket.

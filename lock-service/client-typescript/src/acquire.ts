@@ -124,7 +124,7 @@ async function acquireWithRetries(
         if (!isDecided) cancelAgain ??= () => lease.free(requestId);
         const isFirst = outage === undefined;
         outage = outage?.maybeApplied ? new UnavailableError(error.reason, true) : error;
-        const isHopeless = wanted.closing.aborted || (wanted.isJob && cluster.isMisconfigured);
+        const isHopeless = cluster.hasClosed(wanted.closing) || (wanted.isJob && cluster.isMisconfigured);
         if (!wanted.throughOutages || left <= 0 || isHopeless) throw outage;
         // A job waits by default, so a wrong address must not go unnoticed.
         if (isFirst && wanted.isJob) warn(`${wanted.names.join()}: still trying: ${error.message}`);

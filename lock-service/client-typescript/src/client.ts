@@ -411,12 +411,17 @@ export class Client {
   }
 
   /**
-   * Waits up to 3 s for the releases that run in the background, and closes idle connections. Calls that still run are
-   * then no longer retried, so a wait in an outage ends with `UnavailableError`, and the process can exit. Locks that
-   * you still hold stay held, and later calls work as before.
+   * Waits up to 3 s for the releases that run in the background, and closes idle connections. During an outage, calls
+   * that still run then fail with `UnavailableError`, so that the process can exit. Otherwise they continue, also through
+   * later outages. Locks that you still hold stay held, and later calls work as before.
    */
   close(): Promise<void> {
     return this.cluster.close();
+  }
+
+  /** @internal The cluster is gone for good, so calls from before `close` must not wait for it. */
+  noteClusterDeleted(): void {
+    this.cluster.recordOutage(-Infinity);
   }
 }
 

@@ -109,6 +109,9 @@ export class Cluster {
   private budgetUpdatedAt = now();
   private retryTokenUntil = -Infinity;
   private acceptedToken: string | undefined;
+  private closedAt = -Infinity;
+  /** When the current outage began, or `Infinity` while the cluster responds. */
+  private outageSince = -Infinity;
   private nextClose = sharedController();
   /** The releases that run in the background, each with the names of its locks. */
   private readonly inBackground = new Map<Promise<unknown>, readonly string[]>();
@@ -132,6 +135,15 @@ export class Cluster {
   /** The next `close` aborts this signal. The program may use the client again afterwards. */
   get closing(): AbortSignal {
     return this.nextClose.signal;
+  }
+
+  /** Whether `close` ends the retries of a call that began with this signal. It has no effect on later outages. */
+  hasClosed(closing: AbortSignal): boolean {
+    return closing.aborted && this.closedAt >= this.outageSince;
+  }
+
+  recordOutage(since: number): void {
+    this.outageSince = Math.min(this.outageSince, since);
   }
 
   /** Whether the client is set up wrongly, for example with another CA, so that waiting does not help. */
@@ -184,7 +196,8 @@ export class Cluster {
         if (limit <= 0) throw this.unavailableError(failures, maybeApplied);
         const headers = { ...authorization(token), ...(traceparent ? { traceparent } : {}) };
         // Later rounds give a node that hangs many seconds, which would keep the process alive after `close`.
-        const ending = needsTurn && round > 0 ? closing : undefined;
+        const nextClose = this.hasClosed(closing) ? closing : this.closing;
+        const ending = needsTurn && round > 0 ? nextClose : undefined;
         const request = { path, body, headers, limit, isWait: wait > 0, isBackground, question };
         const { status, reply } = await node.request({ ...request, signal: signal ?? ending });
         if (isFinal(reply)) {
@@ -212,6 +225,7 @@ export class Cluster {
         if (needsTurn) this.endTurn();
       }
 
+      this.recordOutage(wait > 0 ? now() : sent);
       wasSlow = now() - sent >= ATTEMPT_TIMEOUT;
       // If this attempt had little time, keep the node's earlier failure, which says more about the cause.
       if (limit >= attempt || !failures.has(node)) failures.set(node, failure);
@@ -229,7 +243,7 @@ export class Cluster {
         asked = [];
         round += 1;
       }
-      if (isRejected || isHopeless || (closing.aborted && !isRenewal) || pause >= until - now()) {
+      if (isRejected || isHopeless || (this.hasClosed(closing) && !isRenewal) || pause >= until - now()) {
         throw failure.refusal && !maybeApplied ? failure.refusal : this.unavailableError(failures, maybeApplied);
       }
       if (pause > 0) await (isBackground ? new Promise<void>((end) => inBackground(pause, end)) : sleep(pause, signal));
@@ -258,6 +272,7 @@ export class Cluster {
     try {
       const response = await node.openEvents({ ...request, limit: ATTEMPT_TIMEOUT }, MAX_SILENCE);
       if ("text" in response) {
+        this.recordResponse();
         yield* response.text;
         return;
       }
@@ -276,7 +291,8 @@ export class Cluster {
     for (const node of this.nodes) node.transport.noteHeld?.(secret, lose);
   }
 
-  recordAcceptedToken(): void {
+  recordResponse(): void {
+    this.outageSince = Infinity;
     this.retryTokenUntil = now() + TOKEN_RETRY_TIME;
   }
 
@@ -301,6 +317,7 @@ export class Cluster {
 
   async close(): Promise<void> {
     await this.waitForReleases();
+    this.closedAt = now();
     this.nextClose.abort();
     this.nextClose = sharedController();
     this.leaderSearch.stop();
@@ -324,7 +341,7 @@ export class Cluster {
 
   private recordSuccess(node: Node): void {
     node.recordSuccess();
-    this.recordAcceptedToken();
+    this.recordResponse();
     this.retryBudget = Math.min(this.retryBudget + 1, MAX_RETRY_BUDGET);
   }
 
@@ -346,7 +363,7 @@ export class Cluster {
 
   /** Waits until the budget allows another attempt. */
   private async takeRetry(until: number, closing: AbortSignal): Promise<void> {
-    while (!closing.aborted) {
+    while (!this.hasClosed(closing)) {
       const time = now();
       this.retryBudget = Math.min(
         this.retryBudget + ((time - this.budgetUpdatedAt) / 1000) * RETRIES_PER_SECOND,

@@ -223,7 +223,7 @@ export class Lease implements ScheduledLease {
   async finish(lock: string, token: number, result: Json): Promise<void> {
     this.markEnded();
     const { closing, ttl } = this.options;
-    const until = now() + (closing.aborted ? this.cluster.timeout : Math.max(ttl, MIN_FINISH_TIMEOUT));
+    const until = now() + (this.cluster.hasClosed(closing) ? this.cluster.timeout : Math.max(ttl, MIN_FINISH_TIMEOUT));
     try {
       await this.cluster.call("/v1/finish", { lock, token, lease: this.secret, ...result }, { until });
     } catch (error) {

@@ -2,7 +2,7 @@
 
 import { setMaxListeners } from "node:events";
 
-import { sleep } from "./clock.js";
+import { now, sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { RefusedError, UnavailableError, type Problem } from "./errors.js";
 import type { LockEvent } from "./types.js";
@@ -30,14 +30,16 @@ export async function* watch(
           throw new RefusedError(problem);
         }
         failures = 0;
-        cluster.recordAcceptedToken();
+        cluster.recordResponse();
         if (type !== "heartbeat") yield data as LockEvent;
       }
     } catch (error) {
       if (error instanceof RefusedError) throw error;
     }
     signal?.throwIfAborted();
-    if (closing.aborted) throw new UnavailableError("the watch has lost its connection after `close`", false);
+    cluster.recordOutage(now());
+    if (cluster.hasClosed(closing))
+      throw new UnavailableError("the watch has lost its connection after `close`", false);
     failures += 1;
     const pause = Math.random() * Math.min(50 * 2 ** failures, MAX_PAUSE);
     await sleep(pause, signal);

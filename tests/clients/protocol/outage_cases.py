@@ -167,6 +167,39 @@ def close_ends_a_wait_in_an_outage(user: User) -> None:
     user.program.process.communicate(timeout=PATIENCE)
 
 
+@case(without="rust go java")
+def wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
+    def queue(request: Request, answer: Json) -> Answer:
+        time.sleep(0.05)
+        return STILL_WAITING if request.body.get("wait_ms") else LOCK_HELD
+
+    def wait_for_requests() -> None:
+        before = len(user.nodes.to(START))
+        eventually("the job asks again", lambda: len(user.nodes.to(START)) > before + 3)
+
+    user.open(always(START, queue))
+    begin_job(user, HOUR_MS, LONG_TTL_MS)
+    wait_for_requests()
+    user.ok("close")
+    user.nodes.script = reply(NO_LEADER)
+    wait_for_requests()
+    user.nodes.script = healthy
+    answer = user.program.read_answer()
+    assert answer.get("ok", {}).get("ran"), answer
+
+
+@case(without="rust go java")
+def lock_is_reported_as_held_if_the_limit_passes_before_the_response(user: User) -> None:
+    def respond_late(request: Request, answer: Json) -> Answer:
+        time.sleep(0.3)
+        return LOCK_HELD
+
+    user.open(always(START, respond_late))
+    begin_job(user, 100)
+    answer = user.program.read_answer()
+    assert answer.get("error") == "held", answer
+
+
 @case()
 def close_lets_the_process_exit_in_an_outage(user: User) -> None:
     user.open(healthy, request_timeout_ms=5_000)

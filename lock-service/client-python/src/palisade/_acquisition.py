@@ -176,7 +176,7 @@ class Acquisition:
     def _wait_through_outage(self, error: Unavailable) -> None:
         """Raises the error unless the wait goes on."""
         error.maybe_applied = self._maybe_applied = error.maybe_applied or self._maybe_applied
-        is_over = now() >= self._until or self._nodes.closed_at > self._lease.since
+        is_over = now() >= self._until or self._nodes.has_closed(self._lease.since)
         if is_over or not self._options.through_outages or (error._is_permanent and self._options.job is not None):
             raise error
         warn("still trying: %s", error)

@@ -155,7 +155,8 @@ class Call:
             failures[node] = failure
         self._request.failure = error = self._unavailable()
         error._is_permanent = len(failures) == count and all(it.is_permanent for it in failures.values())
-        is_closed = self._nodes.closed_at > self._request.since and not self._is_renewal
+        self._nodes.outage_since = min(self._nodes.outage_since, now() if is_wait else attempt.began)
+        is_closed = self._nodes.has_closed(self._request.since) and not self._is_renewal
         if is_closed or (error._is_permanent and not is_wait):
             raise error from None
         if is_wait and not self._has_warned and now() > self._called + self._nodes.timeout:

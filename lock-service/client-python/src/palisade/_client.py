@@ -450,8 +450,9 @@ class Client(BaseClient[Lock]):
     def close(self) -> None:
         """Waits a few seconds for locks that are being freed and for the observer, and closes idle connections.
 
-        The same happens automatically when the process ends. Both wait up to 3 s. Calls that still run are then no
-        longer retried, so a wait in an outage ends with `Unavailable`. Held locks and later calls work as before.
+        The same happens automatically when the process ends. Both wait up to 3 s. During an outage, calls that still
+        run then fail with `Unavailable`. Otherwise they continue, also through later outages. Held locks and later
+        calls work as before.
         """
         threads = self._cluster.threads()
         wait_until_finished()

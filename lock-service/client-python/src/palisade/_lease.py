@@ -420,7 +420,7 @@ class Lease:
 
     # The result of a job.
 
-    def begin_finish(self, error: Exception | None, closed_at: float) -> Request:
+    def begin_finish(self, error: Exception | None, is_closed: bool) -> Request:
         """Ends the hold, and returns the request that records how the work has ended. The caller then ends the lease.
 
         Raises `Stopped` if the work may have returned early.
@@ -433,7 +433,7 @@ class Lease:
             # The text of an error may contain secrets, and everybody can read a history.
             message = type(error).__name__.encode()[:MAX_MESSAGE_BYTES].decode(errors="ignore")
             body |= {"result": "failed", "message": message}
-        limit = self._call_timeout if closed_at > self.since else max(self.options.ttl, SHORTEST_FINISH)
+        limit = self._call_timeout if is_closed else max(self.options.ttl, SHORTEST_FINISH)
         self._result, until = body, now() + limit
         # In this order, so that the keeper neither ends the lease nor reports a loss.
         self._caller_ends_until, self.is_wanted, self._loss = until + LONGEST_OVERTIME, False, RELEASED

@@ -226,7 +226,7 @@ class Lock(BaseLock):
 
     def _finish(self, error: Exception | None) -> None:
         self.check()
-        request = self._lease.begin_finish(error, self._cluster.nodes.closed_at)
+        request = self._lease.begin_finish(error, self._cluster.nodes.has_closed(self._lease.since))
         try:
             self._cluster.threads().call(request)
             self._lease.record_finish()
@@ -379,7 +379,7 @@ class AsyncLock(BaseLock):
     async def _finish(self, error: Exception | None) -> None:
         await cancel_and_wait(self._lease.work)
         self.check()
-        request = self._lease.begin_finish(error, self._cluster.nodes.closed_at)
+        request = self._lease.begin_finish(error, self._cluster.nodes.has_closed(self._lease.since))
         try:
             await self._cluster.tasks().call(request)
             self._lease.record_finish()

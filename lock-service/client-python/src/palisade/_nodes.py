@@ -96,6 +96,8 @@ class Nodes:
         self.accepted_token = ""
         # When the program has last called `close`. It may use the client again afterwards.
         self.closed_at = -math.inf
+        # When the current outage began, or infinity while the cluster responds.
+        self.outage_since = -math.inf
         # The hosts to which the client connects.
         self.names = HostNames([route.proxy.host] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]
@@ -117,7 +119,12 @@ class Nodes:
             node.begin_attempt()
         return node
 
+    def has_closed(self, since: float) -> bool:
+        """Whether `close` ends the retries of a call that began at `since`. It has no effect on later outages."""
+        return self.closed_at > max(since, self.outage_since)
+
     def record_success(self, node: Node) -> None:
+        self.outage_since = math.inf
         node.record_success()
         self._retries_left += 1  # `take_retry` applies the limit.
 

@@ -59,7 +59,7 @@ class Request:
     # The lock that the reply to an update must name.
     lock: str | None = None
     traceparent: str | None = None
-    # When the program's call began. A later `close` ends the retries.
+    # When the program's call began. See `Nodes.has_closed`.
     since: float = field(default_factory=now)
     # Set by the call after each failed attempt: its error if it gave up now.
     failure: Unavailable | None = None

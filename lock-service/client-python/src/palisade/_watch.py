@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import random
 import time
 from collections.abc import AsyncIterator
@@ -38,7 +39,7 @@ class Stream:
     """Finds the events in the pieces of a connection, and knows where the next connection must begin."""
 
     def __init__(self, query: dict[str, str], after: str | None, nodes: Nodes | None = None) -> None:
-        """With `nodes`, a later `close` of their client ends the retries."""
+        """With `nodes`, closing their client during an outage ends the retries."""
         self._query, self._nodes, self._since = query, nodes, now()
         self.is_over = False
         # The position of the last event that the program got, or of a later heartbeat.
@@ -77,6 +78,8 @@ class Stream:
                 # The access token may have been replaced. If not, the next request is refused.
                 raise no_answer(str(Refused(data))) if data.get("code") == "unauthenticated" else Refused(data)
             self._failures = 0
+            if self._nodes is not None:
+                self._nodes.outage_since = math.inf
             if kind != "heartbeat":
                 return position, cast(Event, data)
             self.position = position
@@ -84,7 +87,7 @@ class Stream:
 
     def pause_after_failure(self) -> float:
         self.check_stop()
-        if self._nodes is not None and self._nodes.closed_at > self._since:
+        if self._nodes is not None and self._nodes.has_closed(self._since):
             raise Unavailable("the watch has lost its connection, and the client was closed")
         self._failures = min(self._failures + 1, 32)
         return random.random() * min(0.05 * 2.0**self._failures, LONGEST_PAUSE)

@@ -60,6 +60,7 @@ export class TestNode {
   async stop(): Promise<void> {
     await Promise.all(this.clients.map((client) => client.close()));
     await this.stopAndDelete();
+    for (const client of this.clients) client.noteClusterDeleted();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
