@@ -7,6 +7,7 @@ import contextlib
 import functools
 import pickle
 import sqlite3
+import sys
 import threading
 import time
 import unittest
@@ -235,6 +236,49 @@ class Agreement:
         self.assertRaises(asyncio.CancelledError, asyncio.run, main())
         eventually("the attempt is over", lambda: self.state() != "running")
         self.assertEqual(self.state(), "unfinished")
+
+    def once_in_loop(self, work: Any) -> bool:
+        async def main() -> bool:
+            self.caller = asyncio.current_task()
+            return await self.cluster.async_client(timeout=PATIENCE).once(self.name, "v7", work, max_attempts=9)
+
+        return asyncio.run(main())
+
+    def test_work_is_unfinished_if_its_task_is_cancelled_but_not_the_caller(self) -> None:
+        async def work(choose: Callable[[], Any], then: Callable[[object], object], lock: object) -> None:
+            for task in choose():
+                task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
+            then(lock)
+
+        choices = [lambda: asyncio.all_tasks() - {self.caller}]
+        if sys.version_info >= (3, 11):
+            choices.append(lambda: {asyncio.current_task()})
+        for choose in choices:
+            for then in (id, fail):
+                self.assertRaises(asyncio.CancelledError, self.once_in_loop, functools.partial(work, choose, then))
+                eventually("the attempt is over", lambda: self.state() != "running")
+                self.assertEqual(self.state(), "unfinished")
+
+    def test_work_that_handles_its_own_timeouts_and_failed_children_succeeds(self) -> None:
+        async def work(lock: object) -> None:
+            with anyio.move_on_after(0.01):
+                await asyncio.sleep(PATIENCE)
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(asyncio.sleep(PATIENCE), 0.01)
+            with self.assertRaisesRegex(Exception, "TaskGroup"):
+                async with anyio.create_task_group() as group:
+                    group.start_soon(asyncio.to_thread, fail, lock)
+            if sys.version_info >= (3, 11):
+                with self.assertRaises(TimeoutError):
+                    async with asyncio.timeout(0.01):
+                        await asyncio.sleep(PATIENCE)
+                with self.assertRaisesRegex(Exception, "TaskGroup"):
+                    async with asyncio.TaskGroup() as group:
+                        group.create_task(asyncio.to_thread(fail, lock))
+
+        self.assertTrue(self.once_in_loop(work))
 
     def test_record_runs_each_time(self) -> None:
         self.assertEqual(self.client.history(self.name)["holds"], [])

@@ -23,7 +23,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
-from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop
+from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop, raise_if_cancelled
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -327,7 +327,9 @@ class AsyncLock(BaseLock):
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
-        running = Work(work)
+        return await self._supervise(Work(work))
+
+    async def _supervise(self, running: Work[T]) -> T:
         self._lease.work.add(running.task)
         if not self.held:
             running.task.cancel()
@@ -367,7 +369,9 @@ class AsyncLock(BaseLock):
         """Like `Lock._do_job`. After a cancellation there is no result, because the work may have returned early."""
         async with self:
             try:
-                result = await self.run(work(self))
+                running = Work(work(self))
+                with raise_if_cancelled(running.task):
+                    result = await self._supervise(running)
                 await check_ended_in_loop(result)
             except Exception as error:
                 with self._warn_if_unrecorded():

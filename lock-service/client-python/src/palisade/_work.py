@@ -10,8 +10,10 @@ import math
 import subprocess
 import sys
 import threading
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from typing import Any, Generic, TypeVar
+
+from ._errors import LockLost
 
 T = TypeVar("T")
 
@@ -48,6 +50,34 @@ class Work(Generic[T]):
         with self._scope:
             return await work
         raise asyncio.CancelledError
+
+
+@contextlib.contextmanager
+def raise_if_cancelled(task: Any) -> Iterator[None]:
+    """Surrounds the wait for a job's task. Raises `CancelledError` if the task has suppressed its cancellation."""
+    # Before Python 3.11, a task does not count its cancellations. But a shutdown that cancels all tasks hits this one.
+    witness = asyncio.ensure_future(asyncio.wait({task}))
+    cancel, by_task_groups = task.cancel, 0
+
+    def count_and_cancel(*arguments: object, **named: object) -> object:
+        nonlocal by_task_groups
+        by_task_groups += sys._getframe(1).f_globals.get("__name__") == "asyncio.taskgroups"
+        return cancel(*arguments, **named)
+
+    def check() -> None:
+        if witness.cancelled() or (hasattr(task, "cancelling") and task.cancelling() > by_task_groups):
+            raise asyncio.CancelledError
+
+    # In these versions, a `TaskGroup` whose child fails can leave its own cancellation in the count.
+    if (3, 11) <= sys.version_info < (3, 13):
+        task.cancel = count_and_cancel
+    try:
+        yield
+    except Exception as error:
+        if not isinstance(error, LockLost):  # A loss cancels the task too.
+            check()
+        raise
+    check()
 
 
 async def cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
