@@ -137,13 +137,24 @@ export class Lock {
     return this.releasing;
   }
 
+  /** @internal For `using` without `await` in plain JavaScript, which would otherwise fail and keep the lock. */
+  [Symbol.dispose](): void {
+    const isNews = this.isLost && !this.isLossKnown;
+    // A release fails only with the loss, which is thrown below.
+    this.lease.cluster.freeInBackground(
+      this.names,
+      this.release().catch(() => undefined),
+    );
+    if (isNews) this.check();
+  }
+
   /**
    * Like `release`, but throws `LockLostError` only if the program has not been told of the loss yet. A second error
    * for the same loss would hide the error that the program has thrown.
    */
   async [Symbol.asyncDispose](): Promise<void> {
     this.lease.remainingMs();
-    const isKnown = this.hasThrown || this.aborting?.signal.aborted === true;
+    const isKnown = this.isLossKnown;
     try {
       await this.release();
     } catch (error) {
@@ -176,6 +187,10 @@ export class Lock {
   /** @internal How many permits of the lock `name` in `cluster` this object holds. See `Lease.permitsOf`. */
   permitsOf(cluster: Cluster, name: string, countsShared: boolean): number {
     return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name, countsShared) : 0;
+  }
+
+  private get isLossKnown(): boolean {
+    return this.hasThrown || this.aborting?.signal.aborted === true;
   }
 
   private async checkAndEndLease(result?: Json): Promise<void> {

@@ -49,7 +49,7 @@ from ._work import check_is_blocking, refuse_coroutine
 
 if TYPE_CHECKING:
     import httpx
-    from typing_extensions import Unpack
+    from typing_extensions import Self, Unpack
 
     from ._types import AsyncDecorator, Decorator, JobOptions, LockOptions
 
@@ -265,6 +265,13 @@ class Client(BaseClient[Lock]):
 
     _lock_type = Lock
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Calls `close`, which releases no lock."""
+        self.close()
+
     @overload
     def with_lock(
         self, name: LockName = None, *, skip: Literal[False] = False, **options: Unpack[LockOptions]
@@ -470,6 +477,13 @@ class AsyncClient(BaseClient[AsyncLock]):
     """
 
     _lock_type = AsyncLock
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Calls `close`, which releases no lock."""
+        await self.close()
 
     @overload
     def with_lock(

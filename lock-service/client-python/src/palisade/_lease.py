@@ -15,7 +15,7 @@ from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._exchange import LONGEST_OVERTIME
 from ._observer import Observer, Reporter
 from ._request import LEASE_IS_GONE, NOT_HELD, Json, Position, Request, position_of
-from ._statement import WithStatement
+from ._statement import Statement
 
 # How long a caller waits for a release, unless the client's timeout is shorter. After this time, the client keeps
 # trying in the background.
@@ -134,7 +134,9 @@ class Lease:
         # `__exit__`.
         self.lock_ref: Callable[[], object] = lambda: True
         # The `with` statement that has a reference to the lock object. If the object is deleted, its block has ended.
-        self.statement: WithStatement | None = None
+        self.statement: Statement | None = None
+        # Whether the holder has tried to pass the lock to a `with` statement, and so does not mean to keep it.
+        self.has_failed_with = False
         self.tokens: dict[str, int] = {}
         # What the grant says about the run.
         self.attempt: int | None = None
@@ -276,7 +278,7 @@ class Lease:
     def poll(self, time: float) -> float:
         """Ends an unwanted lease, or reports a lost lock. Returns the time at which it must be called again."""
         if self.lock_ref() is None and self.is_wanted:
-            if self.statement is not None:
+            if self.statement is not None or self.has_failed_with:
                 self.is_wanted = False
             else:
                 # The program may want to hold the lock for as long as it runs.

@@ -15,19 +15,25 @@ import time
 import weakref
 from collections.abc import Coroutine, Iterator
 from types import TracebackType
-from typing import Any, Callable, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, call_safely, is_background, warn
 from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
-from ._statement import WithStatement
+from ._statement import Statement
 from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop, raise_if_cancelled
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 Lost = Callable[[LockLost], object]
+
+# For a busy lock, `threading` and redis-py return False, while filelock raises. Either would mislead the others' users.
+ACQUIRE_FORM = (
+    "acquire() takes no arguments: write client.lock(name, timeout=SECONDS).acquire(), with timeout=0 for "
+    "blocking=False, and catch palisade.LockHeld"
+)
 
 
 class _Exit:
@@ -42,7 +48,7 @@ class _Exit:
 
     def __get__(self, lock: BaseLock | None, kind: type | None = None) -> Any:
         if lock is not None and lock._owner is None:
-            lock._lease.statement = WithStatement(sys._getframe(1))
+            lock._lease.statement = Statement(sys._getframe(1))
         return self._method.__get__(lock, kind)
 
 
@@ -57,6 +63,9 @@ class BaseLock:
         self._cluster, self._lease, self._lost = cluster, lease, lost
         self._is_unused = threading.Lock()  # The first `acquire` locks it, and nothing unlocks it.
         self._owner: object = None
+        # The call of `acquire`, until a `with` statement adopts the lock.
+        self._acquired_at: Statement | None = None
+        self._is_adopted = self._has_exited = False
         # The threads or tasks whose `acquire` failed because this object had already been used.
         self._rejected_callers: list[object] = []
 
@@ -114,6 +123,29 @@ class BaseLock:
         self._owner = self._lease.caller = caller
         self._lease.lock_ref = weakref.ref(self)
 
+    def _adopt(self, caller: object, statement: Statement) -> bool:
+        """Lets `with lock.acquire():` release the lock. Returns False unless the caller holds it through `acquire`.
+
+        Any other `with` may be meant as a reentrant one, after which the application would still rely on the lock.
+        """
+        call, lease = self._acquired_at, self._lease
+        # Before Python 3.12, `wait_for` acquires the lock in a task of its own.
+        is_handed_over = isinstance(self._owner, asyncio.Task) and self._owner.done()
+        if call is None or not (lease.tokens and lease.is_wanted) or not (caller is self._owner or is_handed_over):
+            return False
+        if is_handed_over or not call.shares_frame_with(statement) or call.discards_result:
+            # A finished task refers to its result, so it would keep this object alive.
+            lease.has_failed_with, lease.caller, self._owner = True, caller, caller
+            raise RuntimeError(
+                "a lock object is for one use, and not reentrant: write `with client.lock(...):` without acquire()"
+            )
+        lease.statement, self._acquired_at, self._is_adopted = statement, None, True
+        return True
+
+    def _check_is_not_nested(self) -> None:
+        if self._is_adopted and self._has_exited:
+            raise self._lease.loss_error("the end of `with` has released it, because locks are not reentrant")
+
     def _check_value(self, value: object) -> None:
         if value is not None and not isinstance(value, str):
             raise TypeError(f"value must be a string or None, not {type(value).__name__}")
@@ -140,9 +172,15 @@ class Lock(BaseLock):
         super().__init__(cluster, lease, lost)
         self._is_updating = threading.Lock()
 
-    def acquire(self) -> Lock:
-        """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
+    def acquire(self, *_arguments: NoReturn, **_named: NoReturn) -> Lock:
+        """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`."""
+        if _arguments or _named:
+            raise TypeError(ACQUIRE_FORM)
+        call = Statement.of_caller()
+        if call.awaits_result:
+            raise TypeError("the locks of `Client` block: use `AsyncClient` with `await` and `async with`")
         self._claim(threading.current_thread())
+        self._acquired_at = call
         try:
             self._wait()
             # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
@@ -171,6 +209,7 @@ class Lock(BaseLock):
             finally:
                 self._lease.is_wanted = False
                 self._end()
+        self._check_is_not_nested()
 
     def set_value(self, value: str | None) -> None:
         """Changes the text that others read with `holders`, for each lock of this object. None removes the text.
@@ -190,11 +229,16 @@ class Lock(BaseLock):
                 raise
 
     def __enter__(self) -> Lock:
-        self._claim(threading.current_thread())
+        is_held = self._adopt(threading.current_thread(), Statement.of_caller())
+        if not is_held:
+            self._claim(threading.current_thread())
         # Do not call `acquire`. Python 3.10 can raise a signal handler's exception after `acquire` has returned and
         # before `__enter__` returns.
         try:
-            self._wait()
+            if is_held:
+                self.check()
+            else:
+                self._wait()
             return self
         except BaseException as error:
             self._lease.is_wanted = False
@@ -210,6 +254,7 @@ class Lock(BaseLock):
         except LockLost:
             if error is None:
                 raise
+        self._has_exited = error is None
 
     def _do_job(self, work: Callable[[Lock], T]) -> T:
         """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""
@@ -270,9 +315,12 @@ class AsyncLock(BaseLock):
     # Created in the loop, which Python 3.9 needs.
     _is_updating: asyncio.Lock | None = None
 
-    async def acquire(self) -> AsyncLock:
-        """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
+    async def acquire(self, *_arguments: NoReturn, **_named: NoReturn) -> AsyncLock:
+        """Like `Lock.acquire`."""
+        if _arguments or _named:
+            raise TypeError(ACQUIRE_FORM)
         self._claim(asyncio.current_task())
+        self._acquired_at = Statement.of_caller()
         self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
         try:
             await self._wait()
@@ -294,6 +342,7 @@ class AsyncLock(BaseLock):
             finally:
                 self._lease.is_wanted = False
                 await self._end()
+        self._check_is_not_nested()
 
     async def set_value(self, value: str | None) -> None:
         """Like `Lock.set_value`."""
@@ -310,7 +359,12 @@ class AsyncLock(BaseLock):
                 raise
 
     async def __aenter__(self) -> AsyncLock:
-        return await self.acquire()
+        if not self._adopt(asyncio.current_task(), Statement.of_caller()):
+            await self.acquire()
+            self._acquired_at = None
+        elif not self.held:
+            await self.release()  # raises `LockLost`
+        return self
 
     @_ends_with_statement
     async def __aexit__(
@@ -324,6 +378,15 @@ class AsyncLock(BaseLock):
             except LockLost:
                 if error is None:
                     raise
+        self._has_exited = error is None
+
+    if not TYPE_CHECKING:  # Type checkers must still reject `with`.
+
+        def __enter__(self, *_: object) -> NoReturn:
+            self._lease.has_failed_with |= self._owner is not None and self._owner is asyncio.current_task()
+            raise TypeError("the locks of `AsyncClient` need `async with client.lock(...):`")
+
+        __exit__ = __enter__
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
