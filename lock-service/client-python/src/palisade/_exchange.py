@@ -10,7 +10,7 @@ import ssl
 import traceback
 import zlib
 from collections.abc import Iterator
-from typing import Any, Callable, cast
+from typing import TYPE_CHECKING, Any, Callable, cast
 
 from ._attempt import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Attempt, append_piece, no_answer
 from ._background import CHECK_INTERVAL, now
@@ -74,7 +74,20 @@ class Exchange:
             raise no_answer(CLOSED)
 
 
-class _Request(http.client.HTTPConnection):
+def _real_connection_class() -> type:
+    """While this module is imported, a library such as vcrpy may have replaced the class with its stub."""
+    classes = (http.client.HTTPConnection, *object.__subclasses__())
+    real = (it for it in classes if isinstance(it, type) and it.__name__ == "HTTPConnection")
+    return next((it for it in real if it.__module__ == "http.client"), http.client.HTTPConnection)
+
+
+if TYPE_CHECKING:
+    _Connection = http.client.HTTPConnection
+else:
+    _Connection = _real_connection_class()
+
+
+class _Request(_Connection):
     """Collects the head and the body, so that they go out in one packet."""
 
     data = b""
