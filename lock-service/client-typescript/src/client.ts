@@ -1,7 +1,8 @@
 import os from "node:os";
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 
 import { acquire, runAsHolder } from "./acquire.js";
+import { checkDuration, checkMetadata, checkOneOf, checkWork, hasOneOf, rejectUnknownOptions } from "./arguments.js";
 import { timers } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
@@ -119,32 +120,6 @@ const LOCK_OPTIONS = [
   ...["timeout", "signal", "ttl", "shared", "permits", "limit", "minimumHold", "maximumHold", "value", "stopTime"],
   ...["owner", "metadata", "throughOutages", "traceparent"],
 ];
-
-function hasOneOf(names: unknown): names is { oneOf: unknown } {
-  return typeof names === "object" && names !== null && "oneOf" in names;
-}
-
-/** Returns a copy of the list `oneOf`, if `names` has one. */
-function checkOneOf(names: unknown, hasMode: boolean): string[] | undefined {
-  if (!hasOneOf(names)) return undefined;
-  const { oneOf, ...others } = names;
-  const [other] = Object.keys(others);
-  if (other !== undefined) throw new TypeError(`\`${other}\` belongs in the options, not beside \`oneOf\``);
-  if (!Array.isArray(oneOf) || !oneOf.every((name) => typeof name === "string")) {
-    throw new TypeError("`oneOf` must be a list of names");
-  }
-  if (hasMode) throw new TypeError("`oneOf` is always exclusive: leave out `shared`, `permits` and `limit`");
-  return [...oneOf];
-}
-
-/** Returns a copy of the metadata, or `undefined` if there are none. */
-function checkMetadata(metadata: unknown = {}): Json | undefined {
-  const isPlain = typeof metadata === "object" && metadata !== null && !(Symbol.iterator in metadata);
-  if (!isPlain || Object.values(metadata).some((value) => typeof value !== "string")) {
-    throw new TypeError("`metadata` must be a plain object whose values are strings");
-  }
-  return Object.keys(metadata).length > 0 ? { ...metadata } : undefined;
-}
 
 /** A client of one cluster. Make one for the whole process. */
 export class Client {
@@ -423,20 +398,4 @@ export class Client {
   noteClusterDeleted(): void {
     this.cluster.recordOutage(-Infinity);
   }
-}
-
-function checkWork(work: unknown, message: string): void {
-  if (typeof work !== "function") throw new TypeError(message);
-  if (types.isGeneratorFunction(work)) throw new TypeError(`${message}: a generator would run after the release`);
-}
-
-function rejectUnknownOptions(options: object, known: readonly string[]): void {
-  const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown !== undefined) throw new TypeError(`unknown option \`${unknown}\`; known are ${known.join(", ")}`);
-}
-
-function checkDuration(name: string, milliseconds: number): number {
-  if (!Number.isFinite(milliseconds) || milliseconds < 0)
-    throw new RangeError(`\`${name}\` must be a number of milliseconds, not ${milliseconds}`);
-  return milliseconds;
 }

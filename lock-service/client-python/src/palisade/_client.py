@@ -7,7 +7,6 @@ import contextlib
 import functools
 import inspect
 import math
-import numbers
 import os
 import socket
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
@@ -29,6 +28,7 @@ from typing import (
 )
 from urllib.parse import urlencode
 
+from ._arguments import check_metadata, check_names, check_seconds, due_field, run_fields
 from ._background import FAILURES, call_in_thread_and_wait, call_safely, now
 from ._cluster import Cluster
 from ._election import Candidacy, Follower, view_request
@@ -125,7 +125,7 @@ class BaseClient(Generic[L]):
         observer: a function that gets an `Observation` for each wait, grant, release and loss. The client calls it in a
             separate thread, for one observation after the other.
         """
-        _check_seconds(timeout=timeout)
+        check_seconds(timeout=timeout)
         if observer is not None and (not callable(observer) or inspect.iscoroutinefunction(observer)):
             raise TypeError("observer must be a plain function that takes an Observation")
         if transport is not None:
@@ -201,8 +201,8 @@ class BaseClient(Generic[L]):
         through a `@contextmanager`, another thread may release the lock. So a second request waits until `timeout`, and
         logs a warning after 5 s.
         """
-        names = _check_names(name, others, one_of)
-        _check_seconds(
+        names = check_names(name, others, one_of)
+        check_seconds(
             ttl=ttl, timeout=timeout, minimum_hold=minimum_hold, maximum_hold=maximum_hold, stop_time=stop_time
         )
         mode: dict[str, Any] = {"mode": "shared"} if shared else {}
@@ -225,7 +225,7 @@ class BaseClient(Generic[L]):
             is_one_of=one_of is not None,
             request=request,
             owner=owner or self._owner or f"{HOST}:{os.getpid()}",
-            metadata=_check_metadata(metadata),
+            metadata=check_metadata(metadata),
             ttl=ttl,
             stop_time=stop_time,
             timeout=timeout,
@@ -252,7 +252,7 @@ class BaseClient(Generic[L]):
         if inspect.isasyncgenfunction(work):
             raise TypeError("work is an asynchronous generator, which nobody would run")
         lock = self.lock(name, **{"through_outages": True, **options})
-        lock._lease.options.job = job | _due_field(next_due)
+        lock._lease.options.job = job | due_field(next_due)
         return lock
 
     def _stream(self, name: str | None, prefix: str, after: str | None) -> Stream:
@@ -418,7 +418,7 @@ class Client(BaseClient[Lock]):
             that the job may take. After this date, the job is shown as overdue. It must have a time zone.
         options: the same options as for `lock`, for one exclusive lock. `through_outages` is on by default.
         """
-        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
+        lock = self._job_lock(name, work, run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             lock._do_job(work)
         return bool(lock._lease.tokens)
@@ -567,7 +567,7 @@ class AsyncClient(BaseClient[AsyncLock]):
         **options: Unpack[JobOptions],
     ) -> bool:
         """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
-        lock = self._job_lock(name, work, _run_fields(run, max_attempts, retry_failed), next_due, options)
+        lock = self._job_lock(name, work, run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             await lock._do_job(work)
         return bool(lock._lease.tokens)
@@ -613,26 +613,6 @@ def _fence_request(name: str, token: int) -> Request:
     return Request(f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
 
 
-def _run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:
-    if not isinstance(run, str):
-        raise TypeError(f"run must be a string, such as a date or a version, not {run!r}")
-    if not run:
-        raise ValueError("run is empty: give it a name, such as a date or a version")
-    if not isinstance(max_attempts, int) or max_attempts < 1:
-        raise ValueError(f"max_attempts must be a whole number from 1 on, not {max_attempts!r}")
-    return {"once": run, "max_attempts": max_attempts, "retry_failed": retry_failed}
-
-
-def _due_field(next_due: datetime | None) -> Json:
-    if next_due is None:
-        return {}
-    if not isinstance(next_due, datetime):
-        raise TypeError(f"next_due must be a datetime, not {next_due!r}")
-    if next_due.utcoffset() is None:
-        raise ValueError("next_due has no time zone: give it one, as in `datetime.now(timezone.utc)`")
-    return {"next_due_unix_ms": round(next_due.timestamp() * 1000)}
-
-
 @contextlib.contextmanager
 def _unless_done(lock: BaseLock) -> Iterator[None]:
     """Swallows the answer that the run has succeeded, but no error of the work."""
@@ -647,43 +627,8 @@ def _decorator_options(name: object, skip: bool, options: Mapping[str, Any]) -> 
     """Returns the options of `lock` for each call of a decorated function."""
     if name is None:
         # An iterator would be empty at the second call.
-        options = {**options, "one_of": _check_names(None, (), options.get("one_of"))}
+        options = {**options, "one_of": check_names(None, (), options.get("one_of"))}
     return {"timeout": 0, **options} if skip else options
-
-
-def _check_names(name: object, others: tuple[object, ...], one_of: Iterable[str] | None) -> list[Any]:
-    """Returns the locks that a call of `lock` names."""
-    if one_of is None:
-        for each in (name, *others):
-            if not isinstance(each, (str, Mapping)):
-                raise TypeError(f"{each!r} is no lock's name; write lock('a', 'b', ttl=15)")
-        return [name, *others]
-    if name is not None or others:
-        raise TypeError("give either the names of locks, or one_of")
-    names = list(one_of)
-    if isinstance(one_of, str) or not all(isinstance(each, str) for each in names):
-        raise TypeError(f"one_of must be a list of names, not {one_of!r}")
-    if not names:
-        raise ValueError("one_of needs at least one name")
-    return names
-
-
-def _check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str]:
-    if metadata is None:
-        return {}
-    if not isinstance(metadata, Mapping):
-        raise TypeError(f"metadata must be a dict, not {type(metadata).__name__}")
-    for name, text in metadata.items():
-        if not isinstance(name, str) or not isinstance(text, str):
-            raise TypeError(f"metadata must have only strings, not {name!r}: {text!r}")
-    return dict(metadata)
-
-
-def _check_seconds(**times: object) -> None:
-    """Names the option that is not a number, for example the text of an environment variable."""
-    for name, seconds in times.items():
-        if seconds is not None and not isinstance(seconds, numbers.Number):
-            raise TypeError(f"{name} must be a number of seconds, not {seconds!r}")
 
 
 def _hide_lock_parameter(
