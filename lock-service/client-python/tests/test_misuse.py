@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import gc
+import inspect
+import math
+import threading
 import unittest
+import uuid
+from datetime import date, timedelta
+from decimal import Decimal
+from fractions import Fraction
 from typing import Any
+from unittest import mock
 
 import palisade
 import test_testing
 from cluster import PATIENCE, eventually
+from test_retries import Nodes
 
 setUpModule = test_testing.setUpModule
 
@@ -116,3 +126,120 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         async with self.async_client as async_client:
             self.assertEqual(await async_client.fence(self.name, lock.token), "current")
         lock.release()
+
+    async def test_other_foreign_forms_name_the_right_one(self) -> None:
+        self.assertRaisesRegex(TypeError, "http://HOST:PORT", palisade.Client, host="localhost", port=6379)
+        self.assertRaisesRegex(TypeError, "timeout=SECONDS.*ttl", self.lock, blocking_timeout=5)
+        self.assertRaisesRegex(TypeError, "timeout=0", self.lock, blocking=False)
+        self.assertRaisesRegex(TypeError, "ttl=15", self.client.lock, "a", 30)
+        self.assertRaisesRegex(TypeError, "either", self.client.watch, "a", prefix="b")
+        for client in (self.client, self.async_client):
+            self.assertRaisesRegex(TypeError, '@client.with_lock."NAME"', client.with_lock(print), "Ada", cents=5)
+        with self.assertRaisesRegex(TypeError, "await lock.run"):
+            await self.async_lock().run(coroutine_function)
+
+    async def test_plain_function_is_valid_work_for_the_asynchronous_client(self) -> None:
+        self.assertEqual(await self.async_client.lead(self.name, lambda _: "led"), "led")
+        self.assertTrue(await self.async_client.once(self.name, "v7", id))
+        self.assertFalse(await self.async_client.once(self.name, "v7", id))
+
+    async def test_unusual_arguments_that_have_a_clear_meaning_stay_valid(self) -> None:
+        @functools.wraps(lambda lock, database: None)
+        def injecting(lock: object) -> None:
+            pass
+
+        for options in (
+            {"timeout": -0.5, "shared": 1, "through_outages": None, "minimum_hold": None},
+            {"timeout": math.inf, "maximum_hold": math.inf, "stop_time": 0, "stop": asyncio.Event()},
+            {"timeout": False, "ttl": Fraction(121, 2), "minimum_hold": Decimal(0)},
+            *({"lost": it} for it in (print, [].append, mock.Mock(), functools.partial(max, 1), injecting)),
+        ):
+            with self.subTest(options), self.client.lock(self.name, **options) as lock:
+                self.assertEqual(self.client.fence(self.name, str(lock.token)), "current")
+        self.assertTrue(self.client.once(self.name, "2027-01-01", injecting))
+        self.assertEqual(self.client.history(self.name, date(2027, 1, 1))["run"]["state"], "succeeded")
+        self.assertEqual(self.client.holders(uuid.uuid4()) + self.client.holders(42), [])
+
+
+async def coroutine_function(_: object = None) -> None:
+    pass
+
+
+class AsyncCallable:
+    async def __call__(self, _: object) -> None:
+        pass
+
+
+COROUTINE = coroutine_function()
+COROUTINE.close()
+VALUES = {
+    "none": None,
+    "true": True,
+    "string": "false",
+    "bytes": b"a",
+    "integer": 60,
+    "negative": -1,
+    "nan": math.nan,
+    "timedelta": timedelta(seconds=60),
+    "list": [60],
+    "dict": {60: 60},
+    "object": object(),
+    "event": threading.Event(),
+    "function": lambda _: None,
+    "nullary": lambda: None,
+    "generator": lambda _: (yield),
+    "async": coroutine_function,
+    "async-object": AsyncCallable(),
+    "coroutine": COROUTINE,
+}
+TEXTS = "string bytes integer negative nan timedelta"
+# The values that each parameter accepts, or leaves to the cluster. It must reject all others. A new one needs a row.
+ACCEPTED = {
+    "urls Client.token AsyncClient.token ca certificate key path_prefix owner value traceparent": "none string",
+    "proxy headers transport one_of metadata next_due": "none",
+    "name others run": "string",
+    "ttl stop_time max_attempts Client.timeout AsyncClient.timeout": "integer",
+    "timeout minimum_hold maximum_hold": "none integer",
+    "permits limit": "none true integer negative",
+    "shared through_outages retry_failed skip": "none true",
+    "observer lost on_leader": "none function",
+    "work": "function",
+    "stop": "none event",
+    "holders.name fence.name history.name": TEXTS,
+    "watch.name prefix after history.run": f"none {TEXTS}",
+    "fence.token": "integer negative bytes",
+    "with_lock.name": "string function nullary generator async async-object",
+}
+REQUIRED = {"name": "a", "run": "v7", "work": id}
+
+
+class WrongKinds(unittest.IsolatedAsyncioTestCase):
+    async def test_each_public_parameter_rejects_wrong_values_before_any_request(self) -> None:
+        nodes = Nodes(self, 1, lambda *_: (403, {"code": "forbidden"}))
+        accepted = {name: values.split() for names, values in ACCEPTED.items() for name in names.split()}
+        for kind in (palisade.Client, palisade.AsyncClient):
+            client = kind(nodes.urls)
+            if kind is palisade.AsyncClient:
+                accepted["work"] += ["async", "async-object"]
+            for function in (kind, *(getattr(client, name) for name in dir(client) if not name.startswith("_"))):
+                names = set(inspect.signature(kind.__init__ if function is kind else function).parameters) - {"self"}
+                if "options" in names:
+                    names = (names | set(inspect.signature(client.lock).parameters)) - {"options", "others"}
+                valid = {
+                    name: it for name, it in {**REQUIRED, "urls": nodes.urls, "token": "1"}.items() if name in names
+                }
+                for name in names:
+                    for label in VALUES.keys() - (accepted.get(f"{function.__name__}.{name}") or accepted[name]):
+                        with self.subTest(f"{kind.__name__}: {function.__name__}({name}={label})"):
+                            with self.assertRaisesRegex((TypeError, ValueError), "name" if name == "others" else name):
+                                await self.call(function, {**valid, name: VALUES[label]})
+        self.assertEqual(nodes.requests, [])
+
+    async def call(self, function: Any, named: dict[str, Any]) -> None:
+        if "one_of" in named and function.__name__ in ("lock", "with_lock"):
+            del named["name"]
+        result = function("a", named["others"]) if "others" in named else function(**named)
+        if function.__name__ == "with_lock":
+            result = result(coroutine_function if isinstance(function.__self__, palisade.AsyncClient) else lambda: 0)()
+        if inspect.iscoroutine(result):
+            await result

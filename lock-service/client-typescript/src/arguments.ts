@@ -1,8 +1,48 @@
 /** Checks the application's arguments before anything is sent. Each error names the parameter and its right form. */
 
-import { types } from "node:util";
+import { inspect, types } from "node:util";
 
 import type { Json } from "./json.js";
+
+/** The options of Web Locks and node-redlock, and what to write instead. */
+const FOREIGN_OPTIONS = new Map([
+  ["ifAvailable", "write `timeout: 0`, and catch LockHeldError"],
+  ["mode", "write `shared: true`, or nothing for an exclusive lock"],
+  ["retryCount", "limit the wait with the lock's `timeout`"],
+]);
+
+/** The options that have no check of their own. */
+const KINDS: readonly { names: string[]; form: string; accepts: (value: unknown) => boolean }[] = [
+  { names: ["token", "pathPrefix", "traceparent"], form: "a string", accepts: (it) => kindOf(it) === "String" },
+  {
+    names: ["owner", "value"],
+    form: "a string",
+    accepts: (it) => typeof it !== "bigint" && (JSON.stringify(it) as string | undefined)?.[0] === '"',
+  },
+  { names: ["after"], form: "an event's position", accepts: hasText },
+  {
+    names: ["ca", "certificate", "key", "tokenFile"],
+    form: "the path of a file",
+    accepts: (it) => ["String", "URL", "Uint8Array"].includes(kindOf(it)),
+  },
+  {
+    names: ["headers", "metadata"],
+    form: "a plain object whose values are strings",
+    accepts: (it) => ["Object", "Module"].includes(kindOf(it)),
+  },
+  {
+    names: ["shared", "throughOutages", "retryFailed"],
+    form: "true or false",
+    accepts: (it) => it === true || it === 1,
+  },
+  { names: ["permits", "limit"], form: "a whole number", accepts: Number.isInteger },
+  { names: ["signal"], form: "an AbortSignal, such as `controller.signal`", accepts: isSignal },
+  {
+    names: ["observer", "onLeader"],
+    form: "a function",
+    accepts: (it) => typeof it === "function" && !types.isGeneratorFunction(it),
+  },
+];
 
 export function hasOneOf(names: unknown): names is { oneOf: unknown } {
   return typeof names === "object" && names !== null && "oneOf" in names;
@@ -30,18 +70,64 @@ export function checkMetadata(metadata: unknown = {}): Json | undefined {
   return Object.keys(metadata).length > 0 ? { ...metadata } : undefined;
 }
 
-export function checkWork(work: unknown, message: string): void {
-  if (typeof work !== "function") throw new TypeError(message);
-  if (types.isGeneratorFunction(work)) throw new TypeError(`${message}: a generator would run after the release`);
+/** Returns the options and the work of a method whose options may be left out. */
+export function splitWork<O extends object, W>(method: string, rest: [W] | [O, W], known: readonly string[]): [O, W] {
+  const [options, work] = rest.length === 1 ? [undefined, rest[0]] : rest;
+  const form = `${method} needs a function that does the work as its last argument, after any options`;
+  if (typeof options === "function") throw new TypeError(form);
+  const checked = checkOptions(options, known);
+  if (typeof work !== "function") throw new TypeError(form);
+  if (types.isGeneratorFunction(work)) throw new TypeError(`${form}: a generator would run after the release`);
+  return [checked, work];
 }
 
-export function rejectUnknownOptions(options: object, known: readonly string[]): void {
-  const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown !== undefined) throw new TypeError(`unknown option \`${unknown}\`; known are ${known.join(", ")}`);
+/** Returns the options. `undefined` and `false`, as in `isUrgent && { timeout: 0 }`, stand for none. */
+export function checkOptions<O extends object>(options: O | undefined | false, known: readonly string[]): O {
+  if (options === undefined || options === false) return {} as O;
+  if (!["Object", "Module"].includes(kindOf(options)) || isSignal(options)) {
+    const example = known.includes("ttl") ? "such as { ttl: 60000, timeout: 5000 }" : `with any of ${known.join(", ")}`;
+    throw wrongKind("options", `an object ${example}`, options);
+  }
+  for (const [name, value] of Object.entries(options)) {
+    if (!known.includes(name)) {
+      throw new TypeError(
+        `unknown option \`${name}\`; ${FOREIGN_OPTIONS.get(name) ?? `known are ${known.join(", ")}`}`,
+      );
+    }
+    const kind = KINDS.find(({ names }) => names.includes(name));
+    if (value && kind && !kind.accepts(value)) throw wrongKind(name, kind.form, value);
+  }
+  return options;
+}
+
+/** Checks an argument of a read, which also accepts what has a natural text, such as a number. */
+export function checkText(name: string, value: string): string {
+  if (!hasText(value)) throw wrongKind(name, "a string", value);
+  return value;
+}
+
+/** Shows only the type, because the value may be a secret. */
+export function wrongKind(name: string, form: string, value: unknown): TypeError {
+  return new TypeError(`\`${name}\` must be ${form}, not ${kindOf(value)}`);
+}
+
+function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+function hasText(value: unknown): boolean {
+  if (Array.isArray(value)) return value.length === 1 && typeof value[0] === "string";
+  if (typeof value === "object" && value !== null)
+    return !types.isDate(value) && !String(value as unknown).startsWith("[object ");
+  return ["string", "bigint"].includes(typeof value) || Number.isFinite(value);
+}
+
+function isSignal(value: unknown): boolean {
+  return typeof value === "object" && value !== null && "aborted" in value && "addEventListener" in value;
 }
 
 export function checkDuration(name: string, milliseconds: number): number {
   if (!Number.isFinite(milliseconds) || milliseconds < 0)
-    throw new RangeError(`\`${name}\` must be a number of milliseconds, not ${milliseconds}`);
+    throw new RangeError(`\`${name}\` must be a number of milliseconds, not ${inspect(milliseconds)}`);
   return milliseconds;
 }

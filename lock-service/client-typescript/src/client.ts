@@ -2,7 +2,16 @@ import os from "node:os";
 import { inspect } from "node:util";
 
 import { acquire, runAsHolder } from "./acquire.js";
-import { checkDuration, checkMetadata, checkOneOf, checkWork, hasOneOf, rejectUnknownOptions } from "./arguments.js";
+import {
+  checkDuration,
+  checkMetadata,
+  checkOneOf,
+  checkOptions,
+  checkText,
+  hasOneOf,
+  splitWork,
+  wrongKind,
+} from "./arguments.js";
 import { timers } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
@@ -112,6 +121,7 @@ export interface OnceOptions extends JobOptions {
 
 type RunWork<T> = (lock: Lock, attempt: Attempt) => T;
 
+const DISPOSERS = [Symbol.dispose, Symbol.asyncDispose];
 const CLIENT_OPTIONS = [
   ...["token", "tokenFile", "ca", "owner", "timeout", "observer"],
   ...["proxy", "certificate", "key", "headers", "pathPrefix", "agent"],
@@ -136,7 +146,7 @@ export class Client {
    *     with its access token and CA.
    */
   constructor(endpoints?: string | readonly string[], options: ClientOptions = {}) {
-    rejectUnknownOptions(options, CLIENT_OPTIONS);
+    checkOptions(options, CLIENT_OPTIONS);
     const { owner, timeout = 5000, observer } = options;
     if (observer !== undefined && typeof observer !== "function") throw new TypeError("`observer` must be a function");
     if (options.token !== undefined && options.tokenFile !== undefined) {
@@ -165,8 +175,7 @@ export class Client {
     names: LockNames,
     ...rest: [(lock: Lock) => T] | [LockOptions, (lock: Lock) => T]
   ): Promise<Awaited<T>> {
-    const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
-    checkWork(work, "withLock needs a function that does the work");
+    const [options, work] = splitWork("withLock", rest, LOCK_OPTIONS);
     return this.runAndRelease(await this.lock(names, options), work);
   }
 
@@ -185,9 +194,9 @@ export class Client {
     run: string,
     ...rest: [RunWork<T>] | [OnceOptions, RunWork<T>]
   ): Promise<OnceResult<Awaited<T>>> {
-    const [all, work] = rest.length === 1 ? [{} as OnceOptions, rest[0]] : rest;
-    checkWork(work, "once needs a lock, a run, and a function that does the work");
-    rejectUnknownOptions(all, [...LOCK_OPTIONS, "nextDue", "maxAttempts", "retryFailed"]);
+    if (typeof (run as unknown) !== "string")
+      throw new TypeError("`once` needs the name of a run, such as a date or a version");
+    const [all, work] = splitWork("once", rest, [...LOCK_OPTIONS, "nextDue", "maxAttempts", "retryFailed"]);
     const { nextDue, maxAttempts, retryFailed, ...options } = all;
     const job = { ...runFields(run, maxAttempts, retryFailed), ...dueField(nextDue) };
     let lock: Lock;
@@ -204,9 +213,7 @@ export class Client {
   record<T>(name: string, work: (lock: Lock) => T): Promise<Awaited<T>>;
   record<T>(name: string, options: JobOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
   async record<T>(name: string, ...rest: [(lock: Lock) => T] | [JobOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
-    const [all, work] = rest.length === 1 ? [{} as JobOptions, rest[0]] : rest;
-    checkWork(work, "record needs a function that does the work");
-    rejectUnknownOptions(all, [...LOCK_OPTIONS, "nextDue"]);
+    const [all, work] = splitWork("record", rest, [...LOCK_OPTIONS, "nextDue"]);
     const { nextDue, ...options } = all;
     const lock = await this.checkAndAcquire(name, options, { job: dueField(nextDue) });
     return this.runJob(lock, options.signal, work);
@@ -214,7 +221,10 @@ export class Client {
 
   /** Returns the holds that `once` and `record` have recorded. With `run`, returns only its attempts, and its state. */
   async history(name: string, run?: string): Promise<History> {
-    const query = new URLSearchParams({ lock: name, ...(run === undefined ? {} : { run }) });
+    const query = new URLSearchParams({
+      lock: checkText("name", name),
+      ...(run === undefined ? {} : { run: checkText("run", run) }),
+    });
     return (await this.cluster.call(`/v1/history?${query.toString()}`, undefined)) as unknown as History;
   }
 
@@ -249,8 +259,25 @@ export class Client {
    * Use `await using`, or call `release`. If you forget to release the lock, nobody else can acquire it until your
    * process ends.
    */
-  lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
-    return this.checkAndAcquire(names, options);
+  lock(names: LockNames, options?: LockOptions): Promise<Lock>;
+  lock(names: LockNames, options: LockOptions = {}, ...others: unknown[]): Promise<Lock> {
+    if ([options, ...others].some((each) => typeof each === "function")) {
+      return Promise.reject(new TypeError("`lock` takes no function: write withLock(name, options, work)"));
+    }
+    let mistake: TypeError | undefined;
+    const beforeRequest = (): void => {
+      for (const key of DISPOSERS) Reflect.deleteProperty(locking, key);
+      if (mistake) throw mistake;
+    };
+    const locking = this.checkAndAcquire(names, options, { beforeRequest });
+    // `await using lock = client.lock(name)` fails, and nobody could release the lock that the promise would get.
+    const get = (): never => {
+      mistake = new TypeError("`lock` returns a promise: write `await using lock = await client.lock(name)`");
+      locking.catch(() => undefined); // The caller gets this error now.
+      throw mistake;
+    };
+    for (const key of DISPOSERS) Object.defineProperty(locking, key, { get, configurable: true });
+    return locking;
   }
 
   /**
@@ -264,10 +291,17 @@ export class Client {
       ownLeaseIds,
       campaignEnd,
       job,
+      beforeRequest,
       closing = this.cluster.closing,
-    }: { ownLeaseIds?: Set<string>; campaignEnd?: AbortSignal; job?: Json; closing?: AbortSignal } = {},
+    }: {
+      ownLeaseIds?: Set<string>;
+      campaignEnd?: AbortSignal;
+      job?: Json;
+      beforeRequest?: () => void;
+      closing?: AbortSignal;
+    } = {},
   ): Promise<Lock> {
-    rejectUnknownOptions(options, LOCK_OPTIONS);
+    checkOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
     const smallest = smallestTtl(checkDuration("stopTime", stopTime));
     if (checkDuration("ttl", ttl) < smallest) {
@@ -287,7 +321,8 @@ export class Client {
       .map((each: string | LockRequest) => (typeof each === "string" ? { name: each, ...mode } : each));
     if (locks.length === 0) throw new TypeError("no locks: name at least one");
     for (const each of locks as (Partial<LockRequest> | null | undefined)[]) {
-      if (typeof each?.name !== "string") throw new TypeError(`${JSON.stringify(each)} is not a lock's name`);
+      if (typeof each === "function" || typeof each?.name !== "string")
+        throw new TypeError(`${inspect(each)} is not a lock's name; write "a" or ["a", "b"]`);
     }
     const { maximumHold = Infinity, timeout = Infinity, traceparent, signal, throughOutages = !!job } = options;
     if (maximumHold === 0) throw new RangeError("`maximumHold` must be more than 0 ms");
@@ -309,7 +344,10 @@ export class Client {
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
     };
     const report = new Report(this.observer, wanted.names);
-    return report.observeWait(traceparent, (traceparent) => acquire(this.renewer, { ...wanted, traceparent }));
+    return report.observeWait(traceparent, (traceparent) => {
+      beforeRequest?.();
+      return acquire(this.renewer, { ...wanted, traceparent });
+    });
   }
 
   /**
@@ -327,8 +365,7 @@ export class Client {
     ...rest: [(leadership: Lock) => T] | [LeadOptions, (leadership: Lock) => T]
   ): Promise<Awaited<T>> {
     if (hasOneOf(name)) throw new TypeError("`lead` cannot use `oneOf`: each of its locks would have a leader");
-    const [{ onLeader, ...options }, work] = rest.length === 1 ? [{} as LeadOptions, rest[0]] : rest;
-    checkWork(work, "lead needs a function that does the work");
+    const [{ onLeader, ...options }, work] = splitWork("lead", rest, [...LOCK_OPTIONS, "onLeader"]);
     const ownLeaseIds = new Set<string>();
     const end = new AbortController();
     const election = { ownLeaseIds, campaignEnd: end.signal, closing: this.cluster.closing };
@@ -352,7 +389,10 @@ export class Client {
 
   /** Returns the current holders of the lock. If the lock is used for an election, the first holder is the leader. */
   async holders(name: string): Promise<Holder[]> {
-    const reply = await this.cluster.call(`/v1/locks?${new URLSearchParams({ name }).toString()}`, undefined);
+    const reply = await this.cluster.call(
+      `/v1/locks?${new URLSearchParams({ name: checkText("name", name) }).toString()}`,
+      undefined,
+    );
     return reply["holders"] as Holder[];
   }
 
@@ -364,7 +404,8 @@ export class Client {
    * - `unknown`: the cluster never issued it.
    */
   async fence(name: string, token: number): Promise<"current" | "superseded" | "unknown"> {
-    const query = new URLSearchParams({ lock: name, token: String(token) });
+    if (!/^-?\d+$/.test(String(token))) throw wrongKind("token", "a fencing token, such as `lock.token`", token);
+    const query = new URLSearchParams({ lock: checkText("name", name), token: String(token) });
     const reply = await this.cluster.call(`/v1/fence?${query.toString()}`, undefined);
     return reply["verdict"] as "current" | "superseded" | "unknown";
   }
@@ -379,8 +420,13 @@ export class Client {
     what: string | { readonly prefix: string },
     options: { readonly after?: string | undefined; readonly signal?: AbortSignal | undefined } = {},
   ): AsyncGenerator<LockEvent, never, undefined> {
-    rejectUnknownOptions(options, ["after", "signal"]);
-    const query = new URLSearchParams(typeof what === "string" ? { lock: what } : { prefix: what.prefix });
+    if (typeof options === "function") throw new TypeError("`watch` takes options, not a function: use `for await`");
+    checkOptions(options, ["after", "signal"]);
+    if (typeof what !== "string" && !("prefix" in Object(what)))
+      throw wrongKind("what", "a lock's name or { prefix }", what);
+    const query = new URLSearchParams(
+      typeof what === "string" ? { lock: what } : { prefix: checkText("prefix", what.prefix) },
+    );
     if (options.after !== undefined) query.set("after", options.after);
     return watch(this.cluster, query, options.signal);
   }

@@ -47,7 +47,7 @@ function checkAgent(options: ConnectionOptions): http.Agent | undefined {
   const other = (["ca", "certificate", "key", "proxy"] as const).find((name) => options[name] !== undefined);
   if (other) throw new TypeError(`give either \`agent\` or \`${other}\`: your agent opens the connections`);
   const given: unknown = agent;
-  if (typeof given !== "object" || given === null || "dispatch" in given) {
+  if (typeof given !== "object" || given === null || !("addRequest" in given)) {
     throw new TypeError("`agent` must be an Agent of node:http or node:https; a dispatcher of undici does not work");
   }
   if (Math.min(agent.maxSockets, agent.maxTotalSockets) < Infinity) {

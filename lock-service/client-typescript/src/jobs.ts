@@ -17,12 +17,15 @@ export interface Failure {
 }
 
 /** Checks the arguments of `once`, and returns them as fields of the request. */
-export function runFields(run: unknown, maxAttempts: number | undefined, retryFailed: unknown): Json {
-  if (typeof run !== "string") throw new TypeError("`once` needs the name of a run, such as a date or a version");
+export function runFields(run: string, maxAttempts: number | undefined, retryFailed: unknown): Json {
   if (maxAttempts !== undefined && !(Number.isInteger(maxAttempts) && maxAttempts >= 1)) {
     throw new RangeError(`\`maxAttempts\` must be a whole number from 1, not ${maxAttempts}`);
   }
-  return { once: run, max_attempts: maxAttempts, retry_failed: retryFailed };
+  return {
+    once: run,
+    max_attempts: maxAttempts,
+    retry_failed: retryFailed === undefined ? undefined : Boolean(retryFailed),
+  };
 }
 
 /** Checks the option `nextDue`, and returns it as a field of the request. */

@@ -17,7 +17,12 @@ export interface Endpoint {
 
 /** Parses endpoints from a list, or from a text in which commas, semicolons or spaces separate them. */
 export function parseEndpoints(endpoints: string | readonly string[]): Endpoint[] {
-  const text = typeof endpoints === "string" ? endpoints : endpoints.join();
+  if (![endpoints].flat().every((each: unknown) => typeof each === "string" || each instanceof URL || !each)) {
+    throw new TypeError(
+      '`endpoints` must be a string or a list of strings: write new Client("http://HOST:PORT", options)',
+    );
+  }
+  const text = [endpoints].flat().join();
   const found = text.split(/[\s,;"']+/).filter((each) => each !== "");
   if (found.length === 0) throw new TypeError("no nodes: name at least one as http://HOST:PORT");
   return found.map(parseEndpoint);

@@ -2,12 +2,120 @@
 
 from __future__ import annotations
 
+import decimal
+import functools
+import inspect
+import math
 import numbers
+import os
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Any
+from typing import Any, Callable, TypeVar, cast
 
 from ._request import Json
+
+F = TypeVar("F", bound=Callable[..., object])
+
+# The options of redis-py and filelock, and what to write instead.
+FOREIGN_OPTIONS = {
+    "blocking": "write timeout=0 to try only once, and catch palisade.LockHeld",
+    "blocking_timeout": "write timeout=SECONDS for the wait, and ttl=SECONDS for the lease",
+    "host": 'write Client("http://HOST:PORT")',
+    "port": 'write Client("http://HOST:PORT")',
+}
+
+
+def guard_arguments(function: F) -> F:
+    """Explains the options of other libraries."""
+
+    @functools.wraps(function)
+    def call(*arguments: object, **named: object) -> object:
+        for name in named.keys() & FOREIGN_OPTIONS:
+            raise TypeError(f"there is no option {name}: {FOREIGN_OPTIONS[name]}")
+        return function(*arguments, **named)
+
+    return cast(F, call)
+
+
+def wrong_kind(name: str, form: str, value: object) -> TypeError:
+    """Shows only the type, because the value may be a secret."""
+    return TypeError(f"{name} must be {form}, not {type(value).__name__}")
+
+
+def check_optional(kinds: type | tuple[type, ...], form: str, **options: object) -> None:
+    for name, value in options.items():
+        if value is not None and not isinstance(value, kinds):
+            raise wrong_kind(name, form, value)
+
+
+def check_files(**files: object) -> None:
+    check_optional((str, os.PathLike), "the path of a file", **{name: it or None for name, it in files.items()})
+
+
+def check_flags(**flags: object) -> None:
+    """The string "false" would count as true."""
+    for name, value in flags.items():
+        if value not in (None, True, False, ""):
+            raise wrong_kind(name, "True or False", value)
+
+
+def check_query(**fields: object) -> None:
+    """Reads also accept what has a natural text, such as a date or a UUID."""
+    for name, value in fields.items():
+        has_text = isinstance(value, (int, float)) or type(value).__str__ is not object.__str__
+        if not has_text or isinstance(value, bool):
+            raise wrong_kind(name, "a string", value)
+
+
+def check_stop(stop: object) -> None:
+    is_set = getattr(stop, "is_set", None)
+    if stop is not None and not (_takes(is_set) and is_blocking(is_set)):
+        raise wrong_kind("stop", "an event, such as threading.Event()", stop)
+
+
+def check_callback(name: str, callback: object, argument: str) -> None:
+    """The client calls a callback much later, when an error could only be logged."""
+    if callback is not None and not (_takes(callback, argument) and is_blocking(callback)):
+        raise TypeError(f"{name} must be a plain function that takes {argument}, without `async` or `yield`")
+
+
+def check_work(work: object, is_async: bool) -> None:
+    if not _takes(work, "lock"):
+        raise TypeError("work must be a function that takes the lock: write `lambda lock: ...`")
+    if _is_any(work, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
+        raise TypeError("work must be a function without `yield`: a generator would run after the release")
+    if not is_async and not is_blocking(work):
+        raise TypeError("work is a coroutine function: use `AsyncClient`")
+
+
+def check_decorated(function: object, others: object, is_async: bool) -> None:
+    if others or not callable(function):
+        raise TypeError('with_lock decorates a function: write `@client.with_lock("NAME")`')
+    name = getattr(function, "__name__", "work")
+    if is_async and not inspect.iscoroutinefunction(function):
+        raise TypeError(f"{name} is no coroutine function: use `Client`")
+    if not is_async and not is_blocking(function):
+        raise TypeError(f"{name} goes on after it has returned: use `with client.lock(...)` in it")
+
+
+def is_blocking(function: object) -> bool:
+    """Whether a call runs the function's body."""
+    return not _is_any(function, inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+
+
+def _is_any(function: object, *kinds: Callable[[object], bool]) -> bool:
+    return any(is_kind(function) or is_kind(type(function).__call__) for is_kind in kinds)
+
+
+def _takes(function: Any, *arguments: object) -> bool:
+    # Other callables can have no signature, or that of the function that they wrap.
+    if not (inspect.isfunction(function) or inspect.ismethod(function)) or hasattr(function, "__signature__"):
+        return callable(function)
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(*arguments)
+    except (TypeError, ValueError) as error:
+        return isinstance(error, ValueError)  # A method can wrap a built-in function.
+    return True
 
 
 def run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:
@@ -15,9 +123,10 @@ def run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:
         raise TypeError(f"run must be a string, such as a date or a version, not {run!r}")
     if not run:
         raise ValueError("run is empty: give it a name, such as a date or a version")
-    if not isinstance(max_attempts, int) or max_attempts < 1:
+    if max_attempts is True or not isinstance(max_attempts, int) or max_attempts < 1:
         raise ValueError(f"max_attempts must be a whole number from 1 on, not {max_attempts!r}")
-    return {"once": run, "max_attempts": max_attempts, "retry_failed": retry_failed}
+    check_flags(retry_failed=retry_failed)
+    return {"once": run, "max_attempts": max_attempts, "retry_failed": bool(retry_failed)}
 
 
 def due_field(next_due: datetime | None) -> Json:
@@ -34,11 +143,12 @@ def check_names(name: object, others: tuple[object, ...], one_of: Iterable[str] 
     """Returns the locks that a call of `lock` names."""
     if one_of is None:
         for each in (name, *others):
-            if not isinstance(each, (str, Mapping)):
+            if not isinstance(each.get("name") if isinstance(each, Mapping) else each, str):
                 raise TypeError(f"{each!r} is no lock's name; write lock('a', 'b', ttl=15)")
         return [name, *others]
     if name is not None or others:
         raise TypeError("give either the names of locks, or one_of")
+    check_optional(Iterable, "a list of names", one_of=one_of)
     names = list(one_of)
     if isinstance(one_of, str) or not all(isinstance(each, str) for each in names):
         raise TypeError(f"one_of must be a list of names, not {one_of!r}")
@@ -58,8 +168,22 @@ def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str]:
     return dict(metadata)
 
 
-def check_seconds(**times: object) -> None:
-    """Names the option that is not a number, for example the text of an environment variable."""
-    for name, seconds in times.items():
-        if seconds is not None and not isinstance(seconds, numbers.Number):
-            raise TypeError(f"{name} must be a number of seconds, not {seconds!r}")
+def seconds(name: str, value: Any, may_be_infinite: bool = False) -> float:
+    if value is True or not isinstance(value, (numbers.Real, decimal.Decimal)):
+        raise TypeError(f"{name} must be a number of seconds, not {value!r}")
+    if math.isnan(value) or (math.isinf(value) and not may_be_infinite):
+        raise ValueError(f"{name} must be a finite number of seconds, not {value!r}")
+    return value if isinstance(value, int) else float(value)
+
+
+def duration(name: str, value: object) -> float:
+    if (checked := seconds(name, value)) < 0:
+        raise ValueError(f"{name} must be 0 s or more, not {checked}")
+    return checked
+
+
+def wait_limit(timeout: object) -> float | None:
+    """Other negative numbers try once, because they come from a deadline that has passed."""
+    if type(timeout) is int and timeout == -1:
+        raise ValueError("timeout must be None to wait without a limit, or 0 to try once, not -1")
+    return None if timeout is None else seconds("timeout", timeout, may_be_infinite=True)

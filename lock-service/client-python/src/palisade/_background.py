@@ -13,6 +13,7 @@ import _thread
 import asyncio
 import contextlib
 import functools
+import inspect
 import logging
 import os
 import queue
@@ -119,7 +120,8 @@ def wait_for_threads() -> bool:
 def call_safely(name: str, callback: Callable[[T], object], argument: T) -> None:
     """Calls an application's callback, and logs its exception."""
     try:
-        callback(argument)
+        if inspect.iscoroutine(callback(argument)):
+            log.error("%s has returned a coroutine, which nobody runs: use asyncio.create_task", name)
     except FAILURES:
         log.exception("%s has failed", name)
 

@@ -28,7 +28,25 @@ from typing import (
 )
 from urllib.parse import urlencode
 
-from ._arguments import check_metadata, check_names, check_seconds, due_field, run_fields
+from ._arguments import (
+    check_callback,
+    check_decorated,
+    check_files,
+    check_flags,
+    check_metadata,
+    check_names,
+    check_optional,
+    check_query,
+    check_stop,
+    check_work,
+    due_field,
+    duration,
+    guard_arguments,
+    run_fields,
+    seconds,
+    wait_limit,
+    wrong_kind,
+)
 from ._background import FAILURES, call_in_thread_and_wait, call_safely, now
 from ._cluster import Cluster
 from ._election import Candidacy, Follower, view_request
@@ -45,7 +63,7 @@ from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_p
 from ._settings import Credentials, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
-from ._work import check_is_blocking, refuse_coroutine
+from ._work import as_coroutine, refuse_coroutine
 
 if TYPE_CHECKING:
     import httpx
@@ -82,6 +100,7 @@ class BaseClient(Generic[L]):
 
     _lock_type: type[L]
 
+    @guard_arguments
     def __init__(
         self,
         urls: str | Iterable[str] | None = None,
@@ -125,9 +144,12 @@ class BaseClient(Generic[L]):
         observer: a function that gets an `Observation` for each wait, grant, release and loss. The client calls it in a
             separate thread, for one observation after the other.
         """
-        check_seconds(timeout=timeout)
-        if observer is not None and (not callable(observer) or inspect.iscoroutinefunction(observer)):
-            raise TypeError("observer must be a plain function that takes an Observation")
+        if (timeout := seconds("timeout", timeout, may_be_infinite=True)) <= 0:
+            raise ValueError(f"timeout must be more than 0 s, not {timeout}; to try a lock once, pass 0 to lock()")
+        check_callback("observer", observer, "an Observation")
+        check_optional((str, Path), "a string, or the Path of a file", token=token or None)
+        check_optional(str, "a string", owner=owner or None)
+        check_files(ca=ca, certificate=certificate, key=key)
         if transport is not None:
             for name, value in {"proxy": proxy, "ca": ca, "certificate": certificate, "key": key}.items():
                 if value:
@@ -150,6 +172,7 @@ class BaseClient(Generic[L]):
         self._cluster = Cluster(Nodes(endpoints, credentials, route, timeout), is_async=isinstance(self, AsyncClient))
         self._owner, self._observer = owner, observer
 
+    @guard_arguments
     def lock(
         self,
         name: str | Mapping[str, Any] | None = None,
@@ -202,9 +225,11 @@ class BaseClient(Generic[L]):
         logs a warning after 5 s.
         """
         names = check_names(name, others, one_of)
-        check_seconds(
-            ttl=ttl, timeout=timeout, minimum_hold=minimum_hold, maximum_hold=maximum_hold, stop_time=stop_time
-        )
+        check_flags(shared=shared, through_outages=through_outages)
+        check_optional(str, "a string", value=value, owner=owner, traceparent=traceparent)
+        check_optional(int, "a whole number", permits=permits, limit=limit)
+        check_callback("lost", lost, "the LockLost")
+        check_stop(stop)
         mode: dict[str, Any] = {"mode": "shared"} if shared else {}
         if permits is not None or limit is not None:
             if shared:
@@ -214,23 +239,22 @@ class BaseClient(Generic[L]):
             raise ValueError("one_of is always exclusive: leave out shared, permits and limit")
         locks = [{"name": each, **mode} if isinstance(each, str) else dict(each) for each in names]
         request: Json = {} if value is None else {"value": value}
-        if minimum_hold:
+        if minimum_hold is not None and duration("minimum_hold", minimum_hold):
             request["minimum_hold_ms"] = math.ceil(minimum_hold * 1000)
-        if maximum_hold is not None and maximum_hold <= 0:
+        maximum_hold = math.inf if maximum_hold is None else seconds("maximum_hold", maximum_hold, may_be_infinite=True)
+        if maximum_hold <= 0:
             raise ValueError(f"maximum_hold must be more than 0 s, not {maximum_hold}")
-        if owner is not None and not isinstance(owner, str):
-            raise TypeError(f"owner must be a string, not {type(owner).__name__}")
         options = Options(
             locks=locks,
             is_one_of=one_of is not None,
             request=request,
             owner=owner or self._owner or f"{HOST}:{os.getpid()}",
             metadata=check_metadata(metadata),
-            ttl=ttl,
-            stop_time=stop_time,
-            timeout=timeout,
+            ttl=duration("ttl", ttl),
+            stop_time=duration("stop_time", stop_time),
+            timeout=wait_limit(timeout),
             through_outages=through_outages,
-            maximum_hold=math.inf if maximum_hold is None else maximum_hold,
+            maximum_hold=maximum_hold,
             traceparent=traceparent,
             stop=stop,
             observer=self._observer,
@@ -245,18 +269,25 @@ class BaseClient(Generic[L]):
         for option in ("one_of", "shared", "permits", "limit"):
             if (value := options.get(option)) is not None and value is not False:
                 raise ValueError(f"a job has one exclusive lock: leave out {option}")
-        if not callable(work):
-            raise TypeError(f"work must be a function that takes the lock, not {work!r}")
-        if inspect.iscoroutinefunction(work) and isinstance(self, Client):
-            raise TypeError("work is a coroutine function: use `AsyncClient`")
-        if inspect.isasyncgenfunction(work):
-            raise TypeError("work is an asynchronous generator, which nobody would run")
+        check_work(work, isinstance(self, AsyncClient))
         lock = self.lock(name, **{"through_outages": True, **options})
         lock._lease.options.job = job | due_field(next_due)
         return lock
 
+    def _check_election(self, name: object, work: object, on_leader: object) -> None:
+        check_names(name, (), None)
+        check_work(work, isinstance(self, AsyncClient))
+        check_callback("on_leader", on_leader or None, "the Holder or None")
+
     def _stream(self, name: str | None, prefix: str, after: str | None) -> Stream:
-        return Stream({"prefix": prefix} if name is None else {"lock": name}, after, self._cluster.nodes)
+        check_query(
+            **{key: it for key, it in {"name": name, "prefix": prefix, "after": after}.items() if it is not None}
+        )
+        if name is not None and prefix:
+            raise TypeError("give either the name of a lock, or prefix")
+        return Stream(
+            {"prefix": "" if prefix is None else prefix} if name is None else {"lock": name}, after, self._cluster.nodes
+        )
 
 
 class Client(BaseClient[Lock]):
@@ -293,18 +324,18 @@ class Client(BaseClient[Lock]):
         """
         lock_options = _decorator_options(name, skip, options)
 
-        def decorate(function: Callable[..., T]) -> Callable[..., T]:
-            check_is_blocking(function, "use `with client.lock(...)` in it")
+        def decorate(function: Any = None, *others: object, **named: object) -> Callable[..., Any]:
+            check_decorated(function, others or named, is_async=False)
 
             @functools.wraps(function)
-            def call(*arguments: Any, **named: Any) -> T:
+            def call(*arguments: Any, **named: Any) -> Any:
                 lock = self.lock(name(*arguments, **named) if callable(name) else name, **lock_options)
                 try:
                     with lock:
                         return refuse_coroutine(call_with(lock, arguments, named))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
-                        return cast(T, None)
+                        return None
                     raise
 
             call_with = _hide_lock_parameter(function, call)
@@ -368,7 +399,7 @@ class Client(BaseClient[Lock]):
         stop: an event, such as `threading.Event`. When any thread sets it, this method stops waiting and returns None.
             `work` must check the event too.
         """
-        check_is_blocking(work, "use a plain function, or `AsyncClient`")
+        self._check_election(name, work, on_leader)
         tell = functools.partial(call_in_thread_and_wait, "palisade-leader", call_safely, "on_leader", on_leader)
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
         follower = Follower(self._cluster, name, tell)
@@ -499,19 +530,18 @@ class AsyncClient(BaseClient[AsyncLock]):
         """Like `Client.with_lock`, for coroutine functions. Cancels the work when the lock is lost."""
         lock_options = _decorator_options(name, skip, options)
 
-        def decorate(function: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., Coroutine[Any, Any, T]]:
-            if not inspect.iscoroutinefunction(function):
-                raise TypeError(f"{function.__name__} is no coroutine function: use `Client`")
+        def decorate(function: Any = None, *others: object, **named: object) -> Callable[..., Coroutine[Any, Any, Any]]:
+            check_decorated(function, others or named, is_async=True)
 
             @functools.wraps(function)
-            async def call(*arguments: Any, **named: Any) -> T:
+            async def call(*arguments: Any, **named: Any) -> Any:
                 lock = self.lock(name(*arguments, **named) if callable(name) else name, **lock_options)
                 try:
                     async with lock:
                         return await lock._run_in_this_task(call_with(lock, arguments, named))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
-                        return cast(T, None)
+                        return None
                     raise
 
             call_with = _hide_lock_parameter(function, call)
@@ -535,6 +565,7 @@ class AsyncClient(BaseClient[AsyncLock]):
 
         on_leader: a function that is called in the caller's asyncio loop.
         """
+        self._check_election(name, work, on_leader)
         options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
         tell = functools.partial(call_safely, "on_leader", on_leader or (lambda _: None))
         follower = Follower(self._cluster, name, tell)
@@ -546,7 +577,7 @@ class AsyncClient(BaseClient[AsyncLock]):
                 candidacy.adopt(leadership._lease)
                 try:
                     async with leadership:
-                        return await leadership.run(work(leadership))
+                        return await leadership.run(as_coroutine(work(leadership)))
                 except Exception as error:
                     if not candidacy.continues_after(leadership._lease, error):
                         raise
@@ -610,6 +641,9 @@ class AsyncClient(BaseClient[AsyncLock]):
 
 
 def _fence_request(name: str, token: int) -> Request:
+    check_query(name=name)
+    if not (isinstance(token, bytes) or str(token).lstrip("-").isdigit()):
+        raise wrong_kind("token", "a fencing token, such as lock.token", token)
     return Request(f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
 
 
@@ -625,6 +659,7 @@ def _unless_done(lock: BaseLock) -> Iterator[None]:
 
 def _decorator_options(name: object, skip: bool, options: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns the options of `lock` for each call of a decorated function."""
+    check_flags(skip=skip)
     if name is None:
         # An iterator would be empty at the second call.
         options = {**options, "one_of": check_names(None, (), options.get("one_of"))}

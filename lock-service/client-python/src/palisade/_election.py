@@ -10,6 +10,7 @@ import time
 from typing import Any, Callable
 from urllib.parse import urlencode
 
+from ._arguments import check_query
 from ._background import log, now, start, warn
 from ._cluster import Cluster
 from ._errors import LockLost, Refused, Unavailable
@@ -20,6 +21,7 @@ from ._watch import AsyncEvents, Events, Stream
 
 
 def view_request(name: str) -> Request:
+    check_query(name=name)
     return Request(f"/v1/locks?{urlencode({'name': name})}")
 
 

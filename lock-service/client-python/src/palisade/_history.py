@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypedDict
 from urllib.parse import urlencode
 
+from ._arguments import check_query
 from ._request import Request
 
 
@@ -46,5 +47,6 @@ class History(TypedDict, total=False):
 
 
 def history_request(name: str, run: str | None) -> Request:
+    check_query(name=name, run="" if run is None else run)
     query = {"lock": name} if run is None else {"lock": name, "run": run}
     return Request(f"/v1/history?{urlencode(query)}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import inspect
 import sys
 import threading
 import time
@@ -23,7 +24,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import Statement
-from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop, raise_if_cancelled
+from ._work import Work, as_coroutine, cancel_and_wait, check_ended, check_ended_in_loop, raise_if_cancelled
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -390,6 +391,8 @@ class AsyncLock(BaseLock):
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
+        if callable(work) and not inspect.isawaitable(work):
+            raise TypeError("work must be a coroutine: write `await lock.run(work())`")
         return await self._supervise(Work(work))
 
     async def _supervise(self, running: Work[T]) -> T:
@@ -432,7 +435,7 @@ class AsyncLock(BaseLock):
         """Like `Lock._do_job`. After a cancellation there is no result, because the work may have returned early."""
         async with self:
             try:
-                running = Work(work(self))
+                running = Work(as_coroutine(work(self)))
                 with raise_if_cancelled(running.task):
                     result = await self._supervise(running)
                 await check_ended_in_loop(result)

@@ -42,7 +42,10 @@ class Endpoint(NamedTuple):
 
 def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
     """Reads a list of endpoints, or one string in which commas, semicolons or spaces separate the endpoints."""
-    text = urls if isinstance(urls, str) else ",".join(urls or ())
+    items = list(urls) if isinstance(urls, Iterable) and not isinstance(urls, str) else [urls]
+    if not all(isinstance(each, str) for each in items):
+        raise TypeError('urls must be a string or a list of strings, such as "http://HOST:PORT"')
+    text = ",".join(items)
     found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}]+", text) if url]
     if not found:
         raise ValueError("no endpoints: name at least one node as http://HOST:PORT")

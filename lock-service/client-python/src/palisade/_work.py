@@ -100,11 +100,9 @@ async def cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
         raise cancelled
 
 
-def check_is_blocking(function: object, advice: str) -> None:
-    """Refuses a function whose body would run only after the lock has been released."""
-    kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    if any(is_kind(function) for is_kind in kinds):
-        raise TypeError(f"{getattr(function, '__name__', 'work')} goes on after it has returned: {advice}")
+def as_coroutine(returned: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    """If `AsyncClient` got a plain function, that has already done the work, which must not count as failed."""
+    return returned if inspect.isawaitable(returned) else asyncio.sleep(0, returned)
 
 
 def refuse_coroutine(result: T) -> T:
