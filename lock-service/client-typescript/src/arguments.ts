@@ -117,8 +117,8 @@ function kindOf(value: unknown): string {
 
 function hasText(value: unknown): boolean {
   if (Array.isArray(value)) return value.length === 1 && typeof value[0] === "string";
-  if (typeof value === "object" && value !== null)
-    return !types.isDate(value) && !String(value as unknown).startsWith("[object ");
+  const text = String(value);
+  if (typeof value === "object" && value !== null) return !types.isDate(value) && !text.startsWith("[object ");
   return ["string", "bigint"].includes(typeof value) || Number.isFinite(value);
 }
 

@@ -133,8 +133,9 @@ const LOCK_OPTIONS = [
 
 /** A client of one cluster. Make one for the whole process. */
 export class Client {
-  private readonly cluster: Cluster;
-  private readonly renewer: Renewer;
+  // These have secrets, and no logger can look into a function. Unlike `#cluster`, it also works through a `Proxy`.
+  private readonly cluster: () => Cluster;
+  private readonly renewer: () => Renewer;
   private readonly owner: string;
   private readonly observer: Observer | undefined;
 
@@ -157,8 +158,10 @@ export class Client {
     const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
     const credentials = new Credentials(found.token, found.tokenFile);
     const nodes = createNodes(parseEndpoints(found.endpoints), options, found.ca, credentials.read() !== undefined);
-    this.cluster = new Cluster(nodes, credentials, checkDuration("timeout", timeout));
-    this.renewer = new Renewer(this.cluster);
+    const cluster = new Cluster(nodes, credentials, checkDuration("timeout", timeout));
+    const renewer = new Renewer(cluster);
+    this.cluster = () => cluster;
+    this.renewer = () => renewer;
     this.observer = observer;
     this.owner = owner ?? `${os.hostname()}:${process.pid}`;
   }
@@ -225,7 +228,7 @@ export class Client {
       lock: checkText("name", name),
       ...(run === undefined ? {} : { run: checkText("run", run) }),
     });
-    return (await this.cluster.call(`/v1/history?${query.toString()}`, undefined)) as unknown as History;
+    return (await this.cluster().call(`/v1/history?${query.toString()}`, undefined)) as unknown as History;
   }
 
   private runJob<T>(lock: Lock, signal: AbortSignal | undefined, work: (lock: Lock) => T): Promise<Awaited<T>> {
@@ -276,7 +279,7 @@ export class Client {
       locking.catch(() => undefined); // The caller gets this error now.
       throw mistake;
     };
-    for (const key of DISPOSERS) Object.defineProperty(locking, key, { get, configurable: true });
+    for (const key of DISPOSERS) Reflect.defineProperty(locking, key, { get, configurable: true });
     return locking;
   }
 
@@ -292,7 +295,7 @@ export class Client {
       campaignEnd,
       job,
       beforeRequest,
-      closing = this.cluster.closing,
+      closing = this.cluster().closing,
     }: {
       ownLeaseIds?: Set<string>;
       campaignEnd?: AbortSignal;
@@ -346,7 +349,7 @@ export class Client {
     const report = new Report(this.observer, wanted.names);
     return report.observeWait(traceparent, (traceparent) => {
       beforeRequest?.();
-      return acquire(this.renewer, { ...wanted, traceparent });
+      return acquire(this.renewer(), { ...wanted, traceparent });
     });
   }
 
@@ -368,8 +371,8 @@ export class Client {
     const [{ onLeader, ...options }, work] = splitWork("lead", rest, [...LOCK_OPTIONS, "onLeader"]);
     const ownLeaseIds = new Set<string>();
     const end = new AbortController();
-    const election = { ownLeaseIds, campaignEnd: end.signal, closing: this.cluster.closing };
-    if (onLeader) void reportLeaders(this.cluster, name, ownLeaseIds, onLeader, end.signal);
+    const election = { ownLeaseIds, campaignEnd: end.signal, closing: this.cluster().closing };
+    if (onLeader) void reportLeaders(this.cluster(), name, ownLeaseIds, onLeader, end.signal);
     try {
       for (;;) {
         const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, election);
@@ -389,7 +392,7 @@ export class Client {
 
   /** Returns the current holders of the lock. If the lock is used for an election, the first holder is the leader. */
   async holders(name: string): Promise<Holder[]> {
-    const reply = await this.cluster.call(
+    const reply = await this.cluster().call(
       `/v1/locks?${new URLSearchParams({ name: checkText("name", name) }).toString()}`,
       undefined,
     );
@@ -406,7 +409,7 @@ export class Client {
   async fence(name: string, token: number): Promise<"current" | "superseded" | "unknown"> {
     if (!/^-?\d+$/.test(String(token))) throw wrongKind("token", "a fencing token, such as `lock.token`", token);
     const query = new URLSearchParams({ lock: checkText("name", name), token: String(token) });
-    const reply = await this.cluster.call(`/v1/fence?${query.toString()}`, undefined);
+    const reply = await this.cluster().call(`/v1/fence?${query.toString()}`, undefined);
     return reply["verdict"] as "current" | "superseded" | "unknown";
   }
 
@@ -428,7 +431,7 @@ export class Client {
       typeof what === "string" ? { lock: what } : { prefix: checkText("prefix", what.prefix) },
     );
     if (options.after !== undefined) query.set("after", options.after);
-    return watch(this.cluster, query, options.signal);
+    return watch(this.cluster(), query, options.signal);
   }
 
   /**
@@ -437,11 +440,11 @@ export class Client {
    * later outages. Locks that you still hold stay held, and later calls work as before.
    */
   close(): Promise<void> {
-    return this.cluster.close();
+    return this.cluster().close();
   }
 
   /** @internal The cluster is gone for good, so calls from before `close` must not wait for it. */
   noteClusterDeleted(): void {
-    this.cluster.recordOutage(-Infinity);
+    this.cluster().recordOutage(-Infinity);
   }
 }

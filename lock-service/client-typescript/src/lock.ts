@@ -36,6 +36,8 @@ export class Lock {
   name: string;
   /** The lease refers to this controller. It must not refer to the `Lock`, or a forgotten `Lock` is never collected. */
   private aborting: AbortController | undefined;
+  /** The lease has secrets, and no logger can look into a function. */
+  private readonly lease: () => Lease;
   private releasing: Promise<void> | undefined;
   private values: ValueSender | undefined;
   private hasThrown = false;
@@ -44,10 +46,11 @@ export class Lock {
 
   /** @internal */
   constructor(
-    private readonly lease: Lease,
+    lease: Lease,
     private readonly tokens: ReadonlyMap<string, number>,
     attempt?: Attempt,
   ) {
+    this.lease = () => lease;
     this.attempt = attempt;
     this.name = this.names[0] as string;
     forgotten.register(this, lease, lease);
@@ -77,19 +80,20 @@ export class Lock {
    * `LockLostError` if the lock is lost or released.
    */
   check(): number {
-    const left = this.lease.remainingMs();
-    if (this.lease.loss) {
+    const left = this.lease().remainingMs();
+    const { loss } = this.lease();
+    if (loss) {
       this.hasThrown = true;
-      throw new LockLostError(this.lease.loss.message);
+      throw new LockLostError(loss.message);
     }
-    if (this.releasing) throw this.lease.lostError("it has been released");
+    if (this.releasing) throw this.lease().lostError("it has been released");
     return left;
   }
 
   /** Whether `check` succeeds. */
   get held(): boolean {
-    this.lease.remainingMs();
-    return !this.lease.loss && !this.releasing;
+    this.lease().remainingMs();
+    return !this.lease().loss && !this.releasing;
   }
 
   /**
@@ -98,7 +102,7 @@ export class Lock {
    */
   get signal(): AbortSignal {
     if (!this.aborting) {
-      const { lease } = this;
+      const lease = this.lease();
       const aborting = new AbortController();
       // Programs pass the signal to many functions. Node.js would warn of a leak above ten listeners.
       setMaxListeners(0, aborting.signal);
@@ -109,7 +113,7 @@ export class Lock {
       };
       checkDeadlineOnUse(aborting.signal, () => lease.remainingMs());
     }
-    this.lease.remainingMs();
+    this.lease().remainingMs();
     return this.aborting.signal;
   }
 
@@ -141,7 +145,7 @@ export class Lock {
   [Symbol.dispose](): void {
     const isNews = this.isLost && !this.isLossKnown;
     // A release fails only with the loss, which is thrown below.
-    this.lease.cluster.freeInBackground(
+    this.lease().cluster.freeInBackground(
       this.names,
       this.release().catch(() => undefined),
     );
@@ -153,7 +157,7 @@ export class Lock {
    * for the same loss would hide the error that the program has thrown.
    */
   async [Symbol.asyncDispose](): Promise<void> {
-    this.lease.remainingMs();
+    this.lease().remainingMs();
     const isKnown = this.isLossKnown;
     try {
       await this.release();
@@ -175,18 +179,18 @@ export class Lock {
 
   /** @internal See `Lease.whenEnded`. */
   whenEnded(listener: EndListener): void {
-    this.lease.whenEnded(listener);
+    this.lease().whenEnded(listener);
   }
 
   /** @internal Whether the lock was lost. A release is not a loss. */
   get isLost(): boolean {
-    this.lease.remainingMs();
-    return this.lease.loss !== undefined;
+    this.lease().remainingMs();
+    return this.lease().loss !== undefined;
   }
 
   /** @internal How many permits of the lock `name` in `cluster` this object holds. See `Lease.permitsOf`. */
   permitsOf(cluster: Cluster, name: string, countsShared: boolean): number {
-    return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name, countsShared) : 0;
+    return this.lease().cluster === cluster && this.held ? this.lease().permitsOf(name, countsShared) : 0;
   }
 
   private get isLossKnown(): boolean {
@@ -196,11 +200,11 @@ export class Lock {
   private async checkAndEndLease(result?: Json): Promise<void> {
     try {
       this.check();
-      if (result) await this.lease.finish(this.names[0] as string, this.firstToken, result);
+      if (result) await this.lease().finish(this.names[0] as string, this.firstToken, result);
     } finally {
-      forgotten.unregister(this.lease);
-      await this.lease.end();
-      this.lease.reportEnd();
+      forgotten.unregister(this.lease());
+      await this.lease().end();
+      this.lease().reportEnd();
     }
   }
 }

@@ -23,6 +23,10 @@ export function parseEndpoints(endpoints: string | readonly string[]): Endpoint[
     );
   }
   const text = [endpoints].flat().join();
+  // Check before splitting, because a password can contain a separator. The error must show no part of it.
+  if (/[@?]/.test(text)) {
+    throw new TypeError("an endpoint has no user, password or query; expected http://HOST:PORT or https://HOST:PORT");
+  }
   const found = text.split(/[\s,;"']+/).filter((each) => each !== "");
   if (found.length === 0) throw new TypeError("no nodes: name at least one as http://HOST:PORT");
   return found.map(parseEndpoint);
@@ -32,9 +36,8 @@ function parseEndpoint(endpoint: string): Endpoint {
   const text = endpoint.includes("://") ? endpoint : `http://${endpoint}`;
   const [, scheme, host, given] = /^(https?):\/\/(\[[\da-f:.]+\]|[^\s/:?#@[\]]+)(?::(\d+))?\/*$/i.exec(text) ?? [];
   if (scheme === undefined || host === undefined || Number(given ?? 1) < 1 || Number(given ?? 1) > 65535) {
-    const shown = endpoint.replace(/^(.*:\/\/)?.*@/, "$1...@"); // Hides a password.
     throw new TypeError(
-      `${JSON.stringify(shown)} is not the address of a node; expected http://HOST:PORT or https://HOST:PORT`,
+      `${JSON.stringify(endpoint)} is not the address of a node; expected http://HOST:PORT or https://HOST:PORT`,
     );
   }
   const protocol = scheme.toLowerCase() as "http" | "https";

@@ -10,22 +10,22 @@ export class ValueSender {
   private position: string | undefined;
 
   constructor(
-    private readonly lease: Lease,
+    private readonly lease: () => Lease,
     private readonly tokens: ReadonlyMap<string, number>,
   ) {
-    this.position = lease.position;
+    this.position = lease().position;
   }
 
   /** Does nothing if the locks are no longer held. If the cluster says so, they are lost. */
   send(value: string | null): Promise<void> {
-    const beginBy = now() + this.lease.cluster.timeout;
+    const beginBy = now() + this.lease().cluster.timeout;
     const sending = this.idle.then(() => this.sendNow(value, beginBy));
     this.idle = Promise.allSettled([sending]);
     return sending;
   }
 
   private async sendNow(value: string | null, beginBy: number): Promise<void> {
-    const { lease } = this;
+    const lease = this.lease();
     if (now() > beginBy) throw new UnavailableError("earlier calls of `setValue` did not end in time", false);
     try {
       for (const [lock, token] of this.tokens) {

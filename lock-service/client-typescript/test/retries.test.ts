@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError } from "../src/index.js";
 import type { ClientOptions, LockOptions } from "../src/index.js";
-import { eventually } from "./cluster.js";
+import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 void test("an exceeded quota is both refused and unavailable, and lead keeps trying", async (t) => {
@@ -70,6 +70,26 @@ void test("the trace of the caller is passed on, but not with renewals", async (
   assert.equal(traces.get("/v1/acquire"), traceparent);
   assert.equal(traces.get("/v1/renew"), undefined);
 });
+
+void test(
+  "a watch that outlives close reconnects, until it is closed in an outage",
+  { timeout: TEST_TIMEOUT },
+  async (t) => {
+    let isDown = false;
+    const nodes = await ScriptedNodes.start(t, 1, () => (isDown ? undefined : [200, 'data: {"lock":"a"}\n\n']));
+    const client = new Client(nodes.urls);
+    const events = client.watch("a", { signal: t.signal });
+    await events.next();
+    await client.close();
+    assert.equal((await events.next()).value.lock, "a");
+    isDown = true;
+    const before = nodes.requests.length;
+    const ending = assert.rejects(events.next(), { name: "UnavailableError" });
+    await eventually("it retries", () => nodes.requests.length > before + 1);
+    await client.close();
+    await ending;
+  },
+);
 
 void test("wrong arguments are refused before anything is sent", async (t) => {
   for (const endpoints of ["", " , ", "ftp://a", "http://a/b", "http://a:99999", "http://a:0"]) {

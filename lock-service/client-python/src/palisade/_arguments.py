@@ -8,11 +8,13 @@ import inspect
 import math
 import numbers
 import os
+import sys
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Callable, TypeVar, cast
 
 from ._request import Json
+from ._secret import hide_inner_frames
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -26,13 +28,19 @@ FOREIGN_OPTIONS = {
 
 
 def guard_arguments(function: F) -> F:
-    """Explains the options of other libraries."""
+    """Explains the options of other libraries, and keeps the arguments out of tracebacks."""
 
     @functools.wraps(function)
     def call(*arguments: object, **named: object) -> object:
-        for name in named.keys() & FOREIGN_OPTIONS:
-            raise TypeError(f"there is no option {name}: {FOREIGN_OPTIONS[name]}")
-        return function(*arguments, **named)
+        outer = sys.exc_info()[1]
+        try:
+            for name in named.keys() & FOREIGN_OPTIONS:
+                raise TypeError(f"there is no option {name}: {FOREIGN_OPTIONS[name]}")
+            return function(*arguments, **named)
+        except BaseException as error:
+            del arguments, named
+            hide_inner_frames(error, outer)
+            raise
 
     return cast(F, call)
 

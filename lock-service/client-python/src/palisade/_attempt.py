@@ -13,6 +13,7 @@ from typing import Any, Callable, NamedTuple, TypeVar
 from ._background import CHECK_INTERVAL, Mailbox, now
 from ._nodes import Address, NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request, is_answer_to, is_from_palisade
+from ._secret import Secret
 from ._settings import why_not_trusted
 
 T = TypeVar("T")
@@ -123,6 +124,8 @@ class Attempt:
         except ValueError:
             value = None
         reply = value if isinstance(value, dict) else {}
+        if isinstance(reply.get("lease"), str):
+            reply["lease"] = Secret(reply["lease"])
         if is_from_palisade(reply):
             return Response(status, reply, self.request.path != PROBE and is_answer_to(self.request, reply))
         return Response(status, reply, self.request.path == PROBE)

@@ -27,8 +27,13 @@ class Exchange:
 
     def __init__(self, connection: socket.socket, attempt: Attempt, method: str, path: str, headers: Headers) -> None:
         request = _Request(attempt.node.endpoint.host, attempt.node.endpoint.ports[0])
-        body = attempt.content if method == "POST" else None
-        request.request(method, path, body, {name: value.encode() for name, value in headers.items()})
+        # No variable keeps the encoded secrets, because a dump of a waiting thread would show it.
+        request.request(
+            method,
+            path,
+            attempt.content if method == "POST" else None,
+            {name: value.encode() for name, value in headers.items()},
+        )
         connection.settimeout(attempt.limit)
         try:
             connection.sendall(request.data)

@@ -15,6 +15,7 @@ from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._exchange import LONGEST_OVERTIME
 from ._observer import Observer, Reporter
 from ._request import LEASE_IS_GONE, NOT_HELD, Json, Position, Request, position_of
+from ._secret import Secret
 from ._statement import Statement
 
 # How long a caller waits for a release, unless the client's timeout is shorter. After this time, the client keeps
@@ -241,7 +242,7 @@ class Lease:
         """Stores the secret before anything is sent, so that the lease can be ended after an interruption."""
         self.renew_at = self.may_renew_at = math.inf
         self._granted, self._position, self._grant_end = None, (), None
-        self.secret, self.undecided = os.urandom(16).hex(), None
+        self.secret, self.undecided = Secret(os.urandom(16).hex()), None
         self.on_secret(self.secret)
         self._keeper.add(self.secret, self)
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Callable, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
+from ._secret import Secret
 from ._settings import PADDING, load_client_certificate, read_bytes, tls_context
 
 # How long an idle connection is kept. If it has died in silence, a long request would notice that only at its end.
@@ -73,7 +74,7 @@ def parse_proxy(url: str | None) -> Proxy | None:
         has_more = parts.path.strip("/") or parts.query or parts.fragment or re.search(r"[\0- \x7f]", url)
         if parts.scheme == "http" and parts.hostname and parts.port != 0 and not has_more:
             secret = base64.b64encode(unquote(f"{parts.username}:{parts.password or ''}").encode()).decode()
-            login = {} if parts.username is None else {"proxy-authorization": f"Basic {secret}"}
+            login: dict[str, str] = {} if parts.username is None else {"proxy-authorization": Secret(f"Basic {secret}")}
             return Proxy(parts.hostname, parts.port or 80, login)
     except ValueError:
         pass  # Hide this error, because its message could quote the password.
@@ -97,7 +98,7 @@ def check_headers(headers: Mapping[str, str] | None, has_token: bool) -> dict[st
             raise ValueError(f"headers: {name} is there twice")
         if not isinstance(value, str) or not re.fullmatch(r"[\t -~]*", value):
             raise ValueError(f"headers: the value of {name} must be a string of printable ASCII characters")
-        checked[name.lower()] = value.strip()
+        checked[name.lower()] = Secret(value.strip())
     return checked
 
 

@@ -15,12 +15,15 @@ from pathlib import Path
 from typing import Callable, NamedTuple
 from urllib.parse import urlsplit
 
+from ._secret import Secret
+
 HTTP_PORT = 7101
 # The ports to try for https without a port. 443 comes first, because https usually goes through a proxy or a load
 # balancer. The node's own port comes second.
 HTTPS_PORTS = (443, HTTP_PORT)
 # What editors, shells and `docker --env-file` leave around a value.
 PADDING = string.whitespace + "\"'\ufeff\u00a0"
+ENDPOINT_FORM = "expected http://HOST:PORT or https://HOST:PORT"
 MAX_FILE_BYTES = 16 << 20
 
 
@@ -46,6 +49,9 @@ def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
     if not all(isinstance(each, str) for each in items):
         raise TypeError('urls must be a string or a list of strings, such as "http://HOST:PORT"')
     text = ",".join(items)
+    # Check before splitting, because a password can contain a separator. The error must show no part of it.
+    if re.search(r"@|\?[^,;\s]", text):
+        raise ValueError(f"an endpoint has no user or password, and no query: {ENDPOINT_FORM}")
     found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}]+", text) if url]
     if not found:
         raise ValueError("no endpoints: name at least one node as http://HOST:PORT")
@@ -53,19 +59,15 @@ def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
 
 
 def _parse_endpoint(url: str) -> Endpoint:
-    expected = "expected http://HOST:PORT or https://HOST:PORT"
-    if "@" in url:
-        # Leave out the URL, because the error must not show the password.
-        raise ValueError(f"an endpoint has no user or password: {expected}")
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise ValueError(f"{url!r} is not an endpoint ({error}): {expected}") from None
+        raise ValueError(f"{url!r} is not an endpoint ({error}): {ENDPOINT_FORM}") from None
     if parts.scheme not in ("http", "https") or not host or port == 0:
-        raise ValueError(f"{url!r} is not an endpoint: {expected}")
-    if parts.path.strip("/") or parts.query or parts.fragment:
-        raise ValueError(f"{url!r} has more than a host and a port: {expected}")
+        raise ValueError(f"{url!r} is not an endpoint: {ENDPOINT_FORM}")
+    if parts.path.strip("/") or parts.fragment:
+        raise ValueError(f"{url!r} has more than a host and a port: {ENDPOINT_FORM}")
     is_https = parts.scheme == "https"
     return Endpoint(is_https, host, (port,) if port else HTTPS_PORTS if is_https else (HTTP_PORT,))
 
@@ -124,7 +126,7 @@ def _read_file(file: Path) -> str:
 def _authorization(token: str, source: str) -> str:
     if not re.fullmatch("(?!bearer )[ -~]+", token, re.IGNORECASE):
         raise ValueError(f"{source} has no access token: it is empty, or has characters that none has")
-    return f"Bearer {token}"
+    return Secret(f"Bearer {token}")
 
 
 def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
@@ -12,6 +13,7 @@ from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
 from ._nodes import NoAnswer, Nodes, NotConnected
 from ._request import Json, Request
+from ._secret import hide_inner_frames
 from ._threads import Threads
 from ._trace import continue_trace
 
@@ -35,6 +37,14 @@ class Tasks:
 
     async def call(self, request: Request) -> Json:
         """Sends the request, with retries, and returns the answer."""
+        outer = sys.exc_info()[1]
+        try:
+            return await self._call(request)
+        except BaseException as error:
+            hide_inner_frames(error, outer)
+            raise
+
+    async def _call(self, request: Request) -> Json:
         call, turns = Call(self._nodes, request), None if request.is_long else self._turns
         while True:
             while pause := call.pause():

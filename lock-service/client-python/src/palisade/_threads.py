@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
 import time
 import weakref
 from collections import deque
@@ -14,6 +15,7 @@ from ._background import Mailbox, now, start
 from ._call import ATTEMPT, PARALLEL_REQUESTS, Call
 from ._nodes import NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request
+from ._secret import hide_inner_frames
 from ._trace import continue_trace
 
 # How long a fork waits for a node to say whether it leads.
@@ -37,6 +39,14 @@ class Threads:
 
     def call(self, request: Request) -> Json:
         """Sends the request, with retries, and returns the answer."""
+        outer = sys.exc_info()[1]
+        try:
+            return self._call(request)
+        except BaseException as error:
+            hide_inner_frames(error, outer)
+            raise
+
+    def _call(self, request: Request) -> Json:
         call, turns = Call(self._nodes, request), None if request.is_long else self._turns
         while True:
             while pause := call.pause():

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import httpx
 
+from .._arguments import guard_arguments
 from .._background import now
 from .._client import AsyncClient, Client
 from .._cluster import Cluster
@@ -69,12 +70,14 @@ class FakeCluster:
         self._newest_token = 0
         self._position = 0
 
+    @guard_arguments
     def client(self, **options: Unpack[FakeOptions]) -> Client:
         """Returns a real client of this cluster, with the options of `Client`."""
         client = Client(ENDPOINT, transport=_Transport(self), **options)
         self._clients.append(client._cluster)
         return client
 
+    @guard_arguments
     def async_client(self, **options: Unpack[FakeOptions]) -> AsyncClient:
         """Like `client`, for asyncio."""
         client = AsyncClient(ENDPOINT, transport=_Transport(self), **options)
