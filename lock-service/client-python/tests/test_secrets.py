@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import gc
 import importlib.util
 import os
 import pickle
@@ -17,7 +18,8 @@ from typing import Any, Callable
 import httpx
 
 import palisade
-from cluster import PATIENCE
+from cluster import PATIENCE, eventually
+from palisade import _keeper
 from test_retries import GRANT, Nodes, Request
 
 TOKEN = os.urandom(16).hex()
@@ -57,6 +59,11 @@ class Secrets(unittest.TestCase):
     def setUp(self) -> None:
         self.on_wait: Callable[[], Any] = lambda: (200, GRANT)
         self.nodes = Nodes(self, 1, self.answer)
+        others = _keeper._keepers.copy()
+        self.addCleanup(
+            eventually, "all leases have ended", lambda: not any(it.leases for it in _keeper._keepers - others)
+        )
+        self.addCleanup(gc.collect)
 
     def answer(self, _: int, path: str, body: Request) -> Any:
         if path != "/v1/acquire":
@@ -76,7 +83,7 @@ class Secrets(unittest.TestCase):
         with client.lock("a") as lock:
             for each in (client, lock, self.client(proxy=f"http://me:{TOKEN}@127.0.0.1:1")):
                 self.assert_clean(f"{each} {attributes(each)}", "<secret>")
-                self.assert_clean(crash_report(lambda each=each: pickle.dumps(each)), "pickle")
+                self.assert_clean(crash_report(lambda each=each: pickle.dumps(each)), "Error")
 
     def test_reports_of_failed_waits(self) -> None:
         for response in ((403, {"code": "forbidden"}), None):

@@ -262,9 +262,9 @@ export class Client {
    * Use `await using`, or call `release`. If you forget to release the lock, nobody else can acquire it until your
    * process ends.
    */
-  lock(names: LockNames, options?: LockOptions): Promise<Lock>;
-  lock(names: LockNames, options: LockOptions = {}, ...others: unknown[]): Promise<Lock> {
-    if ([options, ...others].some((each) => typeof each === "function")) {
+  lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
+    // eslint-disable-next-line prefer-rest-params -- the types must not allow a third argument
+    if ([options, arguments[2]].some((each) => typeof each === "function")) {
       return Promise.reject(new TypeError("`lock` takes no function: write withLock(name, options, work)"));
     }
     let mistake: TypeError | undefined;
