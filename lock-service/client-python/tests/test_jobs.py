@@ -150,6 +150,8 @@ class Agreement:
             submit,
             lambda: self.pool.map(int, "1"),
             lambda: {Future(): "a"},
+            lambda: {"a": Future()},
+            lambda: [("a", Future())],
             lambda: pool.apply_async(timer.join),
         ):
             with self.subTest(make):
@@ -182,6 +184,7 @@ class Agreement:
         wait([good, bad])
         self.assertRaises(KeyError, self.once, lambda _: bad)
         self.assertEqual(self.state(), "failed")
+        self.assertRaises(KeyError, self.once, lambda _: wait([good, bad]), retry_failed=True)
         self.assertTrue(self.once(lambda _: good, retry_failed=True))
 
     def test_cancel_scope_leaves_the_lock_to_a_thread_whose_work_is_unfinished(self) -> None:
@@ -245,21 +248,17 @@ class Agreement:
         return asyncio.run(main())
 
     def test_work_is_unfinished_if_its_task_is_cancelled_but_not_the_caller(self) -> None:
-        async def work(choose: Callable[[], Any], then: Callable[[object], object], lock: object) -> None:
-            for task in choose():
+        async def work(then: Callable[[object], object], lock: object) -> None:
+            for task in asyncio.all_tasks() - {self.caller}:
                 task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(PATIENCE)
             then(lock)
 
-        choices = [lambda: asyncio.all_tasks() - {self.caller}]
-        if sys.version_info >= (3, 11):
-            choices.append(lambda: {asyncio.current_task()})
-        for choose in choices:
-            for then in (id, fail):
-                self.assertRaises(asyncio.CancelledError, self.once_in_loop, functools.partial(work, choose, then))
-                eventually("the attempt is over", lambda: self.state() != "running")
-                self.assertEqual(self.state(), "unfinished")
+        for then in (id, fail):
+            self.assertRaises(asyncio.CancelledError, self.once_in_loop, functools.partial(work, then))
+            eventually("the attempt is over", lambda: self.state() != "running")
+            self.assertEqual(self.state(), "unfinished")
 
     def test_work_that_handles_its_own_timeouts_and_failed_children_succeeds(self) -> None:
         async def work(lock: object) -> None:
@@ -277,6 +276,9 @@ class Agreement:
                 with self.assertRaisesRegex(Exception, "TaskGroup"):
                     async with asyncio.TaskGroup() as group:
                         group.create_task(asyncio.to_thread(fail, lock))
+            asyncio.get_running_loop().call_later(0.01, asyncio.current_task().cancel)
+            with self.assertRaises(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
 
         self.assertTrue(self.once_in_loop(work))
 

@@ -44,25 +44,27 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
     async def test_with_releases_the_result_of_acquire(self) -> None:
         with self.lock().acquire() as first:
             self.assertEqual(self.client.fence(self.name, first.token), "current")
-        second = self.lock().acquire()
-        with second:
+        with self.lock(
+            value="the header has several lines",
+        ).acquire() as second:
             with self.assertRaisesRegex(RuntimeError, "for one use"), second:
                 self.fail("it is not reentrant")
             self.assertTrue(second.held)
-        self.assertRaisesRegex(palisade.LockLost, "not reentrant", second.release)
         async with await self.async_lock().acquire() as third:
             self.assertTrue(third.held)
+        async with await asyncio.wait_for(self.async_lock().acquire(), PATIENCE) as fourth:
+            self.assertTrue(fourth.held)
         self.assert_becomes_free()
 
     async def test_with_does_not_run_its_block_if_the_acquired_lock_is_lost(self) -> None:
-        lock = self.lock(maximum_hold=0.01).acquire()
-        eventually("it is lost", lambda: not lock.held)
-        with self.assertRaises(palisade.LockLost), lock:
+        def lost(lock: Any) -> Any:
+            eventually("it is lost", lambda: not lock.held)
+            return lock
+
+        with self.assertRaises(palisade.LockLost), lost(self.lock(maximum_hold=0.01).acquire()):
             self.fail("it is lost")
-        lock = await self.async_lock(maximum_hold=0.01).acquire()
-        eventually("it is lost", lambda: not lock.held)
         with self.assertRaises(palisade.LockLost):
-            async with lock:
+            async with lost(await self.async_lock(maximum_hold=0.01).acquire()):
                 self.fail("it is lost")
 
     async def test_reentrant_with_fails_and_leaves_the_lock_to_its_holder(self) -> None:
@@ -78,6 +80,8 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         lock.release()
 
         lock = self.lock().acquire()
+        with self.assertRaisesRegex(RuntimeError, "not reentrant"), lock:
+            self.fail("it is not reentrant")
         self.assertRaisesRegex(RuntimeError, "not reentrant", enter)
         await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "for one use", enter)
         lock.check()
@@ -98,10 +102,6 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(TypeError, "async with"), await self.async_lock().acquire():
             self.fail("it needs async with")
         self.assert_becomes_free()
-        with self.assertRaisesRegex(RuntimeError, "without acquire"):
-            async with await asyncio.wait_for(self.async_lock().acquire(), PATIENCE):
-                self.fail("another function has acquired it")
-        await asyncio.to_thread(self.assert_becomes_free)
 
     async def test_blocking_lock_cannot_be_awaited(self) -> None:
         with self.assertRaisesRegex(TypeError, "AsyncClient"):
@@ -109,15 +109,14 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(TypeError, "AsyncClient"):
             async with self.lock().acquire():
                 self.fail("it blocks")
-        (await asyncio.sleep(0, self.lock().acquire())).release()
+        self.assert_becomes_free()
         (await asyncio.to_thread(self.lock().acquire)).release()
-        self.assertEqual(self.client.holders(self.name), [])
 
     async def test_acquire_with_arguments_names_the_right_form(self) -> None:
         for arguments, named in (([False], {}), ([], {"blocking": False}), ([], {"timeout": 5})):
             self.assertRaisesRegex(TypeError, "timeout=0.*LockHeld", self.lock().acquire, *arguments, **named)
             with self.assertRaisesRegex(TypeError, "timeout=0.*LockHeld"):
-                await self.async_lock().acquire(*arguments, **named)
+                self.async_lock().acquire(*arguments, **named)
         self.assertEqual(self.client.holders(self.name), [])
 
     async def test_client_is_a_context_manager_that_releases_no_lock(self) -> None:
@@ -138,10 +137,20 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(TypeError, "await lock.run"):
             await self.async_lock().run(coroutine_function)
 
-    async def test_plain_function_is_valid_work_for_the_asynchronous_client(self) -> None:
-        self.assertEqual(await self.async_client.lead(self.name, lambda _: "led"), "led")
-        self.assertTrue(await self.async_client.once(self.name, "v7", id))
-        self.assertFalse(await self.async_client.once(self.name, "v7", id))
+    async def test_asynchronous_client_rejects_work_that_gives_no_coroutine(self) -> None:
+        for call in (self.async_client.lead, self.async_client.record):
+            with self.assertRaisesRegex(TypeError, "async def.*`Client`"):
+                await call(self.name, id)
+        self.assert_becomes_free()
+
+    async def test_mock_of_an_asynchronous_lock_can_be_awaited(self) -> None:
+        for lock in (mock.create_autospec(palisade.AsyncLock, instance=True), mock.Mock(spec=palisade.AsyncLock)):
+            await lock.acquire()
+            lock.acquire.assert_awaited_once()
+
+    async def test_timeout_of_minus_one_tries_once_and_warns(self) -> None:
+        with self.assertLogs("palisade") as logs, self.client.lock(self.name, timeout=-1, minimum_hold=-0.0001):
+            eventually("it warns", lambda: "timeout=None" in str(logs.output))
 
     async def test_unusual_arguments_that_have_a_clear_meaning_stay_valid(self) -> None:
         @functools.wraps(lambda lock, database: None)
@@ -199,7 +208,8 @@ ACCEPTED = {
     "proxy headers transport one_of metadata next_due": "none",
     "name others run": "string",
     "ttl stop_time max_attempts Client.timeout AsyncClient.timeout": "integer",
-    "timeout minimum_hold maximum_hold": "none integer",
+    "timeout": "none integer negative",
+    "minimum_hold maximum_hold": "none integer",
     "permits limit": "none true integer negative",
     "shared through_outages retry_failed skip": "none true",
     "observer lost on_leader": "none function",

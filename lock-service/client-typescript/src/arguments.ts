@@ -76,14 +76,14 @@ export function splitWork<O extends object, W>(method: string, rest: [W] | [O, W
   const form = `${method} needs a function that does the work as its last argument, after any options`;
   if (typeof options === "function") throw new TypeError(form);
   const checked = checkOptions(options, known);
-  if (typeof work !== "function") throw new TypeError(form);
+  if (typeof work !== "function" || (rest as unknown[])[2] !== undefined) throw new TypeError(form);
   if (types.isGeneratorFunction(work)) throw new TypeError(`${form}: a generator would run after the release`);
   return [checked, work];
 }
 
-/** Returns the options. `undefined` and `false`, as in `isUrgent && { timeout: 0 }`, stand for none. */
+/** Returns the options. Falsy values, as in `isUrgent && { timeout: 0 }`, stand for none. */
 export function checkOptions<O extends object>(options: O | undefined | false, known: readonly string[]): O {
-  if (options === undefined || options === false) return {} as O;
+  if (!options) return {} as O;
   if (!["Object", "Module"].includes(kindOf(options)) || isSignal(options)) {
     const example = known.includes("ttl") ? "such as { ttl: 60000, timeout: 5000 }" : `with any of ${known.join(", ")}`;
     throw wrongKind("options", `an object ${example}`, options);

@@ -147,7 +147,7 @@ export class Client {
    *     with its access token and CA.
    */
   constructor(endpoints?: string | readonly string[], options: ClientOptions = {}) {
-    checkOptions(options, CLIENT_OPTIONS);
+    options = checkOptions(options, CLIENT_OPTIONS);
     const { owner, timeout = 5000, observer } = options;
     if (observer !== undefined && typeof observer !== "function") throw new TypeError("`observer` must be a function");
     if (options.token !== undefined && options.tokenFile !== undefined) {
@@ -264,8 +264,14 @@ export class Client {
    */
   lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
     // eslint-disable-next-line prefer-rest-params -- the types must not allow a third argument
-    if ([options, arguments[2]].some((each) => typeof each === "function")) {
+    const third: unknown = arguments[2];
+    if ([options, third].some((each) => typeof each === "function")) {
       return Promise.reject(new TypeError("`lock` takes no function: write withLock(name, options, work)"));
+    }
+    // `names.map` also passes an index and the array.
+    if (typeof options === "number" && Array.isArray(third)) options = {};
+    else if (third !== undefined) {
+      return Promise.reject(new TypeError("`lock` takes two arguments: write lock(names, { ttl: 60000 })"));
     }
     let mistake: TypeError | undefined;
     const beforeRequest = (): void => {
@@ -304,7 +310,7 @@ export class Client {
       closing?: AbortSignal;
     } = {},
   ): Promise<Lock> {
-    checkOptions(options, LOCK_OPTIONS);
+    options = checkOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
     const smallest = smallestTtl(checkDuration("stopTime", stopTime));
     if (checkDuration("ttl", ttl) < smallest) {
@@ -424,7 +430,7 @@ export class Client {
     options: { readonly after?: string | undefined; readonly signal?: AbortSignal | undefined } = {},
   ): AsyncGenerator<LockEvent, never, undefined> {
     if (typeof options === "function") throw new TypeError("`watch` takes options, not a function: use `for await`");
-    checkOptions(options, ["after", "signal"]);
+    options = checkOptions(options, ["after", "signal"]);
     if (typeof what !== "string" && !("prefix" in Object(what)))
       throw wrongKind("what", "a lock's name or { prefix }", what);
     const query = new URLSearchParams(

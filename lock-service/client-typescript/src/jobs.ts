@@ -57,13 +57,22 @@ export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
   const value = await returned;
   // In a race, a promise that has settled wins against a later entry.
   const pending = Symbol();
-  const parts: unknown[] = Array.isArray(value) || types.isSet(value) ? Array.from<unknown>(value) : [value];
+  const parts = partsOf(value);
   const results = await Promise.all(
     parts.filter(types.isPromise).map((each) => Promise.race([each, Promise.resolve(pending)])),
   );
   const what = results.includes(pending) ? "a pending promise" : [...parts, ...results].map(unendedWork).find(Boolean);
   if (what) throw new TypeError(`the work has returned ${what}; it must await its end`);
   return value;
+}
+
+function partsOf(value: unknown): unknown[] {
+  if (Array.isArray(value) || types.isSet(value) || types.isMap(value)) return Array.from<unknown>(value.values());
+  if (!value || Object.getPrototypeOf(value) !== Object.prototype) return [value];
+  // Getters are not called, because they could start work.
+  return Object.values<PropertyDescriptor>(Object.getOwnPropertyDescriptors(value))
+    .map((field): unknown => field.value)
+    .filter(types.isPromise);
 }
 
 /** Describes unfinished work. Only built-in types count: a library's finished response can be an iterator or a stream. */

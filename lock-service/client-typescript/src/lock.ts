@@ -117,6 +117,16 @@ export class Lock {
     return this.aborting.signal;
   }
 
+  /** @internal Work that was written for node-redlock takes this object for a signal, and must still see a loss. */
+  get aborted(): boolean {
+    return this.signal.aborted;
+  }
+
+  /** @internal See `aborted`. */
+  get error(): unknown {
+    return this.signal.reason as unknown;
+  }
+
   /**
    * Replaces the `value` of the lock, or of all locks that were acquired together. `null` removes it. Calls for one
    * `Lock` run one after the other, so none overtakes an earlier one.

@@ -3,7 +3,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Client, LockLostError, type ClientOptions, type LeadOptions, type OnceOptions } from "../src/index.js";
+import {
+  Client,
+  LockLostError,
+  type ClientOptions,
+  type LeadOptions,
+  type Lock,
+  type OnceOptions,
+} from "../src/index.js";
 import { FakeCluster } from "../src/testing.js";
 import { eventually, startNode, TEST_TIMEOUT } from "./cluster.js";
 import { ScriptedNodes } from "./scripted-nodes.js";
@@ -107,6 +114,8 @@ void test("the forms of node-redlock and Web Locks name the right form, and take
   await assert.rejects(client.withLock(["a"], 60_000, work), /ttl: 60000/);
   await assert.rejects(client.withLock(["a"], 60_000, {}, work), /ttl: 60000/);
   await assert.rejects(client.lock(["a"], 60_000), /ttl: 60000/);
+  await assert.rejects(client.lock(["a"], undefined, 60_000), /ttl: 60000/);
+  await assert.rejects(client.withLock("a", {}, work, { ttl: 60_000 }), /last argument/);
   await assert.rejects(client.lock("a", work), /withLock/);
   await assert.rejects(client.lock("a", {}, work), /withLock/);
   await assert.rejects(client.withLock("a", work, { ttl: 60_000 }), /last argument/);
@@ -130,6 +139,16 @@ void test("`using` without `await` releases the lock, and reports a loss", async
   }, LockLostError);
 });
 
+void test("work that takes the lock for node-redlock's signal sees a loss", async () => {
+  const cluster = new FakeCluster();
+  const running = cluster.client({ timeout: TEST_TIMEOUT }).withLock("a", (signal) => {
+    assert.deepEqual([signal.aborted, signal.error], [false, undefined]);
+    cluster.lose("a");
+    assert.ok(signal.aborted && signal.error instanceof LockLostError);
+  });
+  await assert.rejects(running, LockLostError);
+});
+
 void test("unusual arguments that have a clear meaning stay valid", async (t) => {
   const { endpoint } = await startNode(t);
   const client = new Client([new URL(endpoint), undefined] as never, { timeout: TEST_TIMEOUT }) as unknown as Untyped;
@@ -140,6 +159,8 @@ void test("unusual arguments that have a clear meaning stay valid", async (t) =>
   for (const options of [
     undefined,
     false,
+    0,
+    "",
     new Options(),
     Object.create(null),
     unset,
@@ -147,6 +168,7 @@ void test("unusual arguments that have a clear meaning stay valid", async (t) =>
   ]) {
     assert.equal(await client.withLock("a", options, work), "done");
   }
+  for (const locking of ["b", "c"].map(client.lock.bind(client))) await ((await locking) as Lock).release();
   assert.deepEqual(await client.holders(42), []);
   for (const token of ["1", 1n]) assert.equal(await client.fence("a", token), "superseded");
 });

@@ -140,6 +140,7 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   const cases: [() => unknown, ErrorConstructor][] = [
     [() => generate(), TypeError],
     [() => [generate()], TypeError],
+    [() => ({ sent: new Promise(() => undefined) }), TypeError],
     [() => [Promise.resolve(), new Promise(() => undefined)], TypeError],
     [() => [Promise.resolve(), Promise.reject(new RangeError())], RangeError],
     [() => spawn(process.execPath, ["--version"]), TypeError],
@@ -162,7 +163,6 @@ onBoth("a result that only resembles unfinished work is a success", async (_, cl
     [page],
     Readable.from("ab"),
     new Response("a").body,
-    { closed: new Promise(() => undefined) },
   ];
   for (const result of results) assert.equal(await client.record("finished", () => result), result);
 });

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Callable, TypeVar, cast
 
+from ._background import warn
 from ._request import Json
 from ._secret import hide_inner_frames
 
@@ -191,7 +192,7 @@ def duration(name: str, value: object) -> float:
 
 
 def wait_limit(timeout: object) -> float | None:
-    """Other negative numbers try once, because they come from a deadline that has passed."""
+    """Negative numbers try once, because they can come from a deadline that has passed."""
     if type(timeout) is int and timeout == -1:
-        raise ValueError("timeout must be None to wait without a limit, or 0 to try once, not -1")
+        warn("timeout=-1 tries only once; write timeout=None to wait without a limit")
     return None if timeout is None else seconds("timeout", timeout, may_be_infinite=True)

@@ -63,7 +63,7 @@ from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_p
 from ._settings import Credentials, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
-from ._work import as_coroutine, refuse_coroutine
+from ._work import refuse_coroutine
 
 if TYPE_CHECKING:
     import httpx
@@ -239,8 +239,10 @@ class BaseClient(Generic[L]):
             raise ValueError("one_of is always exclusive: leave out shared, permits and limit")
         locks = [{"name": each, **mode} if isinstance(each, str) else dict(each) for each in names]
         request: Json = {} if value is None else {"value": value}
-        if minimum_hold is not None and duration("minimum_hold", minimum_hold):
-            request["minimum_hold_ms"] = math.ceil(minimum_hold * 1000)
+        if minimum_hold is not None and (hold_ms := math.ceil(seconds("minimum_hold", minimum_hold) * 1000)):
+            if hold_ms < 0:
+                raise ValueError(f"minimum_hold must be 0 s or more, not {minimum_hold}")
+            request["minimum_hold_ms"] = hold_ms
         maximum_hold = math.inf if maximum_hold is None else seconds("maximum_hold", maximum_hold, may_be_infinite=True)
         if maximum_hold <= 0:
             raise ValueError(f"maximum_hold must be more than 0 s, not {maximum_hold}")
@@ -577,7 +579,7 @@ class AsyncClient(BaseClient[AsyncLock]):
                 candidacy.adopt(leadership._lease)
                 try:
                     async with leadership:
-                        return await leadership.run(as_coroutine(work(leadership)))
+                        return await leadership.run(work(leadership))
                 except Exception as error:
                     if not candidacy.continues_after(leadership._lease, error):
                         raise

@@ -24,7 +24,7 @@ from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import Statement
-from ._work import Work, as_coroutine, cancel_and_wait, check_ended, check_ended_in_loop, raise_if_cancelled
+from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop, raise_at_shutdown
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -57,6 +57,15 @@ def _ends_with_statement(method: F) -> F:
     return cast(F, _Exit(method))
 
 
+def _mark_as_coroutine_function(function: F) -> F:
+    """Lets `unittest.mock` and similar tools treat a function that returns a coroutine like an `async def`."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:
+        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
+
+
 class BaseLock:
     """What `Lock` and `AsyncLock` have in common."""
 
@@ -66,7 +75,6 @@ class BaseLock:
         self._owner: object = None
         # The call of `acquire`, until a `with` statement adopts the lock.
         self._acquired_at: Statement | None = None
-        self._is_adopted = self._has_exited = False
         # The threads or tasks whose `acquire` failed because this object had already been used.
         self._rejected_callers: list[object] = []
 
@@ -134,18 +142,15 @@ class BaseLock:
         is_handed_over = isinstance(self._owner, asyncio.Task) and self._owner.done()
         if call is None or not (lease.tokens and lease.is_wanted) or not (caller is self._owner or is_handed_over):
             return False
-        if is_handed_over or not call.shares_frame_with(statement) or call.discards_result:
-            # A finished task refers to its result, so it would keep this object alive.
-            lease.has_failed_with, lease.caller, self._owner = True, caller, caller
+        # A finished task refers to its result, so it would keep this object alive.
+        self._owner = lease.caller = caller
+        if not statement.has_in_header(call):
+            lease.has_failed_with = True
             raise RuntimeError(
                 "a lock object is for one use, and not reentrant: write `with client.lock(...):` without acquire()"
             )
-        lease.statement, self._acquired_at, self._is_adopted = statement, None, True
+        lease.statement, self._acquired_at = statement, None
         return True
-
-    def _check_is_not_nested(self) -> None:
-        if self._is_adopted and self._has_exited:
-            raise self._lease.loss_error("the end of `with` has released it, because locks are not reentrant")
 
     def _check_value(self, value: object) -> None:
         if value is not None and not isinstance(value, str):
@@ -177,11 +182,8 @@ class Lock(BaseLock):
         """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`."""
         if _arguments or _named:
             raise TypeError(ACQUIRE_FORM)
-        call = Statement.of_caller()
-        if call.awaits_result:
-            raise TypeError("the locks of `Client` block: use `AsyncClient` with `await` and `async with`")
         self._claim(threading.current_thread())
-        self._acquired_at = call
+        self._acquired_at = Statement.of_caller()
         try:
             self._wait()
             # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
@@ -210,7 +212,6 @@ class Lock(BaseLock):
             finally:
                 self._lease.is_wanted = False
                 self._end()
-        self._check_is_not_nested()
 
     def set_value(self, value: str | None) -> None:
         """Changes the text that others read with `holders`, for each lock of this object. None removes the text.
@@ -255,7 +256,14 @@ class Lock(BaseLock):
         except LockLost:
             if error is None:
                 raise
-        self._has_exited = error is None
+
+    if not TYPE_CHECKING:  # Type checkers must still reject `await` and `async with`.
+
+        def __await__(self, *_: object) -> NoReturn:
+            self._lease.has_failed_with |= self._owner is threading.current_thread()
+            raise TypeError("the locks of `Client` block: use `AsyncClient` with `await` and `async with`")
+
+        __aenter__ = __aexit__ = __await__
 
     def _do_job(self, work: Callable[[Lock], T]) -> T:
         """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""
@@ -316,12 +324,16 @@ class AsyncLock(BaseLock):
     # Created in the loop, which Python 3.9 needs.
     _is_updating: asyncio.Lock | None = None
 
-    async def acquire(self, *_arguments: NoReturn, **_named: NoReturn) -> AsyncLock:
+    @_mark_as_coroutine_function
+    def acquire(self, *_arguments: NoReturn, **_named: NoReturn) -> Coroutine[Any, Any, AsyncLock]:
         """Like `Lock.acquire`."""
-        if _arguments or _named:
+        if _arguments or _named:  # Checked at the call, because `if lock.acquire(blocking=False):` awaits nothing.
             raise TypeError(ACQUIRE_FORM)
+        return self._acquire(Statement.of_caller())
+
+    async def _acquire(self, call: Statement) -> AsyncLock:
         self._claim(asyncio.current_task())
-        self._acquired_at = Statement.of_caller()
+        self._acquired_at = call
         self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
         try:
             await self._wait()
@@ -343,7 +355,6 @@ class AsyncLock(BaseLock):
             finally:
                 self._lease.is_wanted = False
                 await self._end()
-        self._check_is_not_nested()
 
     async def set_value(self, value: str | None) -> None:
         """Like `Lock.set_value`."""
@@ -379,7 +390,6 @@ class AsyncLock(BaseLock):
             except LockLost:
                 if error is None:
                     raise
-        self._has_exited = error is None
 
     if not TYPE_CHECKING:  # Type checkers must still reject `with`.
 
@@ -391,11 +401,7 @@ class AsyncLock(BaseLock):
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
-        if callable(work) and not inspect.isawaitable(work):
-            raise TypeError("work must be a coroutine: write `await lock.run(work())`")
-        return await self._supervise(Work(work))
-
-    async def _supervise(self, running: Work[T]) -> T:
+        running = Work(work)
         self._lease.work.add(running.task)
         if not self.held:
             running.task.cancel()
@@ -435,9 +441,8 @@ class AsyncLock(BaseLock):
         """Like `Lock._do_job`. After a cancellation there is no result, because the work may have returned early."""
         async with self:
             try:
-                running = Work(as_coroutine(work(self)))
-                with raise_if_cancelled(running.task):
-                    result = await self._supervise(running)
+                with raise_at_shutdown():
+                    result = await self.run(work(self))
                 await check_ended_in_loop(result)
             except Exception as error:
                 with self._warn_if_unrecorded():

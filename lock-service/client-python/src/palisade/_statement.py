@@ -6,22 +6,16 @@ request, and then serves the next request, while another thread will leave the c
 
 from __future__ import annotations
 
-import dis
-import functools
 import inspect
 import sys
-from types import CodeType, FrameType
-
-# The instructions that can come between a call or `await`, and the use of its result.
-_CALL_SUFFIX = ("COPY", "EXTENDED_ARG", "YIELD_FROM", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND")
-_AWAITING = ("GET_AWAITABLE", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL __aexit__")
+from types import FrameType
 
 
 class Statement:
     def __init__(self, frame: FrameType) -> None:
         # A reference to the frame would keep its variables alive, and the lock object with them.
         self._frame_id, self._code = id(frame), frame.f_code
-        self._offset = frame.f_lasti
+        self._offset, self._line = frame.f_lasti, frame.f_lineno
 
     @staticmethod
     def of_caller() -> Statement:
@@ -29,17 +23,10 @@ class Statement:
         frame = sys._getframe(1)
         return Statement(frame.f_back or frame)
 
-    def shares_frame_with(self, other: Statement) -> bool:
-        return self._frame_id == other._frame_id and self._code is other._code
-
-    @property
-    def discards_result(self) -> bool:
-        """For a call: whether it is a statement of its own, or only a condition."""
-        return _next_operation(self._code, self._offset).startswith(("POP_", "TO_BOOL"))
-
-    @property
-    def awaits_result(self) -> bool:
-        return self.is_in_coroutine and _next_operation(self._code, self._offset).startswith(_AWAITING)
+    def has_in_header(self, call: Statement) -> bool:
+        """For a `with`: whether the call ran before it, but is not on an earlier line, and so is part of its header."""
+        is_same_frame = self._frame_id == call._frame_id and self._code is call._code
+        return is_same_frame and call._offset < self._offset and call._line >= self._line
 
     @property
     def is_in_coroutine(self) -> bool:
@@ -51,9 +38,3 @@ class Statement:
         while frame is not None and not (id(frame) == self._frame_id and frame.f_code is self._code):
             frame = frame.f_back
         return frame is not None
-
-
-@functools.lru_cache(maxsize=256)
-def _next_operation(code: CodeType, offset: int) -> str:
-    later = (each for each in dis.get_instructions(code) if each.offset > offset)
-    return next((f"{each.opname} {each.argrepr}" for each in later if each.opname not in _CALL_SUFFIX), "")

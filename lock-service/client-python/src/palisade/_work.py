@@ -13,17 +13,21 @@ import threading
 from collections.abc import Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
-from ._errors import LockLost
-
 T = TypeVar("T")
 
 FUTURES = (asyncio.Future, concurrent.futures.Future)
+# Subclasses do not count, because iterating over one could fetch pages. The last is the result of `futures.wait`.
+CONTAINERS: tuple[type, ...] = (list, tuple, set, dict, type(concurrent.futures.wait([])))
+# Containers may contain themselves.
+MAX_DEPTH = 3
 
 
 class Work(Generic[T]):
     """A coroutine in a task of its own, which cannot hide that its caller was cancelled."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        if not inspect.isawaitable(work):
+            raise TypeError("work must give a coroutine: use `async def`, as in `await lock.run(work())`, or `Client`")
         self._anyio: Any = sys.modules.get("anyio")
         # Stands for the caller's cancel scopes of anyio, which do not reach another task.
         self._scope = self._anyio.CancelScope() if self._anyio and asyncio.iscoroutine(work) else None
@@ -53,31 +57,18 @@ class Work(Generic[T]):
 
 
 @contextlib.contextmanager
-def raise_if_cancelled(task: Any) -> Iterator[None]:
-    """Surrounds the wait for a job's task. Raises `CancelledError` if the task has suppressed its cancellation."""
-    # Before Python 3.11, a task does not count its cancellations. But a shutdown that cancels all tasks hits this one.
-    witness = asyncio.ensure_future(asyncio.wait({task}))
-    cancel, by_task_groups = task.cancel, 0
+def raise_at_shutdown() -> Iterator[None]:
+    """Raises `CancelledError` if the application has cancelled all tasks during a job, even if it spared the caller.
 
-    def count_and_cancel(*arguments: object, **named: object) -> object:
-        nonlocal by_task_groups
-        by_task_groups += sys._getframe(1).f_globals.get("__name__") == "asyncio.taskgroups"
-        return cancel(*arguments, **named)
-
-    def check() -> None:
-        if witness.cancelled() or (hasattr(task, "cancelling") and task.cancelling() > by_task_groups):
-            raise asyncio.CancelledError
-
-    # In these versions, a `TaskGroup` whose child fails can leave its own cancellation in the count.
-    if (3, 11) <= sys.version_info < (3, 13):
-        task.cancel = count_and_cancel
+    The work's own task cannot tell this: timeout libraries and task groups cancel it too.
+    """
+    witness = asyncio.ensure_future(asyncio.Event().wait())
     try:
         yield
-    except Exception as error:
-        if not isinstance(error, LockLost):  # A loss cancels the task too.
-            check()
-        raise
-    check()
+    finally:
+        if witness.cancelled():
+            raise asyncio.CancelledError
+        witness.cancel()
 
 
 async def cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
@@ -98,11 +89,6 @@ async def cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
             cancelled = error
     if cancelled is not None:
         raise cancelled
-
-
-def as_coroutine(returned: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-    """If `AsyncClient` got a plain function, that has already done the work, which must not count as failed."""
-    return returned if inspect.isawaitable(returned) else asyncio.sleep(0, returned)
 
 
 def refuse_coroutine(result: T) -> T:
@@ -140,10 +126,12 @@ def _cancel_pool_futures(parts: list[object]) -> list[concurrent.futures.Future[
     return [it for it in parts if isinstance(it, concurrent.futures.Future) and not (it.done() or it.cancel())]
 
 
-def _parts_of(result: Any) -> list[object]:
+def _parts_of(result: Any, depth: int = MAX_DEPTH) -> list[object]:
     """The result or its items, with each future that has succeeded replaced by its own result."""
-    parts = list(result) if type(result) in (list, tuple, set, dict) else [result]
-    return [part.result() if _has_succeeded(part) else part for part in parts]
+    if depth and type(result) in CONTAINERS:
+        items = (*result, *result.values()) if type(result) is dict else result
+        return [part for item in items for part in _parts_of(item, depth - 1)]
+    return _parts_of(result.result(), depth - 1) if depth and _has_succeeded(result) else [result]
 
 
 def _has_succeeded(part: object) -> bool:
