@@ -167,7 +167,7 @@ def close_ends_a_wait_in_an_outage(user: User) -> None:
     user.program.process.communicate(timeout=PATIENCE)
 
 
-@case(without="rust go java")
+@case(without="rust java")
 def wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
     def queue(request: Request, answer: Json) -> Answer:
         time.sleep(0.05)
@@ -188,7 +188,7 @@ def wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
     assert answer.get("ok", {}).get("ran"), answer
 
 
-@case(without="rust go java")
+@case(without="rust java")
 def lock_is_reported_as_held_if_the_limit_passes_before_the_response(user: User) -> None:
     def respond_late(request: Request, answer: Json) -> Answer:
         time.sleep(0.3)
