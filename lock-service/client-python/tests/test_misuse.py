@@ -95,6 +95,20 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         lock.check()
         await lock.release()
 
+    async def test_task_whose_with_was_rejected_cannot_release_the_lock_of_a_finished_task(self) -> None:
+        async def misuse() -> None:
+            try:
+                async with lock:
+                    self.fail("it is not reentrant")
+            finally:
+                await lock.release()
+
+        lock = await asyncio.ensure_future(self.async_lock().acquire())
+        with self.assertRaisesRegex(RuntimeError, "another thread or task holds"):
+            await asyncio.ensure_future(misuse())
+        lock.check()
+        await lock.release()
+
     async def test_lock_of_a_rejected_with_is_released_when_its_object_is_dropped(self) -> None:
         with self.assertRaisesRegex(RuntimeError, "without acquire"), contextlib.ExitStack() as stack:
             stack.enter_context(self.lock().acquire())

@@ -143,13 +143,14 @@ class BaseLock:
         if call is None or not (lease.tokens and lease.is_wanted) or not (caller is self._owner or is_handed_over):
             return False
         # A finished task refers to its result, so it would keep this object alive.
-        self._owner = lease.caller = caller
+        lease.caller = caller
         if not statement.has_in_header(call):
+            self._rejected_callers.append(caller)
             lease.has_failed_with = True
             raise RuntimeError(
                 "a lock object is for one use, and not reentrant: write `with client.lock(...):` without acquire()"
             )
-        lease.statement, self._acquired_at = statement, None
+        lease.statement, self._acquired_at, self._owner = statement, None, caller
         return True
 
     def _check_value(self, value: object) -> None:
