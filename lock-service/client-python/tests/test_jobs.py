@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import functools
 import pickle
@@ -150,7 +151,7 @@ class Agreement:
             submit,
             lambda: self.pool.map(int, "1"),
             lambda: {Future(): "a"},
-            lambda: {"a": Future()},
+            lambda: collections.defaultdict(list, a=[Future()]),
             lambda: [("a", Future())],
             lambda: pool.apply_async(timer.join),
         ):

@@ -123,7 +123,9 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(TypeError, "AsyncClient"):
             async with self.lock().acquire():
                 self.fail("it blocks")
-        self.assert_becomes_free()
+        self.assertEqual(self.client.holders(self.name), [])
+        with self.lock().acquire() as lock:
+            self.assertFalse(inspect.isawaitable(lock))
         (await asyncio.to_thread(self.lock().acquire)).release()
 
     async def test_acquire_with_arguments_names_the_right_form(self) -> None:

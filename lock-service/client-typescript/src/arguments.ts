@@ -76,7 +76,10 @@ export function splitWork<O extends object, W>(method: string, rest: [W] | [O, W
   const form = `${method} needs a function that does the work as its last argument, after any options`;
   if (typeof options === "function") throw new TypeError(form);
   const checked = checkOptions(options, known);
-  if (typeof work !== "function" || (rest as unknown[])[2] !== undefined) throw new TypeError(form);
+  // A bound call can get further arguments from its caller, such as a scheduler's date.
+  const extra: unknown = (rest as unknown[])[2];
+  const hasLateOptions = Object.keys(extra ?? {}).some((name) => known.includes(name));
+  if (typeof work !== "function" || hasLateOptions) throw new TypeError(form);
   if (types.isGeneratorFunction(work)) throw new TypeError(`${form}: a generator would run after the release`);
   return [checked, work];
 }

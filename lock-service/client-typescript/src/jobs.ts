@@ -66,8 +66,11 @@ export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
   return value;
 }
 
-function partsOf(value: unknown): unknown[] {
-  if (Array.isArray(value) || types.isSet(value) || types.isMap(value)) return Array.from<unknown>(value.values());
+/** The depth is limited, because collections may contain themselves. */
+function partsOf(value: unknown, depth = 3): unknown[] {
+  if (Array.isArray(value) || types.isSet(value) || types.isMap(value)) {
+    return depth > 0 ? Array.from<unknown>(value.values()).flatMap((each) => partsOf(each, depth - 1)) : [];
+  }
   if (!value || Object.getPrototypeOf(value) !== Object.prototype) return [value];
   // Getters are not called, because they could start work.
   return Object.values<PropertyDescriptor>(Object.getOwnPropertyDescriptors(value))

@@ -151,6 +151,21 @@ export class Lock {
     return this.releasing;
   }
 
+  /** @internal See `aborted`. */
+  get reason(): unknown {
+    return this.error;
+  }
+
+  /** @internal See `aborted`. Node.js accepts any object with that property as a signal. */
+  addEventListener(...listener: Parameters<EventTarget["addEventListener"]>): void {
+    this.signal.addEventListener(...listener);
+  }
+
+  /** @internal See `addEventListener`. */
+  removeEventListener(...listener: Parameters<EventTarget["removeEventListener"]>): void {
+    this.signal.removeEventListener(...listener);
+  }
+
   /** @internal For `using` without `await` in plain JavaScript, which would otherwise fail and keep the lock. */
   [Symbol.dispose](): void {
     const isNews = this.isLost && !this.isLossKnown;

@@ -1,6 +1,7 @@
 /** The idioms of other lock libraries, and wrong arguments, as plain JavaScript can pass them. */
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { test } from "node:test";
 
 import {
@@ -147,6 +148,24 @@ void test("work that takes the lock for node-redlock's signal sees a loss", asyn
     assert.ok(signal.aborted && signal.error instanceof LockLostError);
   });
   await assert.rejects(running, LockLostError);
+});
+
+void test("a loss stops a child process that got the lock as its signal", async () => {
+  const cluster = new FakeCluster();
+  let failure: unknown;
+  const running = cluster.client({ timeout: TEST_TIMEOUT }).withLock("a", async (signal) => {
+    const child = spawn("sleep", ["60"], { signal: signal as never });
+    const failed = new Promise((resolve) => child.on("error", resolve));
+    cluster.lose("a");
+    failure = await failed;
+  });
+  await assert.rejects(running, LockLostError);
+  assert.ok(failure instanceof Error && failure.cause instanceof LockLostError);
+});
+
+void test("a bound call ignores the argument of its scheduler", async () => {
+  const client = new FakeCluster().client({ timeout: TEST_TIMEOUT }) as unknown as Untyped;
+  assert.equal(await client.withLock("a", {}, () => 7, new Date()), 7);
 });
 
 void test("unusual arguments that have a clear meaning stay valid", async (t) => {

@@ -140,6 +140,7 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   const cases: [() => unknown, ErrorConstructor][] = [
     [() => generate(), TypeError],
     [() => [generate()], TypeError],
+    [() => [[new Promise(() => undefined)]], TypeError],
     [() => ({ sent: new Promise(() => undefined) }), TypeError],
     [() => [Promise.resolve(), new Promise(() => undefined)], TypeError],
     [() => [Promise.resolve(), Promise.reject(new RangeError())], RangeError],

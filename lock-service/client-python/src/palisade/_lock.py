@@ -142,8 +142,8 @@ class BaseLock:
         is_handed_over = isinstance(self._owner, asyncio.Task) and self._owner.done()
         if call is None or not (lease.tokens and lease.is_wanted) or not (caller is self._owner or is_handed_over):
             return False
-        # A finished task refers to its result, so it would keep this object alive.
-        lease.caller = caller
+        if is_handed_over:  # A finished task refers to its result, so it would keep this object alive.
+            self._owner, lease.caller = object(), caller
         if not statement.has_in_header(call):
             self._rejected_callers.append(caller)
             lease.has_failed_with = True
@@ -183,8 +183,11 @@ class Lock(BaseLock):
         """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`."""
         if _arguments or _named:
             raise TypeError(ACQUIRE_FORM)
+        call = Statement.of_caller()
+        if call.awaits_result():
+            raise TypeError("the locks of `Client` block: use `AsyncClient` with `await` and `async with`")
         self._claim(threading.current_thread())
-        self._acquired_at = Statement.of_caller()
+        self._acquired_at = call
         try:
             self._wait()
             # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
@@ -257,14 +260,6 @@ class Lock(BaseLock):
         except LockLost:
             if error is None:
                 raise
-
-    if not TYPE_CHECKING:  # Type checkers must still reject `await` and `async with`.
-
-        def __await__(self, *_: object) -> NoReturn:
-            self._lease.has_failed_with |= self._owner is threading.current_thread()
-            raise TypeError("the locks of `Client` block: use `AsyncClient` with `await` and `async with`")
-
-        __aenter__ = __aexit__ = __await__
 
     def _do_job(self, work: Callable[[Lock], T]) -> T:
         """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""

@@ -6,9 +6,12 @@ request, and then serves the next request, while another thread will leave the c
 
 from __future__ import annotations
 
+import dis
 import inspect
 import sys
 from types import FrameType
+
+_AWAITING = ("GET_AWAITABLE", "BEFORE_ASYNC_WITH")
 
 
 class Statement:
@@ -22,6 +25,17 @@ class Statement:
         """The place from which the calling function was called. A thread's or greenlet's first function has none."""
         frame = sys._getframe(1)
         return Statement(frame.f_back or frame)
+
+    def awaits_result(self) -> bool:
+        """For a call: whether `await` or `async with` follows, which would fail only after the lock is acquired.
+
+        An `__await__` that raises would be simpler, but frameworks await every result that has one.
+        """
+        if not self.is_in_coroutine:
+            return False
+        later = (it for it in dis.get_instructions(self._code) if it.offset > self._offset and it.opname != "COPY")
+        step = next(later, None)
+        return step is not None and (step.opname in _AWAITING or step.argrepr == "__aexit__")
 
     def has_in_header(self, call: Statement) -> bool:
         """For a `with`: whether the call ran before it, but is not on an earlier line, and so is part of its header."""

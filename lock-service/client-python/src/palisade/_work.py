@@ -10,6 +10,7 @@ import math
 import subprocess
 import sys
 import threading
+from collections import OrderedDict, defaultdict
 from collections.abc import Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
@@ -17,7 +18,7 @@ T = TypeVar("T")
 
 FUTURES = (asyncio.Future, concurrent.futures.Future)
 # Subclasses do not count, because iterating over one could fetch pages. The last is the result of `futures.wait`.
-CONTAINERS: tuple[type, ...] = (list, tuple, set, dict, type(concurrent.futures.wait([])))
+CONTAINERS: tuple[type, ...] = (list, tuple, set, dict, defaultdict, OrderedDict, type(concurrent.futures.wait([])))
 # Containers may contain themselves.
 MAX_DEPTH = 3
 
@@ -129,7 +130,7 @@ def _cancel_pool_futures(parts: list[object]) -> list[concurrent.futures.Future[
 def _parts_of(result: Any, depth: int = MAX_DEPTH) -> list[object]:
     """The result or its items, with each future that has succeeded replaced by its own result."""
     if depth and type(result) in CONTAINERS:
-        items = (*result, *result.values()) if type(result) is dict else result
+        items = (*result, *result.values()) if isinstance(result, dict) else result
         return [part for item in items for part in _parts_of(item, depth - 1)]
     return _parts_of(result.result(), depth - 1) if depth and _has_succeeded(result) else [result]
 
