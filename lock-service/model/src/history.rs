@@ -16,6 +16,8 @@ pub const RUNS_MAX: usize = 1_000;
 
 /// By default, `palisade lock` ends a run's time up to this long before the next run, to leave time for an alert.
 const TIME_FOR_ALERT_MS: u64 = 5 * 60_000;
+/// The default time of a run whose interval is long enough. A shorter one is an explicit deadline, which no delay moves.
+const DEFAULT_RUN_TIME_MS: u64 = 3_600_000;
 
 /// A moment of the cluster clock, and its date. No grant or refusal depends on a date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,9 +113,11 @@ impl RecordedHold {
         let run = schedule
             .starts
             .filter(|run| began <= due && run.contains(due))?;
-        let delay_ms = began.saturating_sub(run.this_unix_ms);
         // The previous run has set `due`, possibly with a shorter time.
-        let end = due.max(schedule.due_unix_ms()).saturating_add(delay_ms);
+        let mut end = due.max(schedule.due_unix_ms());
+        if end - run.this_unix_ms >= DEFAULT_RUN_TIME_MS {
+            end = end.saturating_add(began.saturating_sub(run.this_unix_ms));
+        }
         let reaches_next_run = end.saturating_add(TIME_FOR_ALERT_MS) >= run.next_unix_ms;
         Some(if reaches_next_run {
             run.next_unix_ms

@@ -28,7 +28,7 @@ pub(crate) struct OnceArguments {
     /// How long after its scheduled time a run must have succeeded [default: 1h or --maximum-hold, whichever is longer,
     /// but it ends 5m before the next run, or halfway between frequent runs]
     ///
-    /// While an attempt is running, this time counts from its start, and can last until the next scheduled time.
+    /// A running attempt may also use those 5m, and a time of 1h or more counts from its start.
     #[arg(long, value_name = "DURATION", help_heading = ONCE, requires = "schedule", conflicts_with_all = ["once", "once_per"], value_parser = duration::parse)]
     pub(crate) overdue_after: Option<Duration>,
 
