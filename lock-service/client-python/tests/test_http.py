@@ -250,7 +250,8 @@ class Both:
 
     async def expect(self, error, call):
         with self.assertRaises(error):
-            await call()
+            result = call()  # The blocking client raises here.
+            await result
 
     def test_headers_and_path_prefix_go_with_a_watch(self):
         stream = OK + b'content-type: text/event-stream\r\n\r\nid: 1.0\ndata: {"type": "granted"}\n\n'
