@@ -23,8 +23,10 @@ use tokio::task::{AbortHandle, Id, JoinSet};
 use tokio::time::{interval, sleep, timeout};
 use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::connections::certificate::Certificate;
+use crate::connections::handshake_queue::HandshakeQueue;
 use crate::connections::plain_request::answer_without_tls;
 use crate::connections::tcp_state::{ConnectionState, TcpState};
 
@@ -102,6 +104,9 @@ impl Listener for ClientListener {
         serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
     ) {
         let mut connections = Connections::default();
+        let handshakes = Arc::new(HandshakeQueue::default());
+        let queue = handshakes.clone();
+        let _turns = AbortOnDropHandle::new(tokio::spawn(async move { queue.run().await }));
         let shortest = self.idle_timeout.unwrap_or(FIRST_REQUEST_TIMEOUT);
         let mut idle_check = interval(shortest.min(FIRST_REQUEST_TIMEOUT) / IDLE_CHECKS);
         let mut last_logged = None;
@@ -139,12 +144,12 @@ impl Listener for ClientListener {
             }
             // Do the TLS handshake and serve the connection in a separate task.
             let activity = Arc::new(Activity::new(source));
-            let certificate = self.certificate.clone();
+            let (certificate, handshakes) = (self.certificate.clone(), handshakes.clone());
             let (serve, active) = (serve.clone(), activity.clone());
             let task = connections.tasks.spawn(async move {
                 let served = async move {
                     let state = Arc::new(TcpState::of(&stream)?);
-                    let stream = open(stream, certificate).await?;
+                    let stream = open(stream, &state, certificate, &handshakes).await?;
                     let accepted = Accepted {
                         stream,
                         activity: active,
@@ -234,7 +239,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// Sets the options of a connection and performs the TLS handshake.
 async fn open(
     mut stream: TcpStream,
+    state: &TcpState,
     certificate: Option<Arc<Certificate>>,
+    handshakes: &HandshakeQueue,
 ) -> io::Result<Box<dyn Stream>> {
     set_options(&stream)?;
     let with_timeout = |stream| {
@@ -248,6 +255,10 @@ async fn open(
     let handshake = async {
         if answer_without_tls(&mut stream, &certificate.address).await? {
             return Err(io::Error::other("the client does not use TLS"));
+        }
+        handshakes.wait_for_turn().await;
+        if !state.is_open() {
+            return Err(io::Error::other("the client left before the handshake"));
         }
         certificate.acceptor().accept(with_timeout(stream)).await
     };

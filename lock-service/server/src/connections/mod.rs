@@ -2,6 +2,7 @@
 
 pub mod certificate;
 pub mod client_connections;
+mod handshake_queue;
 pub mod listen;
 pub mod plain_request;
 pub mod presence;
