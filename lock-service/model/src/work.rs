@@ -12,6 +12,10 @@ const NAMES_PER_LOCK: u64 = 64;
 const LISTED_NAMES_PER_LOCK: u64 = 32;
 /// The same for the names of a repeated acquire, which its node sorts, hashes and looks up.
 const REPEATED_NAMES_PER_LOCK: u64 = 4;
+/// A renewal is urgent if its lease expires sooner than this.
+const ROUTINE_MIN_LEFT_MS: u64 = 5_000;
+/// An application probably waits for a renewal that follows a grant or another renewal more closely than this.
+const ROUTINE_MIN_IDLE_MS: u64 = 1_000;
 
 impl LockTable {
     /// The work of the command itself. The grants and expiries that it causes have their own limit for each entry.
@@ -47,6 +51,27 @@ impl LockTable {
         let waiting = lease.and_then(|it| it.waiting(&acquire.request));
         let wait = waiting.and_then(|it| self.waits.get(&it.queued_position));
         wait.is_some_and(|it| !self.is_past(it.deadline) && !it.is_client_away())
+    }
+
+    /// Whether the operation only maintains a lease or a wait, so that a short delay affects no application.
+    pub fn is_routine(&self, operation: &Operation) -> bool {
+        match operation {
+            Operation::Renew { leases } => leases.iter().all(|id| self.is_routine_renewal(*id)),
+            Operation::Acquire(acquire) => self.is_in_queue(acquire),
+            _ => false,
+        }
+    }
+
+    fn is_routine_renewal(&self, id: LeaseId) -> bool {
+        self.live_lease(id).is_some_and(|lease| {
+            let left_ms = self.clock().ms_until(lease.deadline);
+            let since_grants = lease
+                .holds
+                .iter()
+                .map(|it| it.granted_at.ms_until(self.clock()));
+            let idle_ms = since_grants.fold(lease.ttl_ms.saturating_sub(left_ms), u64::min);
+            left_ms >= ROUTINE_MIN_LEFT_MS && idle_ms >= ROUTINE_MIN_IDLE_MS
+        })
     }
 
     /// The repeat of a request that is still in its queues changes no lock.

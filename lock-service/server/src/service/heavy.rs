@@ -41,7 +41,8 @@ impl CommandTurn {
 }
 
 impl Service {
-    /// Returns at once if the command is light. Keep the result until the command is applied.
+    /// A light command needs no turn, and waits only if it is [routine](super::routine). Keep the result until the
+    /// command is applied.
     pub(super) async fn wait_to_propose(
         &self,
         command: &Command,
@@ -49,6 +50,9 @@ impl Service {
     ) -> Result<Option<CommandTurn>, Failure> {
         let work = self.read(|table| table.work_of(&command.operation));
         if !is_heavy(work) {
+            if self.read(|table| table.is_routine(&command.operation)) {
+                self.routine.join(deadline).await;
+            }
             return Ok(None);
         }
         let throttle = match &command.operation {

@@ -15,6 +15,7 @@ mod lost_attempts;
 mod memory_limit;
 mod open_attempt;
 mod renew;
+mod routine;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -35,6 +36,7 @@ pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
 pub use self::memory_limit::MemoryLimit;
 pub use self::renew::RenewalPace;
+use self::routine::RoutineGroups;
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};
@@ -68,6 +70,7 @@ pub struct Service {
     /// Those of leases with many locks. Their reports are slow, and must not delay the others.
     heavy_ended_attempts: EndedAttempts,
     pub throttles: Arc<Throttles>,
+    routine: RoutineGroups,
     pub events: EventBroadcaster,
     /// The time at which the last successful linearizable read began.
     confirmed_at: Mutex<Option<Instant>>,
@@ -97,6 +100,7 @@ impl Service {
             ended_attempts: EndedAttempts::default(),
             heavy_ended_attempts: EndedAttempts::default(),
             throttles,
+            routine: RoutineGroups::default(),
             events,
             confirmed_at: Mutex::new(None),
             ticked_at: tokio::sync::Mutex::new(None),

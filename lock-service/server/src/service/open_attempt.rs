@@ -88,6 +88,8 @@ impl OpenAttempt {
         self.ending = Ending::AwaitRepeat;
         tokio::spawn(async move {
             sleep(TIME_TO_RETURN).await;
+            let deadline = Instant::now() + REPORT_TIMEOUT;
+            self.service.routine.join(deadline).await;
             drop(self);
         });
     }
