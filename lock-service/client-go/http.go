@@ -143,7 +143,7 @@ func (c *Client) open(
 		}
 		return nil, nil, failure
 	}
-	c.noteLeader(n, response, path != healthPath)
+	c.noteLeader(n, response)
 	return response, func() {
 		// With HTTP/2, which the program's transport may use, responses cannot get out of step.
 		if used != nil && response.ProtoMajor < 2 {
@@ -189,6 +189,9 @@ func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, lim
 		return nil, err
 	}
 	defer response.Body.Close()
+	if !r.isRenewal && r.wait == 0 {
+		c.searchLeader(n, response)
+	}
 	answer, err := read(response)
 	if err != nil || r.isAnsweredBy(answer) {
 		return answer, err

@@ -30,11 +30,16 @@ type leader struct {
 }
 
 // noteLeader takes what a response of n says about the leader.
-func (c *Client) noteLeader(n *node, response *http.Response, isCall bool) {
-	switch name := response.Header.Get("Palisade-Leader"); {
-	case name == "self":
+func (c *Client) noteLeader(n *node, response *http.Response) {
+	if response.Header.Get("Palisade-Leader") == "self" {
 		c.leader.preferred.Store(n)
-	case name != "" && isCall && c.leader.countResponse():
+	}
+}
+
+// searchLeader counts a response of n, and probes the other nodes if a search is due. Renewals and waits do not count, so
+// that idle clients stay spread over the nodes.
+func (c *Client) searchLeader(n *node, response *http.Response) {
+	if name := response.Header.Get("Palisade-Leader"); name != "" && name != "self" && c.leader.countResponse() {
 		for _, other := range c.nodes {
 			if other != n {
 				go other.askIfLeader()
@@ -65,7 +70,7 @@ func (n *node) askIfLeader() {
 	}
 	if response, err := c.http.Do(request); err == nil {
 		defer response.Body.Close()
-		c.noteLeader(n, response, false)
+		c.noteLeader(n, response)
 		_, _ = read(response) // Read the whole body, so that the connection can be reused.
 	}
 }

@@ -18,10 +18,24 @@ const (
 	// failure.
 	firstBackoff   = 500 * time.Millisecond
 	longestBackoff = 5 * time.Second
-	// How often the client probes a node at which requests wait. It is also the timeout of each probe.
+	// The pause between two probes of a node at which requests wait. It is also the shortest timeout of a probe.
 	probeInterval = time.Second
+	longestProbe  = 8 * time.Second
 	healthPath    = "/healthz"
 )
+
+// probeTimeout grows when probes are slow or time out, because moving the waits again and again would add load to a
+// cluster that is only slow. All nodes share it.
+type probeTimeout struct{ nanoseconds atomic.Int64 }
+
+func (p *probeTimeout) get() time.Duration {
+	return minTime(maxTime(time.Duration(p.nanoseconds.Load()), probeInterval), longestProbe)
+}
+
+// record takes the duration of a probe, whether it has succeeded or not.
+func (p *probeTimeout) record(took time.Duration) {
+	p.nanoseconds.Store(int64(maxTime(3*took, p.get()*3/4)))
+}
 
 // node is one node of the cluster, and what the client knows of it.
 type node struct {
@@ -70,7 +84,7 @@ func (n *node) retryTime() time.Duration {
 	if n.backoffUntil != 0 && !n.isProbing && now() > n.backoffUntil {
 		n.isProbing = true
 		go func() {
-			isAlive := n.isAlive()
+			isAlive := n.isAlive(probeInterval)
 			n.mutex.Lock()
 			defer n.mutex.Unlock()
 			n.isProbing = false
@@ -107,10 +121,10 @@ func (n *node) startBackoff() {
 }
 
 // isAlive probes the node. Any HTTP response counts as success.
-func (n *node) isAlive() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), probeInterval)
+func (n *node) isAlive(timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	response, _, err := n.client.open(ctx, n, healthPath, nil, probeInterval, "")
+	response, _, err := n.client.open(ctx, n, healthPath, nil, timeout, "")
 	if err != nil {
 		return false
 	}
@@ -150,7 +164,10 @@ func (n *node) probeDuringWaits() {
 			return
 		}
 		n.mutex.Unlock()
-		if n.isAlive() {
+		began := now()
+		isAlive := n.isAlive(n.client.probeTimeout.get())
+		n.client.probeTimeout.record(now() - began)
+		if isAlive {
 			continue
 		}
 		n.recordFailure()

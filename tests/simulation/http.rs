@@ -103,6 +103,13 @@ impl Response {
 
 type Connection = (SendRequest<Body>, SocketState);
 
+/// What a client and its clones have sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    pub requests: usize,
+    pub connections: usize,
+}
+
 /// Clones share their connections.
 #[derive(Clone)]
 pub struct HttpClient {
@@ -116,7 +123,8 @@ pub struct HttpClient {
     pub time_limit: Option<Duration>,
     /// Whether the body of a success stays a string, for a client that decodes it by itself.
     pub keeps_text: bool,
-    idle_connections: Arc<Mutex<BTreeMap<usize, Connection>>>,
+    pub traffic: Arc<Mutex<Traffic>>,
+    idle_connections: Arc<Mutex<BTreeMap<usize, Vec<Connection>>>>,
 }
 
 impl HttpClient {
@@ -128,8 +136,13 @@ impl HttpClient {
             node: random::one_of(&NODES),
             time_limit: None,
             keeps_text: false,
+            traffic: Arc::default(),
             idle_connections: Arc::default(),
         }
+    }
+
+    pub fn close_idle_connections(&self, node: usize) {
+        self.idle_connections.lock().remove(&node);
     }
 
     pub fn choose_next_node(&mut self) {
@@ -218,6 +231,7 @@ impl HttpClient {
         body: &Value,
     ) -> Result<Response, Box<dyn Error + Send + Sync>> {
         let sent = now();
+        self.traffic.lock().requests += 1;
         let token = self
             .token
             .map_or_else(|| self.world.token_file.lock().clone(), str::to_owned);
@@ -242,7 +256,9 @@ impl HttpClient {
         *unanswered = None;
         self.idle_connections
             .lock()
-            .insert(self.node, (connection, socket));
+            .entry(self.node)
+            .or_default()
+            .push((connection, socket));
         let text = || String::from_utf8_lossy(&body).into();
         let body = if self.keeps_text && status == 200 {
             text()
@@ -258,12 +274,17 @@ impl HttpClient {
     }
 
     async fn connection(&self) -> Result<Connection, Box<dyn Error + Send + Sync>> {
-        let idle = self.idle_connections.lock().remove(&self.node);
+        let idle = self
+            .idle_connections
+            .lock()
+            .get_mut(&self.node)
+            .and_then(Vec::pop);
         if let Some(mut connection) = idle
             && connection.0.ready().await.is_ok()
         {
             return Ok(connection);
         }
+        self.traffic.lock().connections += 1;
         let network = &self.world.testbed.network;
         let socket = network
             .connect(Host::Clients, Host::Node(self.node), HTTP_PORT)

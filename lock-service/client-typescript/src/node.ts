@@ -12,11 +12,9 @@ import type { HttpResponse, Transport } from "./transport.js";
 
 /** How long a node may take to accept a connection. All times are in milliseconds. */
 const CONNECT_TIMEOUT = 1000;
-/**
- * While requests wait at a node, the client checks this often that the node is alive. The node must answer within the
- * same time.
- */
+/** The pause between two health checks of a node at which requests wait. It is also their shortest timeout. */
 const HEALTH_CHECK_INTERVAL = 1000;
+const MAX_HEALTH_CHECK_TIMEOUT = 8000;
 /** For how long the client prefers other nodes after a node has failed. The time grows with each failure. */
 const MIN_AVOID_TIME = 500;
 const MAX_AVOID_TIME = 5000;
@@ -67,6 +65,19 @@ export type EventsResponse =
     }
   | { readonly status: number; readonly reply: Json };
 
+/**
+ * The timeout for health checks of a node at which requests wait. All nodes share it. It grows, because moving the waits
+ * again and again would add load to a cluster that is only slow.
+ */
+export class HealthCheckTimeout {
+  value = HEALTH_CHECK_INTERVAL;
+
+  /** Takes the duration of a health check, whether it has succeeded or not. */
+  record(took: number): void {
+    this.value = Math.min(Math.max(3 * took, 0.75 * this.value, HEALTH_CHECK_INTERVAL), MAX_HEALTH_CHECK_TIMEOUT);
+  }
+}
+
 /** One node: its address, its recent failures, and the way to it. */
 export class Node {
   /** Until this time, the client avoids this node: it asks all other nodes first. */
@@ -75,7 +86,7 @@ export class Node {
   failure: NoAnswer | undefined;
   /** Called for each response that says that this node leads. */
   onLeading: (() => void) | undefined;
-  /** Called for each response that names another leader, except for those of health checks. */
+  /** Called for each response that names another leader, except for those of health checks, renewals and waits. */
   onFollowing: (() => void) | undefined;
   private failures = 0;
   private failedAt = -Infinity;
@@ -88,6 +99,7 @@ export class Node {
     readonly transport: Transport,
     private readonly pathPrefix: string,
     private readonly headers: Readonly<Record<string, string>>,
+    private readonly healthCheckTimeout: HealthCheckTimeout,
   ) {}
 
   recordSuccess(): void {
@@ -165,8 +177,10 @@ export class Node {
           attempt.allow(limit);
         },
       });
+      // Idle clients stay spread over the nodes.
+      const isRoutine = isWait === true || path === HEALTH_CHECK.path || path === "/v1/renew";
       if (response.leader === "self") this.onLeading?.();
-      else if (response.leader !== undefined && path !== HEALTH_CHECK.path) this.onFollowing?.();
+      else if (response.leader !== undefined && !isRoutine) this.onFollowing?.();
       return response;
     } catch (error) {
       this.endAttempt(attempt);
@@ -218,10 +232,15 @@ export class Node {
       const waits = [...this.waits];
       this.isCheckingHealth = waits.length > 0;
       if (!this.isCheckingHealth) return;
-      inBackground(HEALTH_CHECK_INTERVAL, check);
-      this.request(HEALTH_CHECK).catch(() => {
-        for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node gives no sign of life"));
-      });
+      const began = now();
+      void this.request({ ...HEALTH_CHECK, limit: this.healthCheckTimeout.value })
+        .catch(() => {
+          for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node gives no sign of life"));
+        })
+        .then(() => {
+          this.healthCheckTimeout.record(now() - began);
+          inBackground(HEALTH_CHECK_INTERVAL, check);
+        });
     };
     inBackground(HEALTH_CHECK_INTERVAL, check);
   }

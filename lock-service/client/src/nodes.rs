@@ -12,9 +12,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// no more connections.
 const REPLIES_BEFORE_SEARCH: u32 = 3;
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const MIN_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(crate) struct Nodes {
+    /// The timeout for probes of a node at which requests wait.
+    pub(crate) probe_timeout: Duration,
     /// When any node last served a request.
     pub(crate) served_at: BootTime,
     /// How long the nodes usually take for a request that does not wait in a queue.
@@ -39,6 +43,7 @@ struct Failure {
 impl Nodes {
     pub(crate) fn new(count: usize, first: usize, now: BootTime) -> Self {
         Self {
+            probe_timeout: MIN_PROBE_TIMEOUT,
             served_at: now,
             usual_time: Duration::ZERO,
             first,
@@ -65,6 +70,13 @@ impl Nodes {
             (self.follower_replies, self.next_search_at) = (0, now + SEARCH_PAUSE);
         }
         is_due
+    }
+
+    /// Records the duration of a probe, whether it has succeeded or not. The timeout grows, because moving the waits
+    /// again and again would add load to a cluster that is only slow.
+    pub(crate) fn record_probe(&mut self, took: Duration) {
+        let timeout = (3 * took).max(self.probe_timeout * 3 / 4);
+        self.probe_timeout = timeout.clamp(MIN_PROBE_TIMEOUT, MAX_PROBE_TIMEOUT);
     }
 
     /// Records that the node works. Returns whether it had failed before.

@@ -129,7 +129,13 @@ impl AttemptLimit {
             .max(self.local);
         let factor = local.as_secs_f64() / self.local.as_secs_f64().max(f64::MIN_POSITIVE);
         let most = Duration::from_millis(MAX_REQUEST_TIMEOUT_MS);
-        (local, self.server.mul_f64(factor).min(most))
+        let server = self.server.mul_f64(factor).min(most);
+        if !call.waits() {
+            return (local, server);
+        }
+        // A node uses all its time for a wait, so only a longer local limit leaves more time for the response.
+        let extended = local + call.transport.probe_delay();
+        (extended.min(self.longest).max(local), server)
     }
 }
 
@@ -343,7 +349,9 @@ impl<'a> Call<'a> {
                 let failure = match reply {
                     Ok(reply) => {
                         self.contacted = true;
-                        self.transport.follow_leader(endpoint);
+                        let is_routine =
+                            self.effect == Effect::Renewal || (self.waits() && reply.status != 200);
+                        self.transport.follow_leader(endpoint, is_routine);
                         self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
                         match self.interpret_reply(&reply, accepted, local) {
                             ReplyMeaning::Answered => {

@@ -19,7 +19,7 @@ use serde::Serialize;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore, SemaphorePermit};
 use tower::retry::budget::{Budget, TpsBudget};
 
-use crate::nodes::Nodes;
+use crate::nodes::{MIN_PROBE_TIMEOUT, Nodes};
 use crate::{AttemptFailure, Clock, Endpoint, Error};
 
 /// The longest answer that is read, in bytes. A full page of locks with the largest values fits.
@@ -38,7 +38,7 @@ const RETRIES_PER_SECOND: u32 = 10;
 const RETRIES_PER_CALL: f32 = 0.2;
 const BUDGET_TTL: Duration = Duration::from_secs(3);
 const BUDGET_INTERVAL: Duration = Duration::from_millis(100);
-/// How often the client checks a node at which requests wait, and how long one check may take.
+/// The pause between two checks of a node at which requests wait.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request of the HTTP API: a POST if it has a body, otherwise a GET.
@@ -279,7 +279,10 @@ impl Transport {
         if let Some(due) = nodes.take_due_check(self.clock.now()) {
             let transport = Arc::clone(self);
             tokio::spawn(async move {
-                if transport.passes_check(due, Check::Serves).await {
+                if transport
+                    .passes_check(due, Check::Serves, MIN_PROBE_TIMEOUT)
+                    .await
+                {
                     transport.record_recovery(due);
                 }
             });
@@ -288,18 +291,22 @@ impl Transport {
     }
 
     /// Call this after a reply of `endpoint`. Prefers the endpoint if it leads. Otherwise it may ask the other endpoints
-    /// in the background, so that calls move only to a leader that this client can reach.
-    pub(crate) fn follow_leader(self: &Arc<Self>, endpoint: usize) {
+    /// in the background, so that calls move only to a leader that this client can reach. Routine replies start no
+    /// search, so that idle clients stay spread over the nodes.
+    pub(crate) fn follow_leader(self: &Arc<Self>, endpoint: usize, is_routine: bool) {
         let Some(false) = self.prefer_if_leader(endpoint) else {
             return;
         };
-        if !self.nodes.lock().record_follower(self.clock.now()) {
+        if is_routine || !self.nodes.lock().record_follower(self.clock.now()) {
             return;
         }
         for other in (0..self.endpoints.len()).filter(|other| *other != endpoint) {
             let transport = Arc::clone(self);
             tokio::spawn(async move {
-                if transport.passes_check(other, Check::Lives).await {
+                if transport
+                    .passes_check(other, Check::Lives, MIN_PROBE_TIMEOUT)
+                    .await
+                {
                     transport.prefer_if_leader(other);
                 }
             });
@@ -326,6 +333,11 @@ impl Transport {
     pub(crate) fn adapted_limit(&self, least: Duration) -> Duration {
         let usual = self.nodes.lock().usual_time;
         least.max((4 * usual).min(MAX_ADAPTED_LIMIT))
+    }
+
+    /// How much more time than usual the probes need. A client that only waits has no other measure of slowness.
+    pub(crate) fn probe_delay(&self) -> Duration {
+        self.nodes.lock().probe_timeout - MIN_PROBE_TIMEOUT
     }
 
     pub(crate) fn record_recovery(&self, endpoint: usize) {
@@ -368,9 +380,9 @@ impl Transport {
         }
     }
 
-    async fn passes_check(&self, endpoint: usize, check: Check) -> bool {
+    async fn passes_check(&self, endpoint: usize, check: Check, timeout: Duration) -> bool {
         let checked = self.exchange.check(&self.endpoints[endpoint], check);
-        let checked = self.with_time_limit(endpoint, LIVENESS_INTERVAL, checked.map(Ok));
+        let checked = self.with_time_limit(endpoint, timeout, checked.map(Ok));
         checked.await.unwrap_or(false)
     }
 
@@ -382,7 +394,11 @@ impl Transport {
             let _asking = liveness.asking.lock().await;
             loop {
                 tokio::time::sleep(LIVENESS_INTERVAL).await;
-                if !self.passes_check(endpoint, Check::Lives).await {
+                let (began, timeout) = (self.clock.now(), self.nodes.lock().probe_timeout);
+                let is_alive = self.passes_check(endpoint, Check::Lives, timeout).await;
+                let took = self.clock.now().saturating_since(began);
+                self.nodes.lock().record_probe(took);
+                if !is_alive {
                     return;
                 }
             }
@@ -465,7 +481,7 @@ impl Transport {
             reply = exchange => reply,
             () = self.wait_until_silent(endpoint) => Err(NoReply {
                 may_have_arrived: true,
-                reason: format!("no sign of life for {} ms", LIVENESS_INTERVAL.as_millis()),
+                reason: "the node failed a health check".to_owned(),
             }),
         }
     }

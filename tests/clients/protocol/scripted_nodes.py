@@ -15,6 +15,7 @@ import ssl
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from email.message import Message
@@ -134,6 +135,7 @@ class Nodes:
         self.abandoned_after: list[int] = []
         """For each request that the client has given up at the silent node, how many requests had arrived by then."""
         self.health_checks: list[Request] = []
+        self.health_check_seconds = 0.0
         self.connections = itertools.count()
         self.first_known_connection = 0
         self.forgotten_requests: list[Request] = []
@@ -177,6 +179,7 @@ class Nodes:
             return HANG
         if request.path in HEALTH_CHECKS:
             self.health_checks.append(request)
+            time.sleep(self.health_check_seconds)
             return HANG if request.node == self.silent_node else Answer()
         try:
             with self.mutex:

@@ -1,6 +1,7 @@
 //! The nodes of a script, and what can happen to them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use itertools::Itertools;
 use lock_api::path;
@@ -260,6 +261,13 @@ impl Cluster {
     #[must_use]
     pub fn lose_requests_to(&self, node: usize) -> Vec<DisturbedLink> {
         self.disturb(&[(Host::Clients, Host::Node(node))], Disturbance::HoldsBack)
+    }
+
+    /// Delays all responses to clients, as saturated nodes do, until the result is dropped.
+    #[must_use]
+    pub fn delay_responses(&self, delay: Duration) -> Vec<DisturbedLink> {
+        let links = NODES.map(|node| (Host::Node(node), Host::Clients));
+        self.disturb(&links, Disturbance::Delays(delay))
     }
 
     /// Disturbs what the two peers of a node send to it, until the result is dropped.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,14 +13,20 @@ use lock_client::{
 use parking_lot::Mutex;
 
 use super::{Cluster, Value, now, sleep};
-use crate::http::{HttpClient, Response};
+use crate::http::{HttpClient, Response, Traffic};
 use crate::world::ADMIN_TOKEN;
 
 impl Cluster {
     /// A client with the default settings, which knows all running nodes. The judge is not told of its locks.
     pub fn real_client(&self) -> lock_client::Client {
+        self.counted_client(Arc::default())
+    }
+
+    /// Like [`Self::real_client`], and counts what it sends in `traffic`.
+    pub fn counted_client(&self, traffic: Arc<Mutex<Traffic>>) -> lock_client::Client {
         let mut http = HttpClient::new(self.world.clone(), "holder".to_owned(), Some(ADMIN_TOKEN));
         http.keeps_text = true;
+        http.traffic = traffic;
         let endpoints = self.running().into_iter().map(endpoint);
         let builder = lock_client::Client::builder().endpoints(endpoints);
         builder
@@ -37,6 +44,12 @@ fn endpoint(node: usize) -> String {
     format!("http://node:710{node}")
 }
 
+fn node_of(to: &Endpoint) -> usize {
+    (0..10)
+        .find(|node| endpoint(*node) == to.to_string())
+        .unwrap()
+}
+
 struct Network {
     http: HttpClient,
     leads: Mutex<HashMap<Endpoint, Option<bool>>>,
@@ -51,9 +64,7 @@ impl Network {
         limit: Option<Duration>,
     ) -> Option<Response> {
         let mut http = self.http.clone();
-        http.node = (0..10)
-            .find(|node| endpoint(*node) == to.to_string())
-            .unwrap();
+        http.node = node_of(to);
         http.time_limit = limit;
         let response = http.send(path, &body).await?;
         let leader = response.headers.get(LEADER_HEADER);
@@ -74,6 +85,10 @@ impl Exchange for Network {
             let response = self.ask(endpoint, path, Value::Null, None).await;
             response.is_some_and(|response| response.status == 200)
         })
+    }
+
+    fn discard_connections_to(&self, endpoint: &Endpoint) {
+        self.http.close_idle_connections(node_of(endpoint));
     }
 
     fn is_leader(&self, endpoint: &Endpoint) -> Option<bool> {

@@ -6,6 +6,7 @@ mod dead_clients;
 mod delayed_requests;
 mod failover;
 mod failover_table;
+mod fleets;
 mod health;
 mod heavy_requests;
 mod jobs;

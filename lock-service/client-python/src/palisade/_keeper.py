@@ -27,7 +27,7 @@ from ._background import (
     wait_for_threads,
     warn,
 )
-from ._call import ATTEMPT, LONGEST_PAUSE
+from ._call import LONGEST_PAUSE
 from ._connections import close_idle_connections
 from ._errors import PalisadeError, Refused, Unavailable
 from ._lease import Lease, Retry, Ticket
@@ -142,7 +142,7 @@ class Keeper:
         time = now()
         self._next_probe = time + PROBE_INTERVAL
         for node in self._nodes.all:
-            if time - node.waited_at < PROBE_INTERVAL:
+            if time - node.waited_at < PROBE_INTERVAL and time >= node.probing_until:
                 start_or_call(functools.partial(self._probe, node))
 
     def _check_leases(self) -> None:
@@ -181,13 +181,16 @@ class Keeper:
 
     def _probe(self, node: Node) -> None:
         """Nothing else detects a hung node, whose connections stay open."""
-        attempt = Attempt(self._nodes, node, Request(PROBE), {}, ATTEMPT)
+        attempt = Attempt(self._nodes, node, Request(PROBE), {}, self._nodes.probe_timeout)
+        node.probing_until = attempt.began + attempt.limit
         try:
             self._background.send(attempt)
             self._nodes.record_leader(node, attempt.leader)
         except NoAnswer as failure:
             node.hung_at = now()
             self._nodes.record_failure(node, attempt.began, failure)
+        self._nodes.record_probe(now() - attempt.began)
+        node.probing_until = 0.0
 
 
 def is_finishing() -> bool:

@@ -29,6 +29,7 @@ RETRIES_PER_SECOND = 10.0
 # opens no further connections.
 RESPONSES_BEFORE_SEARCH = 3
 SEARCH_INTERVAL = 1.0
+SHORTEST_PROBE, LONGEST_PROBE = 1.0, 8.0
 
 
 class NoAnswer(Exception):
@@ -64,6 +65,8 @@ class Node:
         self.generation = 0
         # When a request last waited in a queue at this node, and when the node last failed to answer a probe.
         self.waited_at = self.hung_at = 0.0
+        # When the running probe times out, or 0.
+        self.probing_until = 0.0
 
     def record_success(self) -> None:
         if self.backoff_until:
@@ -105,6 +108,8 @@ class Nodes:
         self._preferred = random.randrange(len(self.all))
         self._follower_responses, self._searched_at = 0, -math.inf
         self._retries_left, self._refilled_at = MAX_RETRY_BURST, now()
+        # The timeout for probes of a node at which requests wait.
+        self.probe_timeout = SHORTEST_PROBE
 
     def choose(self, asked: list[Node]) -> Node:
         """Returns the node to ask next, which is not in `asked`. Prefers the nodes that are not in backoff."""
@@ -133,6 +138,10 @@ class Nodes:
         # Prefer the next node from now on, unless another call has already changed the preferred node.
         if self.all[self._preferred] is node:
             self._preferred = (self._preferred + 1) % len(self.all)
+
+    def record_probe(self, took: float) -> None:
+        """The timeout grows, because moving the waits again and again would add load to a cluster that is only slow."""
+        self.probe_timeout = min(max(3 * took, 0.75 * self.probe_timeout, SHORTEST_PROBE), LONGEST_PROBE)
 
     def record_leader(self, node: Node, leader: str | None) -> None:
         """`leader` is what a response of this node says about the leader."""

@@ -83,6 +83,8 @@ class Threads:
     def follow_leader(self, attempt: Attempt) -> None:
         """Takes a call's attempt that has got a response. If a follower gave it, this may look for the leader."""
         self._nodes.record_leader(attempt.node, attempt.leader)
+        if attempt.request.wait > 0 or attempt.request.path == "/v1/renew":
+            return  # Idle clients stay spread over the nodes.
         for node in self._nodes.plan_search(attempt.node, attempt.leader):
             start(functools.partial(self._ask_if_leader, node), functools.partial(_is_past, now() + SEARCH_PATIENCE))
 

@@ -280,7 +280,7 @@ class Call {
         try {
             var request = new Transport.Request(path, headers, body, wait > 0, this::isAnsweredBy);
             Exchange.Reply reply = cluster.transport.send(node, request, limit);
-            cluster.leader.noteCall(node, reply.leader());
+            cluster.leader.noteCall(node, reply.leader(), isRenewal || wait > 0);
             if (!reply.isExpected() && (isAnswer(reply.body()) || reply.body().containsKey("code"))) {
                 throw new IOException("its reply belongs to another request");
             }

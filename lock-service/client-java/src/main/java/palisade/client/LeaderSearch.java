@@ -38,10 +38,10 @@ final class LeaderSearch {
         }
     }
 
-    /** The same for the response to a call. */
-    void noteCall(Node node, String leader) {
+    /** The same for the response to a call. Routine calls start no search, so idle clients stay spread over the nodes. */
+    void noteCall(Node node, String leader, boolean isRoutine) {
         noteCheck(node, leader);
-        if (leader != null && !leader.equals("self") && countResponse()) {
+        if (!isRoutine && leader != null && !leader.equals("self") && countResponse()) {
             try {
                 nodes.stream().filter(other -> other != node).forEach(other -> cluster.background.execute(() -> ask(other)));
             } catch (OutOfMemoryError noThread) {

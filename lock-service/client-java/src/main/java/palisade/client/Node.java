@@ -19,11 +19,9 @@ final class Node {
      */
     private static final long MIN_AVOID_TIME = 500;
     private static final long MAX_AVOID_TIME = 5_000;
-    /**
-     * While requests wait at a node, the client checks this often that the node is alive. The node must answer within
-     * the same time.
-     */
-    private static final long HEALTH_CHECK_INTERVAL = 1_000;
+    /** The pause between two health checks of a node at which requests wait. It is also their shortest timeout. */
+    static final long HEALTH_CHECK_INTERVAL = 1_000;
+    private static final long MAX_HEALTH_CHECK_TIMEOUT = 8_000;
 
     final String url;
     final String host;
@@ -113,8 +111,11 @@ final class Node {
      */
     private void checkHealth(Cluster cluster) {
         boolean isAlive = true;
+        boolean isForWaits = hasWaits();
+        long timeout = isForWaits ? cluster.healthCheckTimeout : HEALTH_CHECK_INTERVAL;
+        long began = now();
         try {
-            Exchange.Reply reply = cluster.transport.send(this, Transport.HEALTH_CHECK, HEALTH_CHECK_INTERVAL);
+            Exchange.Reply reply = cluster.transport.send(this, Transport.HEALTH_CHECK, timeout);
             cluster.leader.noteCheck(this, reply.leader());
             if (reply.status() == 200) {
                 cluster.aliveAt = now();
@@ -122,6 +123,11 @@ final class Node {
         } catch (IOException | InterruptedException error) {
             isAlive = false;
             closeWaits();
+        }
+        if (isForWaits) {
+            // The timeout grows, because moving the waits again and again would add load to a cluster that is only slow.
+            long next = Math.max(3 * (now() - began), timeout * 3 / 4);
+            cluster.healthCheckTimeout = Math.min(Math.max(next, HEALTH_CHECK_INTERVAL), MAX_HEALTH_CHECK_TIMEOUT);
         }
         synchronized (this) {
             isCheckingHealth = false;

@@ -1,0 +1,35 @@
+"""The rules that keep the load of many idle clients low."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from cases import ACQUIRE, LOCK_HELD, LONG_TTL_MS, RENEW, RENEWED_TTL_MS, STILL_WAITING, User, always, case, healthy
+from cluster import eventually
+from scripted_nodes import HANG, Answer, Json, Request
+
+
+@case(nodes=3)
+def holder_does_not_look_for_the_leader(user: User) -> None:
+    user.nodes.leader = 3
+    user.open(healthy)
+    user.hold(ttl_ms=RENEWED_TTL_MS)
+    eventually("the lock is renewed four times", lambda: len(user.nodes.to(RENEW)) >= 4)
+    # On a busy machine, a client also checks a node at which a request has timed out.
+    assert len({check.node for check in user.nodes.health_checks}) < 2, user.nodes.health_checks
+
+
+@case(nodes=3)
+def standby_keeps_its_connection_if_health_checks_are_slow(user: User) -> None:
+    def keep_waiting(request: Request, answer: Json) -> Answer:
+        if not request.body.get("wait_ms"):
+            return LOCK_HELD
+        return STILL_WAITING if request.timeout_ms < 10_000 else HANG
+
+    def is_connection_reused() -> bool:
+        return any(count >= 3 for count in Counter(it.connection for it in list(user.nodes.health_checks)).values())
+
+    user.nodes.health_check_seconds = 1.2
+    user.open(always(ACQUIRE, keep_waiting))
+    user.program.send("lock", name="a", ttl_ms=LONG_TTL_MS)
+    eventually("three health checks use one connection", is_connection_reused)
