@@ -1,6 +1,7 @@
 //! Reads CSV as spreadsheets write it: a header with the names of the fields, then one row for each event.
 
 use super::cells::{Column, Role};
+use super::csv_header::skip_preamble;
 use super::fields;
 use super::recorded::Recorded;
 use crate::value::is_same_name;
@@ -13,18 +14,7 @@ const MOST_COLUMNS: usize = 16_384;
 const MAX_NAME_BYTES: usize = 1_024;
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
-    // Excel may name the delimiter in an extra first line: `sep=;`.
-    let (mut table, mut skipped_lines) = (text, 0);
-    while let Some((first, rest)) = table.split_once('\n')
-        && first.starts_with("sep=")
-    {
-        table = rest;
-        skipped_lines += 1;
-    }
-    read_table(table).map_err(|error| Malformed::new(error.line + skipped_lines, error.problem))
-}
-
-fn read_table(text: &str) -> Result<Vec<Recorded>, Malformed> {
+    let (skipped_lines, text) = skip_preamble(text)?;
     let header = text.lines().next().unwrap_or_default();
     let count = |delimiter: &u8| header.bytes().filter(|byte| byte == delimiter).count();
     let delimiter = DELIMITERS.into_iter().max_by_key(count).unwrap_or(b',');
@@ -34,20 +24,20 @@ fn read_table(text: &str) -> Result<Vec<Recorded>, Malformed> {
         .flexible(true)
         .from_reader(text.as_bytes());
     let malformed = |error: csv::Error| {
-        let line = error.position().map_or(1, csv::Position::line);
-        Malformed::new(line, format!("this is no table: {error}"))
+        let line = skipped_lines + error.position().map_or(1, csv::Position::line);
+        Malformed::new(line, format!("invalid CSV: {error}"))
     };
     let names = table.headers().map_err(malformed)?.clone();
     if names.len() > MOST_COLUMNS {
         let problem = format!("the header has more than {MOST_COLUMNS} columns");
-        return Err(Malformed::new(1, problem));
+        return Err(Malformed::new(skipped_lines + 1, problem));
     }
     if let Some(at) = names.iter().position(|name| name.len() > MAX_NAME_BYTES) {
         let problem = format!(
             "the name of column {} is longer than {MAX_NAME_BYTES} bytes",
             at + 1
         );
-        return Err(Malformed::new(1, problem));
+        return Err(Malformed::new(skipped_lines + 1, problem));
     }
     let find = |field| names.iter().position(|name| is_same_name(name, field));
     let (kind, function) = (find("type"), find("f"));
@@ -55,8 +45,9 @@ fn read_table(text: &str) -> Result<Vec<Recorded>, Malformed> {
     let mut rows = Vec::new();
     for row in table.records() {
         let row = row.map_err(malformed)?;
-        let line = row.position().map_or(0, csv::Position::line);
-        if row.iter().all(str::is_empty) {
+        let line = skipped_lines + row.position().map_or(0, csv::Position::line);
+        // Concatenated files have the header several times.
+        if row.iter().all(str::is_empty) || row == names || is_comment(&row, names.len()) {
             continue;
         }
         if row.len() != names.len() {
@@ -83,4 +74,11 @@ fn read_table(text: &str) -> Result<Vec<Recorded>, Malformed> {
         fields::event(&fields, line)
     };
     rows.into_iter().map(event).collect()
+}
+
+/// A row that could be an event is not a comment, because a process or a key may be called `#1`.
+fn is_comment(row: &csv::StringRecord, columns: usize) -> bool {
+    let first = row.get(0).unwrap_or_default();
+    first.starts_with('#') && row.iter().skip(1).all(str::is_empty)
+        || first.starts_with("# ") && row.len() != columns
 }

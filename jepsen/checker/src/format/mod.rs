@@ -23,6 +23,7 @@ mod cell_words;
 mod cells;
 mod conventions;
 mod csv;
+mod csv_header;
 mod edn;
 mod etcd;
 mod fields;
@@ -40,6 +41,7 @@ use strum::{Display, EnumString, VariantArray};
 
 use crate::{Event, FailMeaning, History, Malformed};
 
+pub use csv_header::has_csv_header;
 #[cfg(test)]
 pub(crate) use edn::value as edn_value;
 pub use edn::write as write_edn;

@@ -262,6 +262,33 @@ fn check_names_the_line_of_an_unsupported_operation() {
 }
 
 #[test]
+fn read_csv_finds_the_header_and_keeps_line_numbers() {
+    for preamble in [
+        "Lock test, \"staging\n\n",
+        "# exported today\n# time, process, type, f\n",
+        "Status;ok;\r\n;;\r\n",
+        "sep=;\ngrouped by;process;type\n",
+    ] {
+        let text = format!("{preamble}process;type;f\n0;invoke;read\n0;ok;read\n");
+        let history = read(Format::Csv, &text).unwrap();
+        let lines: Vec<u64> = history.events().iter().map(|event| event.line).collect();
+        assert_eq!(lines, [4, 5], "{preamble}");
+    }
+}
+
+#[test]
+fn read_csv_skips_comments_and_further_headers_but_no_event() {
+    let file = "# client log, part 1\nprocess,type,f\n#1,invoke,read\n#1,ok,read\n#end\n";
+    let history = read(Format::Csv, &file.repeat(2)).unwrap();
+    assert_eq!(history.operations().len(), 2);
+    let error = read(Format::Csv, &format!("title\n0,invoke,read\n{file}")).unwrap_err();
+    assert!(
+        error.to_string().starts_with("line 2: this event is above"),
+        "{error}"
+    );
+}
+
+#[test]
 fn read_csv_skips_any_number_of_delimiter_lines() {
     let text = format!("{}process;type;f\n0;done;read\n", "sep=;\n".repeat(200_000));
     assert_eq!(read(Format::Csv, &text).unwrap_err().line, 200_002);

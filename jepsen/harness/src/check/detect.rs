@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, anyhow, bail};
 use itertools::Itertools;
-use jepsen_checker::format::Format;
+use jepsen_checker::format::{Format, has_csv_header};
 use jepsen_checker::{History, Operation, Value};
 
 use crate::arguments::Model;
 
-/// Guesses the format by the first characters that are not spaces.
+/// Guesses the format by the first characters that are not spaces, or by a CSV header.
 pub(crate) fn format(input: &[u8]) -> Result<Format> {
     let mut letters = input.iter().filter(|letter| !letter.is_ascii_whitespace());
     // A JSON text sequence begins each value with the byte 0x1e.
@@ -20,31 +20,23 @@ pub(crate) fn format(input: &[u8]) -> Result<Format> {
             anyhow!("this is how Python prints its objects; write them with json.dumps"),
         ),
         [Some(b'{'), Some(b'"'), _] | [Some(b'['), Some(b'{'), Some(b'"')] => Ok(Format::JsonLines),
+        _ if is_table(input) => Ok(Format::Csv),
+        _ if input.trim_ascii_start().starts_with(b"# ") => Err(anyhow!(NO_HISTORY)),
         [Some(b'{' | b'[' | b'(' | b';' | b'#'), ..] => Ok(Format::Edn),
         _ if input.trim_ascii_start().starts_with(b"INFO") => Ok(Format::Etcd),
-        _ if is_header(input) => Ok(Format::Csv),
         _ => Err(anyhow!(NO_HISTORY)),
     }
 }
 
-const NO_HISTORY: &str = "line 1 begins no history. Write an event on each line, such as {\"process\": 0, \"type\": \"invoke\", \
-                          \"f\": \"read\", \"value\": null}, or a table with the columns process, type, f and value";
+const NO_HISTORY: &str = "line 1 is not an event, and there is no CSV header. Write one event per line, such as {\"process\": 0, \
+                          \"type\": \"invoke\", \"f\": \"read\", \"value\": null}, or a table with the columns process, type, f \
+                          and value";
 
-/// Whether the first line names the fields that every event has.
-fn is_header(input: &[u8]) -> bool {
-    let mut lines = input.split(|byte| *byte == b'\n');
-    // Excel writes the delimiter into a line of its own.
-    let line = lines
-        .find(|line| !line.starts_with(b"sep="))
-        .unwrap_or_default();
-    let line = String::from_utf8_lossy(line).to_ascii_lowercase();
-    let names: Vec<&str> = line
-        .split([',', ';', '\t'])
-        .map(|name| name.trim().trim_matches('"'))
-        .collect();
-    ["process", "type", "f"]
-        .iter()
-        .all(|name| names.contains(name))
+/// A title may start like EDN, and an EDN comment may look like a header. The keyword `:process` tells them apart.
+fn is_table(input: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(input);
+    let starts_like_edn = text.trim_start().starts_with(['{', '[', '(', ';', '#']);
+    !(starts_like_edn && text.contains(":process")) && has_csv_header(&text)
 }
 
 pub(crate) fn model(history: &History) -> Result<Model> {
@@ -105,7 +97,13 @@ mod tests {
             ("; a comment\n[{:process", Some(Format::Edn)),
             ("INFO  jepsen.util - 0\t:invoke", Some(Format::Etcd)),
             ("", None),
-            ("process,type", None),
+            ("process,value", None),
+            ("Lock test\n\nprocess,type,f\n", Some(Format::Csv)),
+            ("# exported\nprocess,type,f\n", Some(Format::Csv)),
+            ("[staging]\n;process;type;f\n", Some(Format::Csv)),
+            ("INFO\nprocess,type,f\n", Some(Format::Csv)),
+            ("; process, type, f\n{:process 0", Some(Format::Edn)),
+            ("# exported\na,b,c\n", None),
             ("\"f\";process;Type\r\n", Some(Format::Csv)),
             ("sep=;\nprocess;type;f\n", Some(Format::Csv)),
             ("[{'process': 0}]", None),
