@@ -31,9 +31,11 @@ pub(super) fn holds(record: &GrantHistory<'_>, end_ns: u64) -> Vec<Hold> {
         let Some(from_ns) = record.history.time_ns(grant.completed) else {
             continue;
         };
+        // A release with an unknown outcome counts too: its client no longer uses the lock.
         let released_ns = record
             .releases_of(grant)
-            .filter_map(|release| record.history.time_ns(release.completed?))
+            .filter_map(|release| record.history.operation(release.id).events().last())
+            .filter_map(|event| record.history.time_ns(event))
             .filter(|time_ns| *time_ns >= from_ns)
             .min();
         let renewed_ns = renewals
@@ -97,6 +99,10 @@ mod tests {
 {"process":0,"type":"ok","f":"renew","value":null,"time":9500}
 {"process":1,"type":"invoke","f":"acquire","key":"lock/1","value":{"lease":"c","ttl_ms":2000},"time":10000}
 {"process":1,"type":"ok","f":"acquire","key":"lock/1","value":{"token":3},"time":11000}
+{"process":2,"type":"invoke","f":"acquire","key":"lock/2","value":{"lease":"d","ttl_ms":300000},"time":12000}
+{"process":2,"type":"ok","f":"acquire","key":"lock/2","value":null,"time":13000}
+{"process":2,"type":"invoke","f":"release","key":"lock/2","value":{"lease":"d"},"time":14000}
+{"process":2,"type":"info","f":"release","key":"lock/2","value":null,"time":15000}
 "#;
         let history = Format::JsonLines
             .read(history.as_bytes(), FailMeaning::Observation)
@@ -109,6 +115,7 @@ mod tests {
             (2_000, 6_000, "released"),
             (8_000, 1_009_000, "expired"),
             (11_000, 5_000_000, "open"),
+            (13_000, 15_000, "released"),
         ];
         assert_eq!(periods.collect::<Vec<_>>(), expected);
     }
