@@ -184,6 +184,21 @@ pub(crate) struct Results {
 }
 
 impl Results {
+    /// Finds an earlier check that has failed for the same operations, so that a violation is shown only once.
+    pub(crate) fn find_original(&self, check: &CheckResult) -> Option<&CheckResult> {
+        // Two grants can overlap and also have wrong fencing tokens, which is a second violation.
+        if !check.invalidates_run() || check.check == "fencing" {
+            return None;
+        }
+        let is_duplicated = |original: &FindingRecord| {
+            check.findings.iter().any(|it| {
+                !it.lines.is_empty() && it.lines.iter().all(|line| original.lines.contains(line))
+            })
+        };
+        let mut earlier = self.checks.iter().take_while(|it| it.check != check.check);
+        earlier.find(|it| it.invalidates_run() && it.findings.iter().any(is_duplicated))
+    }
+
     /// Returns the checks that affect the verdict first. Within each part, the order is invalid, unknown, valid.
     pub(crate) fn by_importance(&self) -> Vec<&CheckResult> {
         let mut checks: Vec<&CheckResult> = self.checks.iter().collect();

@@ -24,9 +24,12 @@ pub fn operation_words(history: &History, id: OperationId) -> String {
 
 /// Lists the names of the objects; `None` for a history without keys.
 pub(crate) fn objects_words(objects: &[Value]) -> Option<String> {
+    // The lock models also treat each lease as an object, `[:lease ID]`, which says nothing next to the name of a lock.
+    let lease = Value::keyword("lease");
+    let is_lease = |object: &Value| object.as_list().and_then(<[_]>::first) == Some(&lease);
     let named: Vec<String> = objects
         .iter()
-        .filter(|object| !object.is_nil())
+        .filter(|object| !object.is_nil() && !is_lease(object))
         .map(ToString::to_string)
         .collect();
     match named.len() {

@@ -32,7 +32,7 @@ pub(super) struct EventRow {
     pub(super) is_evidence: bool,
 }
 
-/// Returns the context of the first finding of each check that did not pass.
+/// Returns the context of the first finding of each check that did not pass, once for each violation.
 pub(super) fn evidence(sources: &Sources) -> Vec<Evidence<'_>> {
     let (Some(results), Some(history)) = (&sources.results, &sources.history) else {
         return Vec::new();
@@ -40,7 +40,8 @@ pub(super) fn evidence(sources: &Sources) -> Vec<Evidence<'_>> {
     let not_passed = results
         .checks
         .iter()
-        .filter(|check| check.verdict != RunVerdict::Valid);
+        .filter(|check| check.verdict != RunVerdict::Valid)
+        .filter(|check| results.find_original(check).is_none());
     let context = |check| Evidence::new(check, sources, history);
     not_passed.filter_map(context).collect()
 }

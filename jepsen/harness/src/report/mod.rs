@@ -4,6 +4,8 @@ mod evidence;
 mod headline;
 mod holds;
 mod junit;
+mod story;
+mod terminal;
 mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +28,8 @@ use crate::run_directory::{
 use evidence::{Evidence, evidence};
 use headline::Headline;
 pub(crate) use junit::{check_junit, write_junit};
+use story::Story;
+pub(crate) use terminal::print_results;
 use timeline::Timeline;
 
 /// The maximum length of each list of errors, findings or faults.
@@ -95,6 +99,18 @@ impl Sources {
         })
     }
 
+    /// Explains the violation that the verdict names.
+    fn story(&self) -> Option<Story> {
+        let mut checks = self.results.as_ref()?.checks.iter();
+        let check = checks.find(|check| check.invalidates_run())?;
+        Story::new(
+            check,
+            self.history.as_ref()?,
+            &self.faults,
+            self.run.clients,
+        )
+    }
+
     /// Returns the time of the last event or sample, but at least 1.
     fn end_ns(&self) -> u64 {
         let last_event = self.history.iter().flat_map(History::events).last();
@@ -110,6 +126,7 @@ struct Page<'r> {
     run: &'r RunDescription,
     verdict: RunVerdict,
     headline: Headline,
+    story: Option<Story>,
     results: Option<&'r Results>,
     problems: &'r [String],
     timeline: Timeline,
@@ -155,6 +172,7 @@ impl<'r> Page<'r> {
             run,
             verdict,
             headline: Headline::new(run, results),
+            story: sources.story(),
             results,
             problems: &sources.problems,
             timeline: Timeline::new(sources, &holds, &lines),

@@ -79,6 +79,10 @@ fn page_begins_with_the_verdict() {
             "<span class=\"verdict invalid\">invalid</span>",
             "class=\"headline\">The check “fencing” failed: found &#60;script&#62;",
             "Next:</b> Read the evidence",
+            "id=\"story\"",
+            "client 4 acquires",
+            "client 5 acquires",
+            "class=\"diagram\"",
             "id=\"checks\"",
             "the promise of fencing",
             "the promise of nodes",
@@ -97,6 +101,38 @@ fn page_begins_with_the_verdict() {
     assert_eq!(page.matches("evidence\"><td").count(), 2);
     // The timeline marks the holds that the finding names.
     assert!(page.contains(" evidence\" x="));
+}
+
+#[test]
+fn violation_is_shown_once_if_several_checks_detect_it() {
+    let folder = run_folder("invalid", 20);
+    let directory = RunDirectory::open(folder.path());
+    let mut results: Results = directory.read(RESULTS).unwrap();
+    for (name, lines) in [("same", vec![40]), ("other", vec![2])] {
+        let mut check = results.checks[1].clone();
+        check.check = name.to_owned();
+        check.findings[0].lines = lines;
+        check.findings[0].words = format!("finding of {name}");
+        results.checks.push(check);
+    }
+    directory.write(RESULTS, &results).unwrap();
+    let mut printed = Vec::new();
+    print_results(&mut printed, &results, &[], &directory).unwrap();
+    let printed = String::from_utf8(printed).unwrap();
+    assert_order(
+        &printed,
+        &[
+            "invalid: ",
+            "client 4 acquires",
+            "found <",
+            "invalid  same",
+            "(see fencing)",
+        ],
+    );
+    assert_eq!(printed.matches("found <").count(), 1);
+    for text in [printed, page(&folder)] {
+        assert!(text.contains("finding of other") && !text.contains("finding of same"));
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
-use crate::command::{message, printable, random_seed};
+use crate::command::{message, random_seed};
 use crate::judge::{Reach, Recorded, RunRecord, Scope, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
@@ -41,8 +41,6 @@ use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
 use chosen_faults::choose_faults;
 use limits::{Limits, Phase, RECOVERY};
 
-/// How much of a finding is printed. The report shows the whole finding.
-const MAX_FINDING_CHARS: usize = 500;
 /// The environment variable that selects the bug in `palisaded-planted`.
 pub(crate) const PLANTED_BUG: &str = "PALISADE_PLANTED_BUG";
 
@@ -550,8 +548,13 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
             let _ = std::fs::remove_dir_all(&node.data);
         }
     }
-    print_results(&results, &description.left_out, &directory)
-        .context("cannot print the results")?;
+    report::print_results(
+        &mut io::stdout(),
+        &results,
+        &description.left_out,
+        &directory,
+    )
+    .context("cannot print the results")?;
     Ok(results)
 }
 
@@ -578,46 +581,4 @@ fn write_file(
         out.flush()
     };
     create().with_context(|| name.to_string())
-}
-
-fn print_results(
-    results: &Results,
-    left_out: &[String],
-    directory: &RunDirectory,
-) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    let why = printable(&results.why);
-    writeln!(out, "{}: {why}", results.verdict.into_str())?;
-    for check in results.by_importance() {
-        let note = if check.counts {
-            ""
-        } else {
-            " (does not affect the verdict)"
-        };
-        let (verdict, name) = (check.verdict.into_str(), &check.check);
-        let summary = printable(check.summary());
-        writeln!(out, "  {verdict:8} {name}{note}: {summary}")?;
-        if let (RunVerdict::Invalid, Some(first)) = (check.verdict, check.findings.first()) {
-            let words = report::shorten(&first.words, MAX_FINDING_CHARS);
-            writeln!(out, "           {}", printable(&words))?;
-        }
-    }
-    let (mut ok, mut fail, mut info) = (0, 0, 0);
-    for count in &results.operations {
-        ok += count.ok;
-        fail += count.fail;
-        info += count.info;
-    }
-    writeln!(out, "  operations: {ok} ok, {fail} failed, {info} unknown")?;
-    let faults = results
-        .faults
-        .iter()
-        .map(|fault| format!("{} {}", fault.installed, fault.fault))
-        .join(", ");
-    let faults = if faults.is_empty() { "none" } else { &faults };
-    writeln!(out, "  faults: {faults}")?;
-    for what in left_out {
-        writeln!(out, "  left out: {}", printable(what))?;
-    }
-    writeln!(out, "  in {}", directory.root().display())
 }

@@ -55,6 +55,8 @@ fn run_releases_late_by_default_and_names_two_holders() {
     assert!(why.contains(" held the lock \\\"late-holders/"), "{why}");
     let report = std::fs::read_to_string(run.folder.path().join("report.html")).unwrap();
     assert!(report.contains(">Two "), "the headline names the holders");
+    run.must_end(1, "Cause: a late release by client ");
+    assert!(report.contains("Cause: a late release by client "));
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! Prints the results of a run: the verdict, the story of its violation, and a line for each check.
+
+use std::io::{self, Write};
+
+use itertools::Itertools;
+
+use super::story::Story;
+use super::{Sources, seconds_text, shorten};
+use crate::command::printable;
+use crate::run_directory::{CheckResult, Results, RunDirectory, RunVerdict};
+
+/// How much of a finding is printed. The report shows the whole finding.
+const MAX_FINDING_CHARS: usize = 500;
+
+pub(crate) fn print_results(
+    out: &mut dyn Write,
+    results: &Results,
+    left_out: &[String],
+    directory: &RunDirectory,
+) -> io::Result<()> {
+    let why = printable(&results.why);
+    writeln!(out, "{}: {why}", results.verdict.into_str())?;
+    // If the directory cannot be read, writing the report has already failed with the reason.
+    let story = (results.verdict == RunVerdict::Invalid)
+        .then(|| Sources::read(directory).ok()?.story())
+        .flatten();
+    if let Some(story) = &story {
+        print_story(out, story)?;
+    }
+    for check in results.by_importance() {
+        let is_told = story.as_ref().is_some_and(|it| it.check == check.check);
+        print_check(out, results, check, is_told)?;
+    }
+    let (mut ok, mut fail, mut info) = (0, 0, 0);
+    for count in &results.operations {
+        ok += count.ok;
+        fail += count.fail;
+        info += count.info;
+    }
+    writeln!(out, "  operations: {ok} ok, {fail} failed, {info} unknown")?;
+    let faults = results
+        .faults
+        .iter()
+        .map(|fault| format!("{} {}", fault.installed, fault.fault))
+        .join(", ");
+    let faults = if faults.is_empty() { "none" } else { &faults };
+    writeln!(out, "  faults: {faults}")?;
+    for what in left_out {
+        writeln!(out, "  left out: {}", printable(what))?;
+    }
+    writeln!(out, "  in {}", directory.root().display())
+}
+
+fn print_story(out: &mut dyn Write, story: &Story) -> io::Result<()> {
+    writeln!(out)?;
+    for (number, step) in (1..).zip(&story.steps) {
+        let mark = if step.is_blamed { '>' } else { ' ' };
+        let time = seconds_text(step.time_ns);
+        let line = format!("{mark} {number}. {time:>9}  {} {}", step.actor, step.text);
+        writeln!(out, "{}", printable(&line))?;
+    }
+    let conclusion = shorten(&story.conclusion, MAX_FINDING_CHARS);
+    writeln!(out, "  {}\n", printable(&conclusion))
+}
+
+fn print_check(
+    out: &mut dyn Write,
+    results: &Results,
+    check: &CheckResult,
+    is_told: bool,
+) -> io::Result<()> {
+    let note = if check.counts {
+        ""
+    } else {
+        " (does not affect the verdict)"
+    };
+    let (verdict, name) = (check.verdict.into_str(), &check.check);
+    let line = format!("  {verdict:8} {name}{note}: {}", printable(check.summary()));
+    if let Some(original) = results.find_original(check) {
+        return writeln!(out, "{line} (see {})", original.check);
+    }
+    writeln!(out, "{line}")?;
+    match check.findings.first() {
+        Some(first) if check.verdict == RunVerdict::Invalid && !is_told => {
+            let words = shorten(&first.words, MAX_FINDING_CHARS);
+            writeln!(out, "           {}", printable(&words))
+        }
+        _ => Ok(()),
+    }
+}
