@@ -20,8 +20,7 @@ pub const INITIAL_BALANCE: i64 = 10;
 /// Checks that every read shows the initial total of money, and no account below zero. All operations of the history
 /// must be bank operations. Each bank has its own key.
 pub fn bank(history: &History) -> Result<CheckReport, Malformed> {
-    let promise =
-        "every read shows all the money that there was in the beginning, and no account below zero";
+    let promise = "every read shows the initial total, and no negative balance";
     let mut report = CheckReport::new("bank", promise);
     for operation in history.operations() {
         let ("read", Some(answer)) = (&*operation.function, operation.answer()) else {
@@ -126,14 +125,14 @@ fn read_balances(
         Value::Map(accounts) => accounts.iter().map(|(_, of)| of.as_integer()).collect(),
         _ => None,
     };
-    let wanted = "a read of a bank answers a map from accounts to whole numbers";
+    let wanted = "a bank read must return a map from accounts to integers";
     balances.ok_or_else(|| history.bad_answer(read, format!("{wanted}, not {answer}")))
 }
 
 /// Checks that reads include all earlier acknowledged transfers: [`bank`] would pass if all transfers were lost. If
 /// `sees_newest` is false, reads may be stale during faults, so only reads after the last event named `healed` count.
 pub fn lost_transfers(history: &History, healed: &str, sees_newest: bool) -> CheckReport {
-    let promise = "every transfer that succeeded is in what later reads show";
+    let promise = "every acknowledged transfer is visible to later reads";
     let mut report = CheckReport::new("acknowledged transfers", promise);
     let healed_at = history.last_remark(healed);
     let mut transfers: BTreeMap<&Option<Value>, Vec<Transfer>> = BTreeMap::new();

@@ -34,7 +34,7 @@ pub enum UnknownReason {
         limit_bytes: u64,
     },
     /// [`Budget::stop`] returned `true`.
-    #[error("not decided within the time limit; allow more time")]
+    #[error("not decided before the timeout; allow more time")]
     Stopped,
     #[error("{calls} calls are pending at once, more than the {limit} that the search can track")]
     TooConcurrent { calls: usize, limit: usize },

@@ -222,7 +222,7 @@ impl History {
             if let (Some(before), Some(now)) = (last_index, event.recorded_index)
                 && now <= before
             {
-                let problem = format!("index {now} follows index {before}: indexes must rise");
+                let problem = format!("index {now} follows index {before}: indexes must increase");
                 return Err(malformed(problem));
             }
             last_index = event.recorded_index.or(last_index);

@@ -132,7 +132,7 @@ pub struct LockOperation {
 /// A field of an argument or an answer has a value that it cannot have.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidField {
-    #[error("`{name}` must be a whole number from 0, not {value}")]
+    #[error("`{name}` must be a non-negative integer, not {value}")]
     Number { name: &'static str, value: Value },
     #[error("`{name}` must be true or false, not {value}")]
     Flag { name: &'static str, value: Value },

@@ -9,7 +9,7 @@ use crate::{History, Operation, Value};
 /// Checks that the last read of an object contains every element that `add` or `append` put there before. Only reads
 /// after the last event named `healed` count, because earlier reads may come from an old copy.
 pub fn lost_elements(history: &History, healed: &str) -> CheckReport {
-    let promise = "what was added is still there when all faults are over";
+    let promise = "every acknowledged element is still present after the faults are healed";
     let mut report = CheckReport::new("acknowledged elements", promise);
     let Some(healed_at) = history.last_remark(healed) else {
         return report.unknown(format!("no event `{healed}` says that faults were healed"));

@@ -19,7 +19,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{} ({commit})", env!("CARGO_PKG_VERSION"))
 });
 
-/// Breaks real clusters and checks what their clients saw
+/// Injects faults into real clusters and checks client histories for consistency violations
 #[derive(Debug, Parser)]
 #[command(name = "palisade-jepsen", version = VERSION.as_str(), arg_required_else_help = true)]
 pub(crate) struct Arguments {
@@ -44,17 +44,17 @@ pub(crate) enum Command {
     Client,
 }
 
-/// Start a cluster or use one that runs, inject faults while clients use it, and judge what they saw
+/// Start a cluster or connect to a running one, inject faults under client load, and check the history
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Exit status:
-  0  valid: no promise was broken, in a run that could have shown it
-  1  invalid: a promise was broken
-  2  unknown: no broken promise was found, but too little happened to conclude that there is none
+  0  valid: no violation was found, and the run covered the required checks and faults
+  1  invalid: a guarantee was violated
+  2  unknown: inconclusive, because coverage was insufficient or the adapter broke the protocol
   3  the run failed")]
 pub(crate) struct RunArguments {
-    /// What clients do: see `list`. `mixed` runs all workloads side by side [default: mixed, as far as there are three
-    /// clients for each]
+    /// The client workload: see `list`. `mixed` runs all workloads concurrently [default: mixed, limited to as many
+    /// workloads as can have three clients each]
     #[arg(long, value_name = "WORKLOAD")]
     pub(crate) workload: Option<String>,
 
@@ -68,20 +68,20 @@ pub(crate) struct RunArguments {
     )]
     pub(crate) nemesis: Vec<String>,
 
-    /// The number of nodes [default: 3, or what the system always has]
+    /// The number of nodes [default: 3, or the adapter's fixed number]
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(9))]
     pub(crate) nodes: Option<usize>,
 
-    /// How long to inject faults. The rest of the run usually takes 10 to 20 seconds, and at most 6 minutes and a
-    /// tenth of this time
+    /// How long to inject faults. The rest of the run usually takes 10 to 20 seconds, and at most 6 minutes plus
+    /// 10% of this duration
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) time: Duration,
 
-    /// The time limit of the whole run: start, faults, recovery and verdict
+    /// The timeout for the whole run: startup, faults, recovery and checking
     #[arg(long, value_name = "DURATION", conflicts_with = "time", value_parser = parse_duration)]
     pub(crate) within: Option<Duration>,
 
-    /// The number of operations per second to aim for
+    /// The target request rate, in operations per second
     #[arg(long, value_name = "R", default_value_t = 100.0, value_parser = parse_rate)]
     pub(crate) rate: f64,
 
@@ -93,24 +93,24 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(100))]
     pub(crate) clients: Option<usize>,
 
-    /// The system to test: palisade, or the path of an adapter, such as `new` writes
+    /// The system to test: palisade, or the path of an adapter (see `new`)
     #[arg(long, value_name = "SYSTEM", default_value = "palisade")]
     pub(crate) system: String,
 
-    /// The isolation level of transactions, which the adapter must offer: read-uncommitted, read-committed,
+    /// The transaction isolation level, which the adapter must support: read-uncommitted, read-committed,
     /// snapshot-isolation, serializable or strict-serializable [default: the strongest]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) isolation: Option<Isolation>,
 
-    /// Palisade's program [default: palisaded next to this program]
+    /// The Palisade server binary [default: palisaded next to this binary]
     #[arg(long, value_name = "PATH")]
     pub(crate) binary: Option<PathBuf>,
 
-    /// The folder for the results, which must be new or empty [default: a new one in ./jepsen-runs]
+    /// The output directory, which must be new or empty [default: a new one in ./jepsen-runs]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 
-    /// Also write the results as JUnit's XML, which CI systems show
+    /// Also write the results as JUnit XML, for CI systems
     #[arg(long, value_name = "FILE")]
     pub(crate) junit: Option<PathBuf>,
 
@@ -119,31 +119,31 @@ pub(crate) struct RunArguments {
 }
 
 #[derive(Debug, Args)]
-#[command(next_help_heading = "A cluster that already runs")]
+#[command(next_help_heading = "Testing a running cluster")]
 pub(crate) struct RemoteArguments {
-    /// Start no nodes, and send requests only to these: URLs for palisade, HOST:PORT for an adapter
+    /// Send requests only to these endpoints instead of starting nodes: URLs for palisade, HOST:PORT for an adapter
     #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["nodes", "binary", "nemesis"])]
     pub(crate) endpoints: Vec<String>,
 
-    /// The file with Palisade's access token, which needs the role `lock`
+    /// A file containing a Palisade access token with the `lock` role
     #[arg(long, value_name = "FILE", requires = "endpoints")]
     pub(crate) token_file: Option<PathBuf>,
 
-    /// The file with the CAs to trust for Palisade's https [default: the machine's]
+    /// The CA certificates for Palisade's HTTPS endpoints [default: the system trust store]
     #[arg(long, value_name = "FILE", requires = "endpoints")]
     pub(crate) ca: Option<PathBuf>,
 
-    /// The start of all keys and lock names. A random id of the run follows it [default: palisade-jepsen/ for
+    /// The prefix of all keys and lock names. A random run ID is appended [default: palisade-jepsen/ for
     /// palisade, the workload for an adapter]
     #[arg(long, value_name = "TEXT", requires = "endpoints")]
     pub(crate) prefix: Option<String>,
 
-    /// Send the adapter its request `setup`, which creates tables or buckets
+    /// Send the adapter the `setup` request, which creates tables or buckets
     #[arg(long, requires = "endpoints")]
     pub(crate) setup: bool,
 
-    /// A shell command that causes a fault. $FAULT_NODE (1, 2, …), $FAULT_ENDPOINT and $FAULT_HOST name a random
-    /// endpoint. Several faults take turns
+    /// A shell command that injects a fault. $FAULT_NODE (1, 2, …), $FAULT_ENDPOINT and $FAULT_HOST name a random
+    /// endpoint. Multiple faults run in rotation
     #[arg(long = "fault", value_name = "COMMAND", requires = "endpoints")]
     pub(crate) faults: Vec<String>,
 
@@ -151,15 +151,15 @@ pub(crate) struct RemoteArguments {
     #[arg(long = "heal", value_name = "COMMAND", requires = "endpoints")]
     pub(crate) heals: Vec<String>,
 
-    /// How long a --fault lasts, and how long the cluster is then left alone
+    /// How long a --fault lasts, and how long the cluster can recover before the next one
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration, requires = "faults")]
     pub(crate) fault_time: Duration,
 
-    /// The time after which a --fault or --heal is killed
+    /// The timeout after which a --fault or --heal command is killed
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration, requires = "faults")]
     pub(crate) command_timeout: Duration,
 
-    /// Cause faults yourself. Type a name and Enter when a fault begins, and Enter alone when it is healed
+    /// Inject faults manually. Type a name and press Enter when a fault starts, and press Enter when it is healed
     #[arg(long, requires = "endpoints", conflicts_with = "faults")]
     pub(crate) by_hand: bool,
 }
@@ -183,18 +183,18 @@ pub(crate) enum Language {
     Python,
 }
 
-/// Show that the harness finds planted bugs, and finds nothing without them
+/// Verify that the tester detects deliberately planted bugs and reports no false positives
 #[derive(Debug, Args)]
 #[command(after_help = "\
 This needs a build with planted bugs. In Palisade's source, `tests/campaigns/planted-bugs/run build` makes one.
 
 Exit status:
-  0  every bug was found, and nothing without a bug
-  1  a bug was missed, or something was found without a bug
-  2  no run without a bug was valid, so nothing is shown
+  0  every bug was detected, with no false positives
+  1  a bug was missed, or a run without a bug reported a violation
+  2  no run without a bug was valid, so the result is inconclusive
   3  a run failed")]
 pub(crate) struct SelfTestArguments {
-    /// The build with planted bugs [default: palisaded-planted next to this program]
+    /// The build with planted bugs [default: palisaded-planted next to this binary]
     #[arg(long, value_name = "PATH")]
     pub(crate) binary: Option<PathBuf>,
 
@@ -202,7 +202,7 @@ pub(crate) struct SelfTestArguments {
     #[arg(long, value_name = "BUG,…", value_delimiter = ',')]
     pub(crate) bugs: Vec<String>,
 
-    /// The number of runs in which each bug must be found
+    /// The maximum number of runs to detect each bug
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = parse_number_up_to(1_000))]
     pub(crate) runs: usize,
 
@@ -218,7 +218,7 @@ pub(crate) struct SelfTestArguments {
     #[arg(long, value_name = "S")]
     pub(crate) seed: Option<u64>,
 
-    /// The folder for the runs, which must be new or empty [default: a new one in ./jepsen-runs]
+    /// The directory for the runs, which must be new or empty [default: a new one in ./jepsen-runs]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }
@@ -245,19 +245,19 @@ pub(crate) struct ClientsArguments {
     #[arg(long, value_name = "S")]
     pub(crate) seed: Option<u64>,
 
-    /// Palisade's program [default: palisaded next to this program]
+    /// The Palisade server binary [default: palisaded next to this binary]
     #[arg(long, value_name = "PATH")]
     pub(crate) binary: Option<PathBuf>,
 
-    /// The folder for logs and history, which must be new or empty [default: a new one in ./jepsen-runs]
+    /// The directory for logs and history, which must be new or empty [default: a new one in ./jepsen-runs]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }
 
-/// Write the report of an earlier run again: DIR/report.html
+/// Regenerate the report of an earlier run: DIR/report.html
 #[derive(Debug, Args)]
 pub(crate) struct ReportArguments {
-    /// The folder of the run
+    /// The run's output directory
     #[arg(value_name = "DIR")]
     pub(crate) dir: PathBuf,
 }
@@ -270,7 +270,7 @@ Exit status:
   2  none is invalid, but one could not be decided within the limits
   3  an argument or an input cannot be used (and no history is invalid)
 
-With several files, the result of each is one line. Check a single file for an explanation.")]
+With several files, each result is printed on one line. Check a single file for an explanation.")]
 pub(crate) struct CheckArguments {
     /// Recorded histories; `-` is standard input
     #[arg(required = true, value_name = "FILE")]
@@ -284,24 +284,24 @@ pub(crate) struct CheckArguments {
     #[arg(long, value_name = "MODEL")]
     pub(crate) model: Option<Model>,
 
-    /// For the model bank: accounts may be below zero
+    /// Allow negative balances in the bank model
     #[arg(long)]
     pub(crate) allow_negative_balances: bool,
 
-    /// The format: edn, jsonl, csv or etcd [default: guessed from the first line]
+    /// The format: edn, jsonl, csv or etcd [default: guessed from the content]
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<Format>,
 
-    /// The unit of `time`: s, ms, us or ns [default: recognised if it is certain, else ns]
+    /// The unit of `time`: s, ms, us or ns [default: detected if unambiguous, otherwise ns]
     #[arg(long, value_name = "UNIT")]
     pub(crate) time_unit: Option<TimeUnit>,
 
-    /// What tells the real order of the events: file, index or time. With time, equal times are concurrent [default:
+    /// What defines the real-time order of events: file, index or time. With time, equal timestamps are concurrent [default:
     /// index, or else time, or else file]
     #[arg(long, value_name = "ORDER")]
     pub(crate) order: Option<Order>,
 
-    /// Fields that say nothing about the operations, such as the name of a service
+    /// Fields to ignore because they do not affect the operations, such as a service name
     #[arg(long, value_name = "FIELD,…", value_delimiter = ',')]
     pub(crate) ignore: Vec<String>,
 
@@ -310,16 +310,16 @@ pub(crate) struct CheckArguments {
     #[arg(long, value_name = "MEANING", value_parser = parse_fail_meaning)]
     pub(crate) fail: Option<FailMeaning>,
 
-    /// Verify the order that the positions in the answers claim, using this dump of the replicated log, instead
+    /// Verify the log positions in the responses against this dump of the replicated log, instead
     /// of searching for an order
     #[arg(long, value_name = "LOG")]
     pub(crate) log: Option<PathBuf>,
 
-    /// Draw the history and the explanation as a page
+    /// Write a visualization of the history and its explanation to this HTML file
     #[arg(long, value_name = "OUT", conflicts_with = "log")]
     pub(crate) html: Option<PathBuf>,
 
-    /// The time limit for each history
+    /// The timeout for each history
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
 
@@ -332,7 +332,7 @@ pub(crate) struct CheckArguments {
     )]
     pub(crate) memory_mib: u64,
 
-    /// The maximum number of steps of the model for each independent part of a history
+    /// The maximum number of search steps for each independent part of a history
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) steps: Option<u64>,
 }
@@ -370,9 +370,9 @@ impl FromStr for Model {
                 .map(str::parse)
                 .transpose()
                 .map(Model::Bank)
-                .map_err(|_| anyhow!("the total of a bank is a whole number, as in bank:100")),
+                .map_err(|_| anyhow!("the bank total must be an integer, as in bank:100")),
             ("rw-register" | "long-fork" | "set-full" | "comments" | "sequential", _) => Err(
-                anyhow!("palisade-jepsen lacks the model {text}. {ASK_ELLE}"),
+                anyhow!("palisade-jepsen does not support the model {text}. {ASK_ELLE}"),
             ),
             _ => text
                 .parse()

@@ -29,7 +29,7 @@ fn print(palisade: &str, out: &mut dyn Write) -> io::Result<()> {
         let description = workload.description();
         writeln!(out, "  {:24} {description}", workload.into_str())?;
     }
-    let description = "all that the system supports, side by side";
+    let description = "all workloads that the system supports, concurrently";
     writeln!(out, "  {MIXED:24} {description}")?;
     writeln!(out, "\nfaults (--nemesis), by group")?;
     let mut group = "";
@@ -47,7 +47,7 @@ fn print(palisade: &str, out: &mut dyn Write) -> io::Result<()> {
     }
     writeln!(out, "\nsystems (--system)")?;
     writeln!(out, "  {:24} {palisade}", system::PALISADE)?;
-    let adapter = "any other, through an adapter, which `palisade-jepsen new` writes";
+    let adapter = "any other system, through an adapter (see `palisade-jepsen new`)";
     writeln!(out, "  {:24} {adapter}", "./my-adapter")?;
     Ok(())
 }

@@ -326,14 +326,14 @@ impl RunDirectory {
             std::fs::create_dir_all(root)?;
             if std::fs::read_dir(root)?.next().is_some() {
                 return Err(io::Error::other(
-                    "it is not empty; name a new folder with --out",
+                    "it is not empty; choose a new directory with --out",
                 ));
             }
             // Nodes run in another folder, so they need an absolute path.
             root.canonicalize()
         };
         let root =
-            create().with_context(|| format!("the folder {} cannot be used", root.display()))?;
+            create().with_context(|| format!("the directory {} cannot be used", root.display()))?;
         Ok(RunDirectory { root })
     }
 

@@ -135,7 +135,7 @@ fn find_sibling_program(name: &str) -> Result<PathBuf> {
     } else {
         Err(anyhow!(
             "{} does not exist; build it with `tests/campaigns/planted-bugs/run build` in Palisade's source, \
-             and name it with --binary",
+             and pass its path to --binary",
             path.display()
         ))
     }
@@ -234,7 +234,7 @@ impl Tester<'_> {
         while process.take_exit_status().is_none() {
             if process.is_late(started.into_std(), duration + RUN_GRACE) {
                 process.kill()?;
-                bail!("{name} did not end; see {}", log.display());
+                bail!("{name} timed out; see {}", log.display());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

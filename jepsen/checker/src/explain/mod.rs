@@ -69,9 +69,9 @@ pub(crate) fn origin_words(history: &History, origin: Origin) -> String {
 /// Explains why a call that could come next does not make the stuck operation legal.
 pub(crate) fn why_words(leads_to: &LeadsTo) -> String {
     match leads_to {
-        LeadsTo::Refusal(reason) => format!("refused: {reason}"),
+        LeadsTo::Refusal(reason) => format!("rejected: {reason}"),
         LeadsTo::State(state) => {
-            format!("legal, but the answer is illegal after it too: the state is then {state}")
+            format!("legal, but the response is illegal after it too: the state is then {state}")
         }
     }
 }

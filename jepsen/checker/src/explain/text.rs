@@ -40,7 +40,7 @@ fn violation_lines(history: &History, model: &str, violation: &Violation) -> Vec
     let mut lines = vec![
         format!("invalid: no order of the operations{of} is legal as {model}\n"),
         format!(
-            "The shortest illegal prefix ends at {end}, with an answer that no order explains:"
+            "The shortest illegal prefix ends at {end}, with a response that no order explains:"
         ),
         format!("  {stuck}  ({origin})"),
     ];
@@ -64,7 +64,7 @@ fn violation_lines(history: &History, model: &str, violation: &Violation) -> Vec
 
 fn add_calls(lines: &mut Vec<String>, history: &History, calls: &[LinearizedCall]) {
     if calls.is_empty() {
-        lines.push("  (nothing: the answer is illegal in the initial state)".to_owned());
+        lines.push("  (nothing: the response is illegal in the initial state)".to_owned());
     }
     let hidden = calls.len().saturating_sub(CALLS_SHOWN);
     if hidden > 0 {

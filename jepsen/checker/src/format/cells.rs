@@ -185,7 +185,7 @@ impl Column {
             }
             (_, Some((line, cell))) if self.has_true_grant => {
                 let problem = format!(
-                    "the `acquire` answers {cell}, and another one answers true. Write true or false in both"
+                    "the `acquire` returns {cell}, and another one returns true. Write true or false in both"
                 );
                 Err(Malformed::new(*line, problem))
             }

@@ -197,7 +197,7 @@ fn check_types(events: &[Event]) -> Result<(), Malformed> {
                 None => format!("a value such as {example}"),
             };
             let problem = format!(
-                "the `{}` answers {answer}, where {meant} is meant: write a value in the same way wherever it stands",
+                "the `{}` returns {answer}, where {meant} is meant: use the same representation of a value everywhere",
                 event.function
             );
             return Err(Malformed::new(event.line, problem));

@@ -110,7 +110,11 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
     }
     let number = |name: &str| {
         let number = |value: &Value| {
-            let wanted = || malformed(format!("`{name}` is a whole number from 0, not {value}"));
+            let wanted = || {
+                malformed(format!(
+                    "`{name}` must be a non-negative integer, not {value}"
+                ))
+            };
             value.as_count().ok_or_else(wanted)
         };
         optional(name).map(number).transpose()

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use crate::Value;
 
 #[derive(Debug, thiserror::Error)]
-#[error("this is no JSON value: {0}")]
+#[error("invalid JSON: {0}")]
 pub struct InvalidJson(pub(super) serde_json::Error);
 
 pub fn write_value(output: &mut dyn Write, value: &Value) -> io::Result<()> {

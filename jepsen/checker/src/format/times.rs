@@ -96,7 +96,7 @@ pub(super) fn set_times(
         let number = as_number(time);
         if !time.is_nil() && number.is_none_or(|number| number < 0.0) {
             let problem = format!(
-                "`time` is a number from 0, or a date and time such as 2026-12-24T06:00:00.5Z, not {time}"
+                "`time` must be a non-negative number, or a timestamp such as 2026-12-24T06:00:00.5Z, not {time}"
             );
             return Err(Malformed::new(event.line, problem));
         }

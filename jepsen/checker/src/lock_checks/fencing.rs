@@ -99,7 +99,7 @@ fn check_tokens_rise(
             let operations = [before.operation, grant.operation];
             let [one, other] = operations.map(|id| name(record.history, id));
             let words = format!(
-                "{one} was answered with token {largest} for {} before {other} began, which got {token} for {}",
+                "{one} was granted token {largest} for {} before {other} began, which got {token} for {}",
                 before.lock, grant.lock
             );
             report.find(operations, words);

@@ -59,7 +59,7 @@ impl DataType {
             (DataType::Counter, Value::Integer(number)) if number.unsigned_abs() < LARGEST_SUM => {
                 Ok(())
             }
-            (DataType::Counter, _) => Err("a whole number below 2^62"),
+            (DataType::Counter, _) => Err("an integer below 2^62"),
             _ => Ok(()),
         }
     }
@@ -175,7 +175,7 @@ impl Data {
             let read = |answer| match self.content(answer) {
                 Ok(content) => Ok(DataCall::Read(known.content(&content))),
                 Err(wanted) => {
-                    let problem = format!("`{function}` answers {wanted}, not {answer}");
+                    let problem = format!("`{function}` must return {wanted}, not {answer}");
                     Err(history.bad_answer(operation, problem))
                 }
             };
@@ -605,7 +605,7 @@ impl Specification for DataSpecification {
             }
             DataCall::Write(new) | DataCall::Add(new) => format!("{changes} {}", value(new)),
             DataCall::CompareAndSet { from, to } => format!("cas {} -> {}", value(from), value(to)),
-            DataCall::Differs(from) => format!("cas from {} refused", value(from)),
+            DataCall::Differs(from) => format!("cas from {} rejected", value(from)),
         }
     }
 
@@ -634,9 +634,9 @@ impl Specification for DataSpecification {
                     known.first_missing(*state, seen),
                     known.first_missing(seen, *state),
                 ) {
-                    (Some(lost), _) => format!("the set has {lost}, which the answer lacks"),
-                    (None, Some(new)) => format!("the answer has {new}, which the set lacks"),
-                    (None, None) => "the answer has an element twice".into(),
+                    (Some(lost), _) => format!("the set has {lost}, which the response lacks"),
+                    (None, Some(new)) => format!("the response has {new}, which the set lacks"),
+                    (None, None) => "the response has an element twice".into(),
                 }
             }
             DataType::KeyValue if known.has_appends => {

@@ -488,7 +488,7 @@ impl<'l, 'h> Graph<'l, 'h> {
 
     fn reason(&self, from: usize, edge: &Edge) -> String {
         if edge.why == Why::EndedBefore {
-            return "it had ended when the other began".to_owned();
+            return "it had completed when the other began".to_owned();
         }
         let list = &self.lists.lists[edge.list];
         let (key, element) = (list.key, list.order[edge.at].0);

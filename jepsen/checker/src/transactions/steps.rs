@@ -53,7 +53,7 @@ pub(super) fn steps<'h>(
     operation: &'h Operation,
 ) -> Result<Vec<Step<'h>>, Malformed> {
     if &*operation.function != FUNCTION {
-        let problem = format!("`{}` is no `{FUNCTION}`", operation.function);
+        let problem = format!("`{}` is not a `{FUNCTION}`", operation.function);
         return Err(malformed(history, operation.invocation, &problem));
     }
     let mut asked = read_steps(history, operation.invocation, &operation.input)?;
@@ -69,11 +69,11 @@ pub(super) fn steps<'h>(
             && (asked.value == answered.value || asked.action == Action::Read)
     };
     if asked.len() != answered.len() || !asked.iter().zip(&answered).all(is_same) {
-        let problem = "the answer has other steps than the request";
+        let problem = "the steps of the response differ from those of the request";
         return Err(malformed(history, event, problem));
     }
     if let Some(step) = answered.iter().find(|step| step.value.is_none()) {
-        let problem = format!("the answer does not say what list {} held", step.list);
+        let problem = format!("the response does not say what list {} held", step.list);
         return Err(malformed(history, event, &problem));
     }
     Ok(answered)
@@ -86,7 +86,7 @@ fn read_steps<'h>(
 ) -> Result<Vec<Step<'h>>, Malformed> {
     let read = |written: &'h Value| {
         let step = Step::read(written)
-            .ok_or_else(|| malformed(history, event, &format!("{written} is no step")))?;
+            .ok_or_else(|| malformed(history, event, &format!("{written} is not a step")))?;
         let is_single = |value: &Value| !value.is_nil() && value.as_list().is_none();
         if step.action == Action::Write
             || step.action == Action::Read && step.value.is_some_and(is_single)
@@ -101,7 +101,7 @@ fn read_steps<'h>(
     };
     value
         .as_list()
-        .ok_or_else(|| malformed(history, event, &format!("{value} is no list")))?
+        .ok_or_else(|| malformed(history, event, &format!("{value} is not a list")))?
         .iter()
         .map(read)
         .collect()

@@ -325,10 +325,10 @@ fn conclusion_is_unknown_at_a_limit() {
 #[test]
 fn check_transactions_names_the_malformed_line() {
     for (steps, problem) in [
-        ("[[:push 1 1]]", "[:push 1 1] is no step"),
-        ("[7]", "7 is no step"),
+        ("[[:push 1 1]]", "[:push 1 1] is not a step"),
+        ("[7]", "7 is not a step"),
         ("[[:w 1 1]]", "Elle can check this"),
-        ("7", "7 is no list"),
+        ("7", "7 is not a list"),
         (
             "[[:append 1 1] [:append 1 1]]",
             "1 is appended to list 1 twice",

@@ -56,7 +56,7 @@ pub(super) fn find_order<S: Specification>(
                 places.push(place);
             } else if operation.outcome != OperationOutcome::Info {
                 let name = name(history, id);
-                let words = format!("the answer of operation {name} carries no position");
+                let words = format!("the response to operation {name} carries no position");
                 return Err(WitnessVerdict::Unknown(words));
             } else if !place.is_read_only {
                 // Read-only calls are left out: without an answer, they prove nothing.
@@ -146,7 +146,7 @@ fn claim(
         positions => format!("has its request at {}", positions.join(", ")),
     };
     Err(WitnessVerdict::Refuted(format!(
-        "{} was answered as of position {position}, but the log {in_log}",
+        "{} got a response as of position {position}, but the log {in_log}",
         describe(history, id)
     )))
 }
@@ -173,7 +173,7 @@ fn check_order(history: &History, places: &[Place]) -> Result<(), WitnessVerdict
         for latest in [&mut latest, of_client] {
             if history.precedes(operation, history.operation(latest.operation)) {
                 return Err(WitnessVerdict::Refuted(format!(
-                    "{} had ended before {} began, but claims position {}, after its {}",
+                    "{} had completed before {} began, but claims position {}, after its {}",
                     describe(history, place.operation),
                     describe(history, latest.operation),
                     place.position,

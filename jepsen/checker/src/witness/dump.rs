@@ -93,7 +93,7 @@ impl LogDump {
             }
             let last = entries.last().map(|entry| entry.position);
             if let Some(last) = last.filter(|last| *last >= position) {
-                let problem = format!("{position} follows {last}: positions must rise");
+                let problem = format!("{position} follows {last}: positions must increase");
                 return Err(Malformed::new(number, problem));
             }
             entries.push(LogEntry {

@@ -61,12 +61,12 @@ fn replay_part<S: Specification>(
         let position = place.position;
         let verdict = if after.is_empty() && derived.gave_up {
             WitnessVerdict::Unknown(format!(
-                "the call at {position} is refused, but so many expiries are possible before it that not all were tried"
+                "the call at {position} is rejected, but so many expiries are possible before it that not all were tried"
             ))
         } else if after.is_empty() {
             let state = &states[0];
             WitnessVerdict::Refuted(format!(
-                "at position {position} the state is {}, and {} cannot answer `{}`: {}",
+                "at position {position} the state is {}, and {} cannot return `{}`: {}",
                 specification.describe_state(state),
                 describe(history, place.operation),
                 specification.describe_call(call),

@@ -174,8 +174,8 @@ fn read_csv_accepts_any_delimiter() {
 
 /// Each row has the two operations of an ambiguous history, and a part of the error message.
 const UNCLEAR: &str = r#"
-    write :value 1 | read :value "1"   | the `read` answers "1", where 1 is meant
-    write :value "1" | read :value 1   | the `read` answers 1, where "1" is meant
+    write :value 1 | read :value "1"   | the `read` returns "1", where 1 is meant
+    write :value "1" | read :value 1   | the `read` returns 1, where "1" is meant
     write :value 1 | read :value "None" | where nil is meant
     write :value 1 :key 7 | read :value 1 | the `read` has no `key`
     acquire :lock 7 | acquire          | the `acquire` has no `key`
@@ -215,8 +215,8 @@ fn rows(table: &str) -> impl Iterator<Item = Vec<&str>> {
 #[test]
 fn read_names_the_line_in_every_format() {
     let table = r#"
-        jsonl | / {                     | line 2: this is no JSON value
-        jsonl | {"a":0,"a":0}           | line 1: this is no JSON value
+        jsonl | / {                     | line 2: invalid JSON
+        jsonl | {"a":0,"a":0}           | line 1: invalid JSON
         etcd | LOG:invoke :read nil/no | line 2: a line is `INFO
         etcd | LOG:begin :read nil     | line 1: ":begin" is none of
         etcd | LOG:invoke :cas [1      | line 1: no `]`

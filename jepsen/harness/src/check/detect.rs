@@ -59,7 +59,7 @@ pub(crate) fn model(history: &History) -> Result<Model> {
     let functions = Vec::from_iter(functions).join(", ");
     let models = Model::names().join(", ");
     Err(anyhow!(
-        "the operations ({functions}) do not tell the model; name one with --model: {models}"
+        "the operations ({functions}) do not identify a model; specify one with --model: {models}"
     ))
 }
 

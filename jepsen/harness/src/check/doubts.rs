@@ -165,12 +165,12 @@ pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<()
         };
         if says_no {
             bail!(
-                "line {line}: `{function}` is `ok`, and answers {answer}. If it changed nothing, write `fail` in place of `ok`"
+                "line {line}: `{function}` is `ok`, and returns {answer}. If it changed nothing, write `fail` in place of `ok`"
             );
         }
         if model == "counter" && answer.as_integer().is_some() {
             bail!(
-                "line {line}: `{function}` answers {answer}, and only `read` answers the sum. Write null as its answer"
+                "line {line}: `{function}` returns {answer}, but only `read` returns the sum. Write null as its result"
             );
         }
     }
@@ -204,7 +204,7 @@ pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result
                 if is_acquire && read.locks.iter().any(|lock| lock.token.is_none()) =>
             {
                 bail!(
-                    "line {}: `acquire` answers {} and no fencing token, which this model checks: `{{\"token\": 7}}`, or 7 alone. \
+                    "line {}: `acquire` returns {} and no fencing token, which this model checks: `{{\"token\": 7}}`, or 7 alone. \
                      Without tokens, use owner-mutex",
                     answer.line,
                     answer.value
@@ -225,7 +225,7 @@ pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result
                         *count += 1;
                     } else if *count > 1 && !has_permits {
                         bail!(
-                            "line {request}: `release` does not say how many `permits` it gives back, after {count} acquires"
+                            "line {request}: `release` does not say how many `permits` it releases, after {count} acquires"
                         );
                     } else {
                         *count = 0;
@@ -371,7 +371,7 @@ pub(super) fn find_other_readings(
         model,
         history,
         without_outcome,
-        "the operation is `fail`, but after such an error it may have had its effect, which would explain this history: write \
+        "the operation is `fail`, but after such an error it may have taken effect, which would explain this history: write \
          `info` in place of `fail`",
     ));
     if &*stuck.function == "dequeue"
@@ -397,7 +397,7 @@ pub(super) fn find_other_readings(
             model,
             history,
             without_element,
-            "`dequeue` answers a number that was not in the queue. If it means that the queue was empty, write null",
+            "`dequeue` returns a number that was not in the queue. If it means that the queue was empty, write null",
         ));
     }
     readings

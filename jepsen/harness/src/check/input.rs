@@ -35,7 +35,7 @@ impl MemoryLimit {
             return Ok(());
         }
         Err(anyhow!(
-            "reading it takes about {} MiB of memory, and the limit is {} MiB: raise --memory-mib, or record a shorter history",
+            "reading it takes about {} MiB of memory, and the limit is {} MiB: increase --memory-mib, or record a shorter history",
             needed_bytes.div_ceil(1 << 20),
             self.mib
         ))
@@ -51,7 +51,7 @@ impl MemoryLimit {
             .with_context(|| failure.to_string())?;
         if length as u64 > most_mib << 20 {
             bail!(
-                "it has more than {most_mib} MiB of text, too much for {} MiB of memory: raise --memory-mib, or record a \
+                "it has more than {most_mib} MiB of text, too much for {} MiB of memory: increase --memory-mib, or record a \
                  shorter history",
                 self.mib
             );
@@ -100,7 +100,7 @@ fn decode(input: Vec<u8>) -> Result<Vec<u8>> {
         [0xff, 0xfe, pairs @ ..] => wide(pairs, u16::from_le_bytes),
         [0xfe, 0xff, pairs @ ..] => wide(pairs, u16::from_be_bytes),
         // Without a byte-order mark, a zero byte in the first character shows UTF-16 and its byte order.
-        [0, 0, ..] => Err(anyhow!("it is no text")),
+        [0, 0, ..] => Err(anyhow!("it is not a text file")),
         [_, 0, ..] => wide(&input, u16::from_le_bytes),
         [0, _, ..] => wide(&input, u16::from_be_bytes),
         _ => Ok(input),

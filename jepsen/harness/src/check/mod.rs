@@ -253,7 +253,7 @@ fn describe_unclear_unit(history: &History, units: &[TimeUnit]) -> String {
     let seconds = time_ns as f64 / 1e9;
     format!(
         "line {line}: `time` would be {seconds} s if it is in {first}, but it can also be in {others}, and then leases \
-         expire at other moments: name its unit with --time-unit, as in --time-unit ms"
+         expire at different times: specify the unit with --time-unit, as in --time-unit ms"
     )
 }
 
@@ -295,8 +295,8 @@ fn print(arguments: &CheckArguments, name: &str, result: &Result<Judged>) -> std
                 (judged.decision.verdict(), &judged.guessed_model)
             {
                 message(&format!(
-                    "{name}: the model {model} is only guessed. If the system promises something else, the following \
-                     verdict is wrong: name the model with --model"
+                    "{name}: the model {model} is only guessed. If the system has different guarantees, the following \
+                     verdict is wrong: specify the model with --model"
                 ));
             }
             let verdict = judged.decision.verdict().into_str();
@@ -343,7 +343,7 @@ fn bank_text(report: &CheckReport) -> String {
     match &report.conclusion {
         Conclusion::Unknown(why) => format!("unknown: {why}"),
         Conclusion::Pass => format!(
-            "valid: {reads} reads show the same total\nNot checked: whether the transfers had their effect."
+            "valid: {reads} reads show the same total\nNot checked: whether the transfers were applied."
         ),
         Conclusion::Fail => {
             let findings = report.findings.iter().map(|it| &it.words).join("\n  ");

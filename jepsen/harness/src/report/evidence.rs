@@ -121,7 +121,7 @@ impl EventRow {
             time: seconds_text(event.time_ns.unwrap_or(0)),
             process: match &request.node {
                 Some(node) if is_answer => format!("{node} to {}", event.process),
-                Some(node) => format!("{} asks {node}", event.process),
+                Some(node) => format!("{} to {node}", event.process),
                 None => event.process.to_string(),
             },
             kind: event.client().map_or("nemesis", |_| event.kind.into_str()),
@@ -146,9 +146,9 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
         .collect();
     let last = begun.iter().max_by_key(|fault| fault.end_ns);
     let faults = match (&active[..], last) {
-        ([], None) => "No fault had begun.".to_owned(),
+        ([], None) => "No fault had been injected yet.".to_owned(),
         ([], Some(last)) => format!(
-            "No fault was active. The last one, {}, had ended {} before.",
+            "No fault was active. The last one, {}, was healed {} earlier.",
             name(last),
             duration_text(time_ns - last.end_ns)
         ),
@@ -181,7 +181,7 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
     }
     let later = samples.partition_point(|sample| sample.time_ns <= time_ns);
     match samples[..later].last().map(leaders).unwrap_or_default() {
-        nobody if nobody.is_empty() => format!("{faults} No node led."),
+        nobody if nobody.is_empty() => format!("{faults} There was no leader."),
         leaders => format!("{faults} Leader: {}.", leaders.join(", ")),
     }
 }

@@ -17,8 +17,8 @@ impl Headline {
     pub(super) fn new(run: &RunDescription, results: Option<&Results>) -> Self {
         let Some(results) = results else {
             return Headline {
-                reason: "This run was not judged.".to_owned(),
-                next: "It was killed or has failed. See what it printed, and repeat it.",
+                reason: "This run was not checked.".to_owned(),
+                next: "It was killed or failed. Check its output, and run it again.",
             };
         };
         let deciding = results
@@ -42,9 +42,9 @@ impl Headline {
             _ => Headline {
                 reason: sentence(&results.why),
                 next: if results.faults.is_empty() {
-                    "This run had no faults. Repeat it with faults."
+                    "This run had no faults. Rerun it with faults."
                 } else {
-                    "One run can miss a rare bug. Try other seeds, a longer --time, and what this run left out."
+                    "One run can miss a rare bug. Try other seeds, a longer --time, and the workloads and faults that this run left out."
                 },
             },
         }
@@ -70,7 +70,7 @@ fn reason_if_unknown(check: &CheckResult) -> String {
         name if check.gap == Some(GapKind::NothingToJudge) => {
             format!("the check “{name}” had {why}")
         }
-        name => format!("the check “{name}” could not decide: {why}"),
+        name => format!("the check “{name}” was inconclusive: {why}"),
     }
 }
 
@@ -78,64 +78,66 @@ fn next_if_invalid(run: &RunDescription, check: &CheckResult) -> &'static str {
     if check.check == NODES_CHECK {
         "Read the end of the node's log, under “Details”."
     } else if run.system == crate::system::PALISADE {
-        "Read the evidence, and keep this folder: a repeated run may not find the violation again."
+        "Read the evidence, and keep this directory: another run may not reproduce the violation."
     } else {
-        "Read the evidence, and make sure that the adapter's answers in it are true. If they are, the system has broken its promise."
+        "Read the evidence, and verify that the adapter reported these responses correctly. If it did, the system violated its guarantee."
     }
 }
 
 fn next_if_unknown(check: &CheckResult) -> &'static str {
     let Some(gap) = check.gap else {
-        return "Repeat the run. If a search ran out of time or memory, use fewer --clients. Otherwise use a longer --time.";
+        return "Rerun the test. If a search ran out of time or memory, use fewer --clients. Otherwise use a longer --time.";
     };
     match gap {
         GapKind::ClientsDidNotMeet => {
-            "Repeat the run with more --clients or a higher --rate. If that does not help, look at the \
-             answers in history.jsonl."
+            "Rerun the test with more --clients or a higher --rate. If that does not help, look at the \
+             responses in history.jsonl."
         }
         GapKind::NothingToJudge => {
-            "Repeat the run with a longer --time or more --clients. If that does not help, look at the answers in \
-             history.jsonl: the system may never do what this check needs."
+            "Rerun the test with a longer --time or more --clients. If that does not help, look at the responses in \
+             history.jsonl: the system may never exercise this check."
         }
         GapKind::NodeDidNotServe => {
-            "See under “Details” why operations failed. If healthy nodes of this system refuse all \
+            "See under “Details” why operations failed. If healthy nodes of this system reject all \
              requests, add \"some_nodes_refuse\": true to the adapter's `info`."
         }
-        GapKind::FaultNotHealed => "Heal the cluster yourself now. Then repeat the run.",
+        GapKind::FaultNotHealed => {
+            "The fault may still be active: heal the cluster manually now. Then rerun the test."
+        }
         GapKind::FaultCommandFailed => {
-            "Correct the command: commands.log has its output. Then repeat the run."
+            "Fix the command: commands.log has its output. Then rerun the test."
         }
         GapKind::AdapterMistake => {
-            "Correct the adapter, and repeat the run. This run says nothing about the system."
+            "Fix the adapter, and rerun the test. This run says nothing about the system."
         }
-        GapKind::Interrupted => "Repeat the run, and let it end by itself.",
+        GapKind::Interrupted => "Rerun the test without interrupting it.",
         GapKind::OutOfTime => {
-            "Repeat the run on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long."
+            "Rerun the test on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long."
         }
-        GapKind::MachineTooBusy => "Repeat the run on a less busy machine.",
+        GapKind::MachineTooBusy => "Rerun the test on a less busy machine.",
         GapKind::WaitsForLeases => {
-            "Repeat the run with --workload lock. If no lock is granted then either, the system does not recover."
+            "Rerun the test with --workload lock. If no lock is granted then either, the system does not recover."
         }
         GapKind::FaultNotCounted => {
-            "See under “Details” why operations failed. If the system is only slow, repeat the run with a longer --time."
+            "See under “Details” why operations failed. If the system is only slow, rerun the test with a longer --time."
         }
         GapKind::LongHoldInDoubt => {
-            "Repeat the run without --within, and let it end by itself. Make sure that the adapter answers `lock_held` and `was_held`."
+            "Rerun the test without --within, and do not interrupt it. Make sure that the adapter returns `lock_held` and `was_held`."
         }
         GapKind::ClientFailed => {
-            "Find out why the client ended or hung: the terminal shows what it printed. Then repeat the run."
+            "Find out why the client exited or hung: the terminal shows what it printed. Then rerun the test."
         }
         GapKind::FaultByHandMissing => {
-            "Repeat the run. Type a name when you cause a fault, and an empty line when you have healed it."
+            "Rerun the test. Type a name when you inject a fault, and an empty line when you have healed it."
         }
         GapKind::FaultMissing => {
-            "Repeat the run with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why."
+            "Rerun the test with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why."
         }
         GapKind::NoCheck => {
-            "Repeat the run with a stronger --isolation, another workload, or other faults."
+            "Rerun the test with a stronger --isolation, another workload, or other faults."
         }
         GapKind::NotRecovered => {
-            "Make sure that all faults are healed, and see under “Details” why operations failed. Then repeat the run."
+            "Make sure that all faults are healed, and see under “Details” why operations failed. Then rerun the test."
         }
     }
 }

@@ -38,11 +38,11 @@ pub(crate) fn check_junit(path: &Path) -> Result<()> {
     let folder = path.parent().filter(|folder| *folder != Path::new(""));
     match folder {
         Some(folder) if !folder.is_dir() => Err(anyhow!(
-            "--junit {}: there is no folder {}",
+            "--junit {}: there is no directory {}",
             path.display(),
             folder.display()
         )),
-        _ if path.is_dir() => Err(anyhow!("--junit {} is a folder", path.display())),
+        _ if path.is_dir() => Err(anyhow!("--junit {} is a directory", path.display())),
         _ => Ok(()),
     }
 }

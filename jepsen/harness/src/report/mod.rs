@@ -66,7 +66,7 @@ impl Sources {
     fn read(directory: &RunDirectory) -> Result<Self> {
         let run: RunDescription = directory.read(RUN).with_context(|| {
             let folder = directory.root().display();
-            format!("{folder} is not the folder of a run: {RUN} cannot be read")
+            format!("{folder} is not the output directory of a run: {RUN} cannot be read")
         })?;
         if run.version != 1 {
             bail!("{RUN} has the unknown version {}", run.version);
@@ -206,17 +206,17 @@ fn facts(run: &RunDescription) -> Vec<(&'static str, String)> {
     }
     let mut facts = vec![
         ("system", run.system_version.clone().unwrap_or_default()),
-        ("program", run.binary.clone()),
+        ("binary", run.binary.clone()),
         ("environment", run.environment.join(" ")),
         ("nodes", nodes.join(", ")),
         ("keys", run.keys.join(", ")),
         ("clients", run.clients.to_string()),
-        ("targeted rate", format!("{} operations/s", run.rate)),
+        ("target rate", format!("{} operations/s", run.rate)),
         ("faults", run.nemeses.join(", ")),
         ("duration", duration_text(run.time_ms * 1_000_000)),
         ("recovery", duration_text(run.recovery_ms * 1_000_000)),
         ("started", time(run.started_unix_ms)),
-        ("ended", ended.unwrap_or_else(|| "killed".to_owned())),
+        ("finished", ended.unwrap_or_else(|| "killed".to_owned())),
     ];
     facts.retain(|(_, fact)| !fact.is_empty());
     facts
@@ -257,7 +257,7 @@ fn errors(history: &History) -> Vec<(FailedOperations<'_>, usize)> {
         };
         let reason = match history.error(operation) {
             Some(error) => error.field("code").unwrap_or(error).to_plain_text(),
-            None => "the run ended first".to_owned(),
+            None => "still in flight when the run finished".to_owned(),
         };
         // Hide the digits, so that errors that differ only in a port number are counted together.
         let reason = reason.replace(|letter: char| letter.is_ascii_digit(), "#");

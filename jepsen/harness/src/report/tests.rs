@@ -138,7 +138,7 @@ fn violation_is_shown_once_if_several_checks_detect_it() {
 #[test]
 fn legend_names_only_what_the_run_has() {
     let folder = run_folder("valid", 20);
-    let legend = ["</i>leads", "</i>held, in", "until the lease expired"];
+    let legend = ["</i>leader", "</i>held, in", "until the lease expired"];
     let with = page(&folder);
     assert!(legend.iter().all(|words| with.contains(words)));
     fs::write(folder.path().join(HISTORY), "").unwrap();
@@ -172,7 +172,7 @@ fn headline_of_an_unknown_run_has_the_first_reason() {
     let reason = ">The verdict is unknown, because the run was interrupted.</p>";
     assert_order(
         &page(&folder),
-        &[reason, "let it end by itself", "id=\"checks\""],
+        &[reason, "without interrupting", "id=\"checks\""],
     );
 }
 
@@ -205,7 +205,7 @@ fn page_of_a_killed_run_has_no_verdict() {
     let folder = run_folder("valid", 20);
     fs::remove_file(folder.path().join(RESULTS)).unwrap();
     let page = page(&folder);
-    assert!(page.contains("This run was not judged."));
+    assert!(page.contains("This run was not checked."));
     assert!(page.contains("results.json cannot be read"));
     assert!(page.contains("class=\"hold h"));
 }

@@ -30,8 +30,8 @@ const LEGEND: [(&str, &[(&str, &str)]); 5] = [
     (
         "faults",
         &[
-            ("installed", "in effect"),
-            ("indeterminate", "perhaps in effect"),
+            ("installed", "active"),
+            ("indeterminate", "possibly active"),
             ("skipped", "skipped"),
         ],
     ),
@@ -39,9 +39,9 @@ const LEGEND: [(&str, &[(&str, &str)]); 5] = [
     (
         "nodes",
         &[
-            ("leads", "leads"),
-            ("follows", "serves"),
-            ("silent", "no answer"),
+            ("leads", "leader"),
+            ("follows", "reachable"),
+            ("silent", "unreachable"),
             ("paused", "paused"),
             ("down", "down"),
         ],
@@ -324,7 +324,7 @@ impl Timeline {
         let shown = holds.len().min(MAX_HOLDS);
         if shown < holds.len() {
             self.notes.push(format!(
-                "The first {shown} of {} holds are shown, and those that checks name.",
+                "The first {shown} of {} holds are shown, plus those in findings.",
                 holds.len()
             ));
         }
@@ -361,9 +361,8 @@ impl Timeline {
             .collect();
         if lanes.len() > MAX_LOCK_LANES {
             let count = lanes.len();
-            self.notes.push(format!(
-                "{MAX_LOCK_LANES} of {count} lanes of locks are shown."
-            ));
+            self.notes
+                .push(format!("{MAX_LOCK_LANES} of {count} lock rows are shown."));
         }
         for (workload, begins_group, holds) in lanes.into_iter().take(MAX_LOCK_LANES) {
             let piece = |hold: &&Hold| {
@@ -393,11 +392,11 @@ fn node_state(node: &NodeSample) -> (&'static str, String) {
     match (&*node.process, node.reachable, node.leads) {
         ("down", ..) => ("down", "down".to_owned()),
         ("paused", ..) => ("paused", "paused".to_owned()),
-        (_, false, _) => ("silent", "no answer".to_owned()),
-        (_, true, true) => ("leads", with_term("leads".to_owned(), node.term)),
-        // Adapters report no term, and many do not know the leader. So the label is not "follows".
-        (_, true, false) if node.term.is_none() => ("follows", "serves".to_owned()),
-        (_, true, false) => ("follows", with_term("follows".to_owned(), node.term)),
+        (_, false, _) => ("silent", "unreachable".to_owned()),
+        (_, true, true) => ("leads", with_term("leader".to_owned(), node.term)),
+        // Adapters report no term, and many do not know the leader. So the label is not "follower".
+        (_, true, false) if node.term.is_none() => ("follows", "reachable".to_owned()),
+        (_, true, false) => ("follows", with_term("follower".to_owned(), node.term)),
     }
 }
 
@@ -460,9 +459,9 @@ mod tests {
         let periods = found.iter();
         let words = periods.map(|(state, from, until)| format!("{state}: {from} to {until}"));
         let expected = [
-            "leads, term 1: 0 to 20",
-            "follows, term 1: 20 to 30",
-            "leads, term 3: 30 to 30",
+            "leader, term 1: 0 to 20",
+            "follower, term 1: 20 to 30",
+            "leader, term 3: 30 to 30",
         ];
         assert_eq!(words.collect::<Vec<_>>(), expected);
     }

@@ -22,7 +22,7 @@ const INVALID: &str = r#"{:process 0 :type :invoke :f :write :value 1}
 const EXPLANATION: &str = "
 invalid: no order of the operations is legal as register
 
-The shortest illegal prefix ends at line 5, with an answer that no order explains:
+The shortest illegal prefix ends at line 5, with a response that no order explains:
   read -> 7  (#2, process 2, line 4 to line 5)
 
 The longest legal order of the operations before it ends with:
@@ -30,14 +30,14 @@ The longest legal order of the operations before it ends with:
   write 2  then 2  (#1, process 1, line 3)
 In the state 2, no next call helps:
   read -> 7  (#2, process 2, line 4 to line 5)
-      refused: the register holds 2, not 7
+      rejected: the register holds 2, not 7
 
 Dead end 2 (after 1 calls)
 In the state 1, no next call helps:
   read -> 7  (#2, process 2, line 4 to line 5)
-      refused: the register holds 1, not 7
+      rejected: the register holds 1, not 7
   write 2  (#1, process 1, line 3)
-      legal, but the answer is illegal after it too: the state is then 2
+      legal, but the response is illegal after it too: the state is then 2
 ";
 
 const VALID: &str = r#"{"process":0,"type":"invoke","f":"write","value":1}
@@ -130,7 +130,7 @@ const SAID: &str = "
     valid --fail maybe                        | 3 | use did-not-happen or observation
     valid --html x --log y                    | 3 | cannot be used with
     valid --what                              | 3 | unexpected argument
-    locks                                     | 3 | do not tell the model; name one with --model
+    locks                                     | 3 | do not identify a model; name one with --model
     valid valid --html x.html                 | 3 | name one FILE
     - -                                       | 3 | name `-` once
     malformed                                 | 3 | unusable: line 2:
@@ -354,7 +354,7 @@ const OF_LOCKS: &str = r#"
     fenced-mutex | 0 ok acquire "value":7.0 / 0 ok release / 1 ok acquire "value":8.0          | 0 | valid
     fenced-mutex | 0 ok acquire "value":"abc"                                                  | 3 | no fencing token
     fenced-mutex | 0 ok acquire "value":0 / 0 ok release / 1 ok acquire "fencing-token":1      | 0 | valid
-    fenced-mutex | 0 ok acquire "value":7 / 0 ok release / 1 ok acquire "epoch":5              | 3 | line 6: `acquire` answers nil and no
+    fenced-mutex | 0 ok acquire "value":7 / 0 ok release / 1 ok acquire "epoch":5              | 3 | line 6: `acquire` returns nil and no
     owner-mutex  | 0 ok acquire / 0 ok release "value":{"was_held":"false"}                    | 1 | does hold them
     owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"acquired":false}                      | 0 | valid
     owner-mutex  | 0 ok acquire / 0 ok release "value":{"was_held":"perhaps"}                  | 3 | must be true or false
@@ -487,7 +487,7 @@ const OF_DATA: &str = r#"
     register | 0 invoke write 1 / 0 ok write 1,"status":409 / 1 invoke read null / 1 ok read null | 0 | valid
     register | 0 invoke write 1 / 0 ok write 1,"status":503 / 1 invoke read null / 1 ok read null | 0 | valid
     register | 0 invoke write 1 / 0 ok write 1 / 1 invoke read null / 1 ok read null,"status":404 | 1 | invalid
-    counter  | 0 invoke add 1 / 0 ok add 5                                                 | 3 | only `read` answers the sum
+    counter  | 0 invoke add 1 / 0 ok add 5                                                 | 3 | only `read` returns the sum
     queue    | 0 invoke dequeue null / 0 ok dequeue -1                                     | 3 | write null
     kv       | 0 invoke put 1,"key":"a" / 0 ok put null / 0 invoke get null,"key":"a" / 0 ok get 1 | 0 | valid
 "#;
@@ -525,8 +525,8 @@ const FILES: &str = r#"
     --format edn         | {:type :invoke :f :read :value [[:r 0 nil]]}                                 | 3 | Elle can check this
     --format csv         | process,type,f,value / 0,invoke,write,1.10 / 0,ok,write, / 0,invoke,read, / 0,ok,read,1.1 | 3 | line 5: `value` has 1.1
     --format csv         | process,type,f,value / 0,invoke,write,1 / 0,ok,write, / 0,invoke,read,\N / 0,ok,read,1.0  | 0 | valid
-    --format csv         | process,type,f,value / 0,invoke,read, / 0,ok,read,[1]                        | 3 | do not tell the model
-    --format edn         | {:process 0 :type :invoke :f :read} / {:process 0 :type :ok :f :read :value {:term 1}} | 3 | do not tell the model
+    --format csv         | process,type,f,value / 0,invoke,read, / 0,ok,read,[1]                        | 3 | do not identify a model
+    --format edn         | {:process 0 :type :invoke :f :read} / {:process 0 :type :ok :f :read :value {:term 1}} | 3 | do not identify a model
     --model kv           | process,type,f,key,value / 0,invoke,append,k,SAND / 0,ok,append,k, / 0,invoke,append,k,X / 0,ok,append,k, / 0,invoke,get,k, / 0,ok,get,k,SANDX | 0 | valid
     --model set          | process,type,f,value / 0,invoke,add,NA / 0,ok,add,NA / 0,invoke,read, / 0,ok,read,"[""NA""]" | 0 | valid
     --format csv         | process,type,f,value / 0,invoke,write,VERO / 0,ok,write, / 0,invoke,write,WAAR / 0,ok,write, / 0,invoke,read, / 0,ok,read,VERO | 1 | invalid
@@ -569,7 +569,7 @@ const CELLS: &str = r"
     mutex        | value    | 真 假                                 | 0 | valid
     mutex        | value    | TRUE #ZAHL!                           | 3 | an error of a spreadsheet
     mutex        | value    | TRUE Err:502                          | 3 | an error of a spreadsheet
-    mutex        | value    | TRUE nein                             | 3 | line 5: the `acquire` answers nein
+    mutex        | value    | TRUE nein                             | 3 | line 5: the `acquire` returns nein
     mutex        | value    | TRUE OK                               | 1 | invalid
     mutex        | acquired | Wahr Falsch                           | 0 | valid
     mutex        | acquired | TRUE #NAME?                           | 3 | an error of a spreadsheet
@@ -656,7 +656,7 @@ fn check_refuses_input_beyond_the_memory_limit() {
     .unwrap();
     for input in ["bomb", "- < bomb", "valid --log bomb", "dense", "commas"] {
         let output = check(&folder, &format!("--memory-mib 100 {input}"));
-        assert_said(&output, 3, &["raise --memory-mib"]);
+        assert_said(&output, 3, &["increase --memory-mib"]);
     }
 }
 

@@ -231,7 +231,10 @@ fn run_refuses_what_an_adapter_cannot_do() {
             "--nemesis kill-leader",
             "kill-leader: my-adapter has no leader",
         ),
-        ("--junit missing/results.xml", "there is no folder missing"),
+        (
+            "--junit missing/results.xml",
+            "there is no directory missing",
+        ),
     ] {
         let run = run_adapter(folder.path(), &format!("--time 60s {arguments}"));
         run.must_end(3, words);

@@ -100,7 +100,7 @@ impl Model for Locks {
     fn objects(&self, history: &History, operation: &Operation) -> Result<Vec<Value>, Malformed> {
         let read = self.read(history, &mut LockReader::new(history), operation)?;
         if crate::lock_operation::is_one_of(operation) {
-            let problem = format!("a {} cannot judge an acquire with `one_of`", self.name());
+            let problem = format!("a {} cannot check an acquire with `one_of`", self.name());
             return Err(history.bad_request(operation, problem));
         }
         if read.locks.len() > 1 && !matches!(self, Locks::MultiLock | Locks::LeaseLock) {
@@ -163,7 +163,7 @@ impl Model for Locks {
             {
                 // Reject this answer. Otherwise the history would pass without any check of its fencing tokens.
                 let problem =
-                    format!("`acquire` answers a fencing token, a whole number, not {answer}");
+                    format!("`acquire` must return an integer fencing token, not {answer}");
                 return Err(history.bad_answer(operation, problem));
             }
             calls.extend(action.map(|action| {

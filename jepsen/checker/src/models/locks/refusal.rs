@@ -68,15 +68,15 @@ pub(super) enum Refusal<'s> {
         had: u64,
         back: u64,
     },
-    #[error("all that it asked for is free")]
+    #[error("all requested locks are free")]
     AllFree,
     #[error("{0} holds nothing of it")]
     HoldsNothing(&'s LockHolder),
     #[error("{0} does hold them")]
     HoldsAll(&'s LockHolder),
-    #[error("{0} has ended")]
+    #[error("{0} has expired or was revoked")]
     Ended(&'s LockHolder),
-    #[error("{0} lives, and holds a lock")]
+    #[error("{0} is still valid, and holds a lock")]
     Lives(&'s LockHolder),
     #[error("{0} does not exist yet")]
     NotBegun(&'s LockHolder),

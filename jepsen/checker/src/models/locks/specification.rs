@@ -453,7 +453,7 @@ impl Specification for LockSpecification {
                 format!("fails to release {}: not held", presented(returned))
             }
             Action::Renew { .. } => "is renewed".into(),
-            Action::FindEnded => "fails: the lease has ended".into(),
+            Action::FindEnded => "fails: the lease has expired or was revoked".into(),
             Action::Revoke => "is revoked".into(),
             Action::Expire { .. } => "expires".into(),
         };
