@@ -79,7 +79,7 @@ impl CheckReport {
 }
 
 /// Names an operation for people: `#12 (process 3, acquire)`.
-pub(crate) fn name(history: &History, id: OperationId) -> String {
+pub fn name(history: &History, id: OperationId) -> String {
     let operation = history.operation(id);
     let (client, function) = (operation.client, &operation.function);
     format!("#{} (process {client}, {function})", id.0)

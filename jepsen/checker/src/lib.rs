@@ -66,7 +66,7 @@ pub mod witness;
 pub use budget::{Budget, UnknownReason};
 pub use cause::{Cause, Mistake, cause};
 pub use check::check;
-pub use check_report::{CheckReport, Conclusion, Finding};
+pub use check_report::{CheckReport, Conclusion, Finding, name as operation_name};
 pub use history::{
     Event, EventIndex, EventKind, FailMeaning, History, InvalidPosition, Malformed, Operation,
     OperationId, OperationOutcome, Position, Process,

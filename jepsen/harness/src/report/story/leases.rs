@@ -66,6 +66,16 @@ impl<'h> Leases<'h> {
         })
     }
 
+    /// The tester records the kill of a client as a release of each of its leases.
+    pub(super) fn is_kill(&self, id: OperationId) -> bool {
+        self.history().operation(id).input.field("killed") == Some(&Value::Bool(true))
+    }
+
+    pub(super) fn next_grant(&self, lock: &Value, after: EventIndex) -> Option<&Grant> {
+        let mut grants = self.record.grants.iter();
+        grants.find(|it| it.lock == *lock && it.completed > after)
+    }
+
     pub(super) fn life(&self, grant: &Grant, end: EventIndex) -> Life {
         let release = self.record.releases_of(grant).find(|it| it.invoked < end);
         let end = release.map_or(end, |it| it.invoked);
@@ -118,8 +128,7 @@ impl<'h> Leases<'h> {
             .time_ns(invoked)
             .saturating_add(shortest_life_ns(ttl_ms))
             .max(latest_ns - ttl_ns / 4);
-        let mut grants = self.record.grants.iter();
-        let next = grants.find(|it| it.lock == grant.lock && it.completed > completed);
+        let next = self.next_grant(&grant.lock, completed);
         let next_ns = next.map(|it| self.time_ns(it.completed).saturating_sub(1));
         let next_ns = next_ns.filter(|it| (earliest_ns..latest_ns).contains(it));
         Some(next_ns.unwrap_or(latest_ns))

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use itertools::Itertools;
 use jepsen_checker::lock_operation::{Holder, LockFunction};
-use jepsen_checker::{EventIndex, History, Operation, OperationId};
+use jepsen_checker::{EventIndex, History, Operation, OperationId, Value, operation_name};
 
 use super::{duration_text, shorten};
 use crate::history::locks_of;
@@ -27,6 +27,7 @@ const MAX_OPERATIONS: usize = 5;
 /// More faults than this share one step.
 const MAX_FAULT_STEPS: usize = 2;
 const MAX_TARGET_CHARS: usize = 60;
+const TESTER: &str = "the tester";
 const LEASE_ID_CHARS: usize = 6;
 
 pub(super) struct Story {
@@ -52,6 +53,7 @@ pub(super) struct Step {
     pub(super) is_blamed: bool,
     /// Whether the actor holds the lock afterwards, if this step changes that.
     holds: Option<bool>,
+    operation: Option<OperationId>,
 }
 
 impl Story {
@@ -67,15 +69,19 @@ impl Story {
         let named = operations_of(history, finding);
         let named = &named[named.len().saturating_sub(MAX_OPERATIONS)..];
         let mut shown: BTreeSet<OperationId> = named.iter().map(|it| it.id).collect();
-        let (conclusion, blamed) = match Overlap::of(check, finding, &leases) {
+        let overlap = Overlap::of(check, finding, &leases);
+        let (conclusion, blamed) = match &overlap {
             Some(overlap) => {
                 let explanation = overlap.explain(check, faults, clients);
                 shown.insert(explanation.blamed);
+                shown.extend(explanation.mentioned);
                 (explanation.conclusion, Some(explanation.blamed))
             }
             None => {
-                if let [only] = named {
-                    shown.extend(find_predecessor(&leases, only));
+                let lacks_grant =
+                    |id| leases.operation(id).is_some() && leases.grant_of(id).is_none();
+                if named.len() == 1 || named.iter().all(|it| lacks_grant(it.id)) {
+                    shown.extend(find_predecessor(&leases, named.last()?));
                 }
                 (finding.words.clone(), None)
             }
@@ -85,18 +91,33 @@ impl Story {
         let narrator = Narrator::new(&leases, shown, end, clients);
         let mut steps = narrator.steps(blamed);
         let (from_ns, until_ns) = steps.iter().map(|it| it.time_ns).minmax().into_option()?;
+        // A fault before the first of two overlapping grants cannot have ended it.
+        let from_ns = overlap.map_or(from_ns, |it| leases.time_ns(it.first.invoked));
         steps.extend(fault_steps(faults, from_ns, until_ns));
-        steps.sort_by_key(|step| step.time_ns);
         let keys = named
             .iter()
             .flat_map(|it| locks_of(it.key.as_ref(), &it.input));
+        let keys = keys.unique().collect_vec();
+        let client_faults = client_fault_steps(history, &keys).into_iter();
+        steps.extend(client_faults.filter(|it| (from_ns..=until_ns).contains(&it.time_ns)));
+        steps.sort_by_key(|step| step.time_ns);
         Some(Story {
             check: check.check.clone(),
-            subject: keys.unique().join(", "),
+            subject: keys.iter().join(", "),
+            conclusion: refer_to_steps(conclusion, &steps, history),
             steps,
-            conclusion,
         })
     }
+}
+
+/// Replaces the checker's names of operations, such as `#12 (process 3, acquire)`, by their steps.
+fn refer_to_steps(mut text: String, steps: &[Step], history: &History) -> String {
+    for (number, step) in (1..).zip(steps) {
+        if let Some(id) = step.operation {
+            text = text.replace(&operation_name(history, id), &format!("step {number}"));
+        }
+    }
+    text
 }
 
 fn operations_of<'h>(history: &'h History, finding: &FindingRecord) -> Vec<&'h Operation> {
@@ -168,6 +189,7 @@ impl<'l> Narrator<'l> {
             steps.push(Step {
                 actor: self.actor(id),
                 is_blamed: blamed == Some(id),
+                operation: Some(id),
                 ..sentences::describe(self.leases, id)
             });
             if let Some(grant) = self.leases.grant_of(id).filter(|it| it.operation == id)
@@ -178,8 +200,8 @@ impl<'l> Narrator<'l> {
                     actor: self.actor(id),
                     text: "lets its TTL expire".to_owned(),
                     label: "TTL expires".to_owned(),
-                    is_blamed: false,
                     holds: Some(false),
+                    ..Step::default()
                 });
             }
         }
@@ -213,10 +235,33 @@ fn faults_during(faults: &[FaultRecord], from_ns: u64, until_ns: u64) -> Vec<&Fa
         .collect()
 }
 
+/// A fault that targets one user of a lock is an event of the nemesis with that lock as its key.
+fn client_fault_steps(history: &History, keys: &[&Value]) -> Vec<Step> {
+    let events = history.events().iter();
+    events
+        .filter(|it| {
+            it.client().is_none() && it.key.as_ref().is_some_and(|key| keys.contains(&key))
+        })
+        .map(|event| {
+            let target = event.value.to_plain_text();
+            Step {
+                time_ns: event.time_ns.unwrap_or(0),
+                actor: TESTER.to_owned(),
+                text: match event.function.strip_prefix("heal-") {
+                    Some(fault) => format!("heals {fault} ({target})"),
+                    None => format!("injects {} ({target})", event.function),
+                },
+                label: event.function.to_string(),
+                ..Step::default()
+            }
+        })
+        .collect()
+}
+
 fn fault_steps(faults: &[FaultRecord], from_ns: u64, until_ns: u64) -> Vec<Step> {
     let step = |first: &FaultRecord, label, text| Step {
         time_ns: first.begin_ns,
-        actor: "the tester".to_owned(),
+        actor: TESTER.to_owned(),
         text,
         label,
         ..Step::default()

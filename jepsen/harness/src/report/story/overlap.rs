@@ -8,19 +8,24 @@ use jepsen_checker::{EventIndex, OperationId};
 
 use super::leases::{Leases, names_lock};
 use super::{client_name, faults_during, last_event, operations_of};
+use crate::report::duration_text;
 use crate::run_directory::{CheckResult, FaultRecord, FindingRecord};
 
 /// The checks whose findings name two grants that exclude each other.
-const CHECKS: [&str; 3] = ["holder overlap", "early expiry", "confirmed overlap"];
+const CHECKS: [&str; 3] = ["holder overlap", "early expiry", CONFIRMED];
+/// This check compares what clients believe, so the second grant itself may be correct.
+const CONFIRMED: &str = "confirmed overlap";
 
 pub(super) struct Overlap<'l> {
     leases: &'l Leases<'l>,
-    first: &'l Grant,
+    pub(super) first: &'l Grant,
     second: &'l Grant,
 }
 
 pub(super) struct Explanation {
     pub(super) blamed: OperationId,
+    /// A further operation that the conclusion mentions.
+    pub(super) mentioned: Option<OperationId>,
     pub(super) conclusion: String,
 }
 
@@ -51,57 +56,120 @@ impl<'l> Overlap<'l> {
         clients: u64,
     ) -> Explanation {
         let name = |id| client_name(self.leases.history().operation(id), clients);
-        let (first, second) = (name(self.first.operation), name(self.second.operation));
-        let explanation = |blamed, conclusion| Explanation { blamed, conclusion };
-        if let Some(renewal) = self.find_late_renewal() {
+        // Names the client of a grant in a sentence that has already named the client of another operation.
+        let other = |grant: &Grant, than| match name(grant.operation) {
+            client if client == name(than) => "another lease of the same client".to_owned(),
+            client => client,
+        };
+        let explanation = |blamed, conclusion| Explanation {
+            blamed,
+            mentioned: None,
+            conclusion,
+        };
+        let blame_renewal = |id, successor| {
+            let (by, successor) = (name(id), other(successor, id));
             let conclusion = format!(
-                "Cause: a late renewal by {first} succeeded, although its TTL had expired and {second} had acquired the lock."
+                "Cause: a late renewal by {by} succeeded, although its TTL had expired and {successor} had acquired the lock."
             );
-            return explanation(renewal.id, conclusion);
+            explanation(id, conclusion)
+        };
+        if let Some(renewal) = self.find_late_renewal(self.first, self.second) {
+            return blame_renewal(renewal.id, self.second);
         }
         let releases = self.find_late_releases();
-        let freed = format!("freed the lock while {first} held it");
+        // A release is not at fault if a renewal has just given the lock back to its client.
+        for release in &releases {
+            if let Some(old) = self.leases.grant_of(release.id)
+                && let Some(renewal) = self.find_late_renewal(old, self.first)
+                && renewal.invoked < release.invoked
+            {
+                return Explanation {
+                    mentioned: Some(release.id),
+                    ..blame_renewal(renewal.id, self.first)
+                };
+            }
+        }
+        let freed = |id| {
+            let (by, holder) = (name(id), other(self.first, id));
+            format!("a late release by {by} freed the lock while {holder} held it")
+        };
         let was_held = Some(true);
         if let Some(release) = releases
             .iter()
             .find(|it| it.answer == LockAnswer::Ok { was_held })
             && !self.has_fault(faults)
         {
-            let by = name(release.id);
-            return explanation(
-                release.id,
-                format!("Cause: a late release by {by} {freed}."),
-            );
+            return explanation(release.id, format!("Cause: {}.", freed(release.id)));
         }
-        let overlaps = check.findings.iter();
-        let similar = overlaps
-            .filter_map(|finding| Overlap::of(check, finding, self.leases))
-            .filter(|it| !it.find_late_releases().is_empty())
-            .collect_vec();
-        // Under a fault, the same sequence must also have occurred without one.
-        if let Some(release) = releases.last()
-            && 2 * similar.len() > check.findings.len()
-            && similar.iter().any(|it| !it.has_fault(faults))
+        if let [others @ .., release] = &releases[..]
+            && let Some((similar, all)) = self.count_late_releases(check, faults)
         {
-            let by = releases
-                .iter()
-                .rev()
-                .map(|it| name(it.id))
-                .unique()
-                .join(" or ");
-            let (similar, all) = (similar.len(), check.findings.len());
-            let conclusion = format!(
-                "Likely cause: a late release by {by} {freed}. Such a release precedes {similar} of {all} examined overlaps."
+            let mut conclusion = format!(
+                "Likely cause: {}. Such a release precedes {similar} of {all} examined overlaps.",
+                freed(release.id)
             );
+            if !others.is_empty() {
+                let by = others.iter().map(|it| name(it.id)).unique().join(" or ");
+                conclusion += &format!(" A late release by {by} could also have freed it.");
+            }
             return explanation(release.id, conclusion);
         }
-        let what = if self.are_concurrent() {
-            format!("The concurrent acquires of {first} and {second} both succeeded")
-        } else {
-            format!("The lock was granted to {second} while {first} still held it")
-        };
-        let conclusion = format!("{what}. The history does not show why.");
-        explanation(self.second.operation, conclusion)
+        let id = self.second.operation;
+        let what = self.describe(check, &other(self.first, id), &name(id));
+        explanation(id, format!("{what}. The history does not show why."))
+    }
+
+    fn describe(&self, check: &CheckResult, first: &str, second: &str) -> String {
+        if let (
+            Mode::Permits { .. },
+            Mode::Permits {
+                limit: Some(limit), ..
+            },
+        ) = (self.first.mode, self.second.mode)
+        {
+            return format!(
+                "The grant to {second} exceeded the limit of {limit} permits. One of the holders was {first}"
+            );
+        }
+        if check.check == CONFIRMED {
+            return format!(
+                "After the grant to {second}, {first} still believed that it held the lock"
+            );
+        }
+        if self.are_concurrent() {
+            return format!("Concurrent acquires by {second} and {first} both succeeded");
+        }
+        let leases = self.leases;
+        let renewal = leases.life(self.first, self.second.completed).last_renewal;
+        let last = leases
+            .history()
+            .operation(renewal.unwrap_or(self.first.operation));
+        let [last_ns, granted_ns] =
+            [last_event(last), self.second.completed].map(|it| leases.time_ns(it));
+        format!(
+            "The lock was granted to {second} while {first} still held it, {} after the holder's {}",
+            duration_text(granted_ns.saturating_sub(last_ns)),
+            renewal.map_or("acquire", |_| "last renewal")
+        )
+    }
+
+    /// Counts the overlaps of a check that follow a late release, and all of them. Returns `None` unless most do, and
+    /// one does without a fault. Further grants during the same hold only follow from its first overlap.
+    fn count_late_releases(
+        &self,
+        check: &CheckResult,
+        faults: &[FaultRecord],
+    ) -> Option<(usize, usize)> {
+        let (similar, others): (Vec<_>, Vec<_>) = check
+            .findings
+            .iter()
+            .filter_map(|finding| Overlap::of(check, finding, self.leases))
+            .filter(|it| {
+                self.leases.next_grant(&it.first.lock, it.first.completed) == Some(it.second)
+            })
+            .partition(|it| !it.find_late_releases().is_empty());
+        (similar.len() > others.len() && similar.iter().any(|it| !it.has_fault(faults)))
+            .then_some((similar.len(), similar.len() + others.len()))
     }
 
     fn has_fault(&self, faults: &[FaultRecord]) -> bool {
@@ -117,16 +185,13 @@ impl<'l> Overlap<'l> {
         self.second.invoked < self.first.completed && wait_ms.unwrap_or(0) == 0
     }
 
-    /// Finds a successful renewal by the first holder, if all of them since its expiry came after the second grant.
-    fn find_late_renewal(&self) -> Option<&'l LockOperation> {
-        let life = self.leases.life(self.first, self.second.completed);
-        let expired_ns = life.expired_ns?;
+    /// Finds the first successful renewal of an expired grant, if it was sent after the lock had been granted again.
+    fn find_late_renewal(&self, old: &Grant, new: &Grant) -> Option<&'l LockOperation> {
+        let expired_ns = self.leases.life(old, new.completed).expired_ns?;
         let mut renewals = self.leases.record.renewals.iter();
         renewals
-            .find(|it| {
-                it.holder == self.first.holder && self.leases.time_ns(it.invoked) > expired_ns
-            })
-            .filter(|it| it.invoked > self.second.completed)
+            .find(|it| it.holder == old.holder && self.leases.time_ns(it.invoked) > expired_ns)
+            .filter(|it| it.invoked > new.completed)
     }
 
     /// Finds the releases by earlier holders that can have freed the lock between the two grants.
@@ -153,17 +218,18 @@ impl<'l> Overlap<'l> {
         releases
             .filter(|it| it.function == LockFunction::Release && names_lock(it, &first.lock))
             .filter(|it| it.holder != first.holder && it.answer != LockAnswer::Ok { was_held })
-            .filter(|it| it.invoked < self.second.completed)
+            .filter(|it| it.invoked < self.second.completed && !leases.is_kill(it.id))
             .filter(|it| last_event(leases.history().operation(it.id)) > still_held)
             .filter(is_late)
             .collect()
     }
 
     /// Finds the last request that shows the lock to be held before the second grant: a rejected acquire, or else the
-    /// first grant itself.
+    /// first grant itself. Any error counts, because adapters have their own words for a held lock.
     fn find_last_sign_of_hold(&self) -> EventIndex {
         let is_rejected = |it: &&LockOperation| {
-            matches!(&it.answer, LockAnswer::Failed { code, .. } if code == "lock_held")
+            it.function == LockFunction::Acquire
+                && matches!(it.answer, LockAnswer::Failed { .. })
                 && names_lock(it, &self.first.lock)
                 && it.completed < Some(self.second.invoked)
         };

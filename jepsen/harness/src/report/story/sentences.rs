@@ -38,6 +38,7 @@ pub(super) fn describe(leases: &Leases<'_>, id: OperationId) -> Step {
                 _ => (sent_ns, format!("requests {lock}{outcome}{after}"), None),
             }
         }
+        _ if leases.is_kill(id) => (sent_ns, "is killed".to_owned(), Some(false)),
         ("renew", _) if is_ok => (ended_ns, "renews its lease".to_owned(), Some(true)),
         ("renew", _) => (ended_ns, format!("tries to renew its lease{outcome}"), None),
         (_, Some(release)) if release.function == LockFunction::Release => {
@@ -64,10 +65,15 @@ pub(super) fn describe(leases: &Leases<'_>, id: OperationId) -> Step {
             (ended_ns, format!("calls {call}{outcome}"), None)
         }
     };
+    let label = if leases.is_kill(id) {
+        "killed"
+    } else {
+        &operation.function
+    };
     Step {
         time_ns,
         text,
-        label: operation.function.to_string(),
+        label: label.to_owned(),
         holds,
         ..Step::default()
     }

@@ -1,6 +1,6 @@
-use jepsen_checker::FailMeaning;
 use jepsen_checker::format::Format;
-use jepsen_checker::lock_checks::{GrantHistory, early_expiry};
+use jepsen_checker::lock_checks::{GrantHistory, early_expiry, holder_overlap};
+use jepsen_checker::{Event, EventKind, FailMeaning, Process};
 use serde_json::json;
 
 use super::*;
@@ -13,12 +13,13 @@ fn history(operations: &str) -> History {
     for operation in operations.split(',') {
         let (ms, client, f, outcome) = operation.split_whitespace().collect_tuple().unwrap();
         let (ms, client): (u64, u64) = (ms.parse().unwrap(), client.parse().unwrap());
-        let request = json!({"lease": format!("l{client}"), "ttl_ms": 2000, "auto_renew": outcome == "renewing"});
+        let request = json!({"lease": format!("l{client}"), "ttl_ms": 2000, "auto_renew": outcome == "renewing",
+            "killed": outcome == "killed"});
         let (kind, value, error) = match outcome {
             "ok" | "renewing" => ("ok", json!(null), None),
             "true" | "false" => ("ok", json!({"was_held": outcome == "true"}), None),
             "bare" => ("info", json!(null), Some("no `was_held`")),
-            "timeout" => ("info", json!(null), Some(outcome)),
+            "timeout" | "killed" => ("info", json!(null), Some(outcome)),
             error => ("fail", json!(null), Some(error)),
         };
         for (ms, kind, value, error) in
@@ -47,7 +48,7 @@ fn tell(
             .iter()
             .flat_map(|id| history.operation(*id).events());
         check.findings.push(FindingRecord {
-            words: "the finding".to_owned(),
+            words: format!("{} is wrong", operation_name(history, operations[0])),
             lines: events.map(|event| history.event(event).line).collect(),
         });
     }
@@ -56,7 +57,9 @@ fn tell(
 
 fn tell_overlap(operations: &str, faults: &[FaultRecord]) -> Story {
     let history = history(operations);
-    let report = early_expiry(&GrantHistory::read(&history).unwrap());
+    let record = GrantHistory::read(&history).unwrap();
+    let mut reports = [holder_overlap(&record), early_expiry(&record)].into_iter();
+    let report = reports.find(|it| !it.findings.is_empty()).unwrap();
     let found = report.findings.into_iter().map(|it| it.operations);
     tell(report.name, &history, &found.collect_vec(), faults)
 }
@@ -108,12 +111,13 @@ fn cause_is_named_only_if_the_history_supports_it() {
         ("2100 1 renew ok", "Cause: a late renewal by client 1"),
         ("2100 1 release false, 2200 3 acquire ok", NO_CAUSE),
         ("2100 1 release not_owner, 2200 3 acquire ok", NO_CAUSE),
+        ("2100 1 release killed, 2200 3 acquire ok", NO_CAUSE),
         ("2200 3 acquire ok, 2300 1 release true", NO_CAUSE),
         // The release was in time, although its response arrived after the next grant.
         ("2000 1 release true, 2200 3 acquire ok", NO_CAUSE),
         // The lock was still held after the release.
         (
-            "2100 1 release bare, 2150 4 acquire lock_held, 2200 3 acquire ok",
+            "2100 1 release bare, 2150 4 acquire busy, 2200 3 acquire ok",
             NO_CAUSE,
         ),
         // Most overlaps occur without a late release.
@@ -121,11 +125,20 @@ fn cause_is_named_only_if_the_history_supports_it() {
             "2100 1 release bare, 2200 3 acquire ok, 9000 4 acquire ok, 9100 5 acquire ok, 9200 6 acquire ok",
             NO_CAUSE,
         ),
+        // Overlaps that follow from the first one do not count against its cause.
+        (
+            "2100 1 release bare, 2200 3 acquire ok, 2210 5 acquire busy, 2220 3 release ok, 2300 4 acquire ok",
+            "precedes 1 of 1",
+        ),
+        (
+            "2100 1 renew ok, 2110 1 release true, 2200 3 acquire ok",
+            "Cause: a late renewal by client 1",
+        ),
         // The renewal was in time.
         ("2200 3 acquire ok, 2300 2 renew ok", NO_CAUSE),
         (
             "2000 3 acquire ok",
-            "The concurrent acquires of client 2 and client 3",
+            "Concurrent acquires by client 3 and client 2",
         ),
     ] {
         let conclusion = tell_overlap(&format!("{TAKEOVER}, {rest}"), &[]).conclusion;
@@ -147,6 +160,21 @@ fn fault_is_a_step_and_casts_doubt_on_a_late_release() {
 }
 
 #[test]
+fn client_fault_is_a_step_only_in_the_story_of_its_lock() {
+    for (key, expected) in [("a", true), ("b", false)] {
+        let mut events = history(TAKEOVER).events().to_vec();
+        let nemesis = Process::Named("nemesis".into());
+        let mut pause = Event::new(nemesis, EventKind::Info, "pause-client", "client 1".into());
+        (pause.key, pause.time_ns) = (Some(key.into()), Some(9_000_000));
+        events.insert(2, pause);
+        let history = History::new(events, FailMeaning::Observation).unwrap();
+        let story = tell("any", &history, &[vec![OperationId(1)]], &[]);
+        let is_told = sentences(&story)[1] == "the tester injects pause-client (client 1)";
+        assert_eq!(is_told, expected);
+    }
+}
+
+#[test]
 fn expiry_is_a_step_only_if_nothing_can_have_prevented_it() {
     for (before, expected) in [
         ("0 1 acquire ok", "acquire, TTL expires, acquire"),
@@ -160,12 +188,19 @@ fn expiry_is_a_step_only_if_nothing_can_have_prevented_it() {
             "0 1 acquire ok, 1500 1 release true",
             "acquire, release, acquire",
         ),
+        (
+            "0 1 acquire ok, 100 1 release killed",
+            "acquire, killed, acquire",
+        ),
         ("0 1 acquire renewing", "acquire, acquire"),
     ] {
         let history = history(&format!("{before}, 3000 2 acquire busy"));
         let rejected = history.operations().last().unwrap().id;
         let story = tell("expiry", &history, &[vec![rejected]], &[]);
         assert_eq!(story.steps.iter().map(|it| &it.label).join(", "), expected);
-        assert_eq!(story.conclusion, "the finding");
+        assert_eq!(
+            story.conclusion,
+            format!("step {} is wrong", story.steps.len())
+        );
     }
 }
