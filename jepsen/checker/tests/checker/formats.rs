@@ -55,7 +55,7 @@ const MALFORMED: &str = r#"
     / / {:process "0                        | 3 | a string has no end
     7                                       | 1 | an event is a map, not 7
     TIMED / {:process 0 :type :ok :f :read :time 3}   | 2 | at 3 ns, before it began at 9 ns
-    TIMED / {:process 0 :type :ok :f :read :index 9}  | 2 | indexes must rise
+    TIMED / {:process 0 :type :ok :f :read :index 9}  | 2 | indexes must increase
     {:process 0 :type :invoke :f :read :position "x"} | 1 | two numbers, `index.ordinal`
     {:process :worker :type :ok :f :read}             | 1 | which it did not invoke
     {:process 0 :type :ok :f :read :error :timeout}   | 1 | the event is `ok`, and has the error :timeout
@@ -81,7 +81,7 @@ fn read_names_the_malformed_line() {
         assert_eq!(deep.problem, "values nest deeper than 64", "{opening}");
     }
     let deep = read(Format::JsonLines, &"[".repeat(100_000)).unwrap_err();
-    assert!(deep.problem.contains("no JSON value"), "{deep}");
+    assert!(deep.problem.contains("invalid JSON"), "{deep}");
     let nested = format!("{{\"a\":{}{}}}", "[".repeat(100), "]".repeat(100));
     let nested = read(Format::JsonLines, &nested).unwrap_err();
     assert!(nested.problem.contains("nest deeper than 64"), "{nested}");
@@ -324,7 +324,7 @@ fn read_refuses_a_date_with_an_endless_offset() {
     ))
     .unwrap_err();
     assert!(
-        error.problem.starts_with("`time` is a number from 0"),
+        error.problem.starts_with("`time` must be a non-negative number"),
         "{error}"
     );
 }

@@ -60,9 +60,9 @@ const EXAMPLES: &str = r#"
 0 add 1 -> 1 / 1 invoke add 2 / 1 info add 2
 … 2 read -> [1]
 … 2 read -> [2 1]
-… 2 read -> [2]                                             ! the set has 1, which the answer lacks
-… 2 read -> [1 3]                                           ! the answer has 3, which the set lacks
-… 2 read -> [1 2] / 2 read -> [1]                           ! the set has 2, which the answer lacks
+… 2 read -> [2]                                             ! the set has 1, which the response lacks
+… 2 read -> [1 3]                                           ! the response has 3, which the set lacks
+… 2 read -> [1 2] / 2 read -> [1]                           ! the set has 2, which the response lacks
 
 = list: all reads see one order
 0 invoke append 1 / 1 invoke append 2 / 0 ok append 1 / 1 ok append 2 / 0 read -> [2 1]
@@ -124,7 +124,7 @@ const EXAMPLES: &str = r#"
 … 1 acquire {:locks ["c" {:name "b", :mode :shared}]} -> nil
 … 1 acquire {:locks ["c" "b"]} -> nil                       ! lock "b": process 0 holds a share with token 2
 0 invoke acquire {:locks ["a" "b"]}
-… 0 fail acquire nil | , :error "lock_held"                 ! all that it asked for is free
+… 0 fail acquire nil | , :error "lock_held"                 ! all requested locks are free
 … 0 fail acquire nil | , :error {:code "lock_held", :reason "queued"}
 
 = lease-lock: a lease of a second, renewed after 500 ms, lives until 1,490 ms
@@ -139,9 +139,9 @@ const EXAMPLES: &str = r#"
 
 = lease-lock: a lease never comes back, and only one that was due or revoked has ended
 0@0 acquire {:lease "a", :ttl_ms 10} -> 1
-… 20@1 acquire {:lease "b", :ttl_ms 10} -> 2 / 22@0 invoke renew {:lease "a"} / 23@0 ok renew ! lease a has ended
+… 20@1 acquire {:lease "b", :ttl_ms 10} -> 2 / 22@0 invoke renew {:lease "a"} / 23@0 ok renew ! lease a has expired or was revoked
 … 20@1 acquire {:lease "b", :ttl_ms 10} -> 2 / 22@0 invoke renew {:lease "a"} / 23@0 fail renew nil | , :error :lease-ended
-… 2@0 invoke renew {:lease "a", :ttl_ms 10} / 3@0 fail renew nil | , :error :lease-ended ! lease a lives, and holds a lock
+… 2@0 invoke renew {:lease "a", :ttl_ms 10} / 3@0 fail renew nil | , :error :lease-ended ! lease a is still valid, and holds a lock
 … 2@1 revoke {:lease "a"} -> nil / 4@0 invoke renew {:lease "a"} / 5@0 fail renew nil | , :error :lease-ended
 "#;
 

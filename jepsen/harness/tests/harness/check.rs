@@ -130,7 +130,7 @@ const SAID: &str = "
     valid --fail maybe                        | 3 | use did-not-happen or observation
     valid --html x --log y                    | 3 | cannot be used with
     valid --what                              | 3 | unexpected argument
-    locks                                     | 3 | do not identify a model; name one with --model
+    locks                                     | 3 | do not identify a model; specify one with --model
     valid valid --html x.html                 | 3 | name one FILE
     - -                                       | 3 | name `-` once
     malformed                                 | 3 | unusable: line 2:
@@ -379,7 +379,7 @@ const OF_LOCKS: &str = r#"
     rw-lock      | 0 ok acquire "mode":"READ" / 1 ok acquire "mode":"read"                     | 0 | valid
     rw-lock      | 0 ok acquire "kind":"read" / 1 ok acquire "kind":"read"                     | 3 | write it as "mode": "shared"
     semaphore:3  | 0 ok acquire "count":2 / 1 ok acquire "count":2                             | 3 | rename it to `permits`
-    semaphore:2  | 0 ok acquire / 0 ok acquire / 0 ok release                                  | 3 | how many `permits` it gives back
+    semaphore:2  | 0 ok acquire / 0 ok acquire / 0 ok release                                  | 3 | how many `permits` it releases
     lease-lock   | 0 ok acquire "lease":"a","time":0                                           | 3 | has no `ttl_ms`
     lease-lock   | 0 ok acquire "ttl":"15s","lease":"a","time":0 / 1 ok acquire "ttl":"15s","lease":"b","time":9000000000 | 1 | invalid
     owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"http_status":"409 Conflict"}          | 0 | valid
