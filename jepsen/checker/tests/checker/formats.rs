@@ -324,7 +324,9 @@ fn read_refuses_a_date_with_an_endless_offset() {
     ))
     .unwrap_err();
     assert!(
-        error.problem.starts_with("`time` must be a non-negative number"),
+        error
+            .problem
+            .starts_with("`time` must be a non-negative number"),
         "{error}"
     );
 }

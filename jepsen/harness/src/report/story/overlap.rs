@@ -180,9 +180,16 @@ impl<'l> Overlap<'l> {
 
     /// Whether both acquires were in flight together, without the second one waiting in a queue.
     fn are_concurrent(&self) -> bool {
-        let second = self.leases.history().operation(self.second.operation);
-        let wait_ms = second.input.field("wait_ms").and_then(|it| it.as_integer());
-        self.second.invoked < self.first.completed && wait_ms.unwrap_or(0) == 0
+        self.second.invoked < self.first.completed && !self.may_have_waited(self.second)
+    }
+
+    fn may_have_waited(&self, grant: &Grant) -> bool {
+        let acquire = self.leases.history().operation(grant.operation);
+        acquire
+            .input
+            .field("wait_ms")
+            .and_then(|it| it.as_integer())
+            > Some(0)
     }
 
     /// Finds the first successful renewal of an expired grant, if it was sent after the lock had been granted again.
@@ -209,7 +216,10 @@ impl<'l> Overlap<'l> {
         let is_late = |release: &&LockOperation| {
             leases.grant_of(release.id).is_some_and(|old| {
                 let had_expired = || leases.life(old, release.invoked).expired_ns.is_some();
-                old.completed < first.completed
+                // A paused client may learn of its grant only after the next one.
+                let is_earlier = old.completed < first.completed
+                    || old.invoked < first.invoked && !self.may_have_waited(old);
+                is_earlier
                     && (release.invoked > first.completed
                         || release.answer == LockAnswer::Unknown && had_expired())
             })
