@@ -434,7 +434,7 @@ const TIMES: &str = "
     0 10000000 5000000000 5010000000                        |                | 0 | valid
     0 10000000 1000000000 1010000000                        |                | 1 | invalid
     1766500000000000 1766500000010000 1766500005000000 1766500005010000 |    | 0 | times in us
-    0 10 5000 5010                                          |                | 3 | name its unit with --time-unit
+    0 10 5000 5010                                          |                | 3 | specify the unit with --time-unit
     0 10 5000 5010                                          | --time-unit ms | 0 | times in ms
     0 10 5000 5010                                          | --time-unit us | 1 | times in us";
 
