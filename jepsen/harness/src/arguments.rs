@@ -164,7 +164,7 @@ pub(crate) struct RemoteArguments {
     pub(crate) by_hand: bool,
 }
 
-/// Write an adapter with which `run` can test another system, and a small server with a bug to try it on
+/// Write an adapter for a lock library, or for an example server with a bug
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
     /// The adapter's path, which must be new
@@ -174,13 +174,19 @@ pub(crate) struct NewArguments {
     /// The language
     #[arg(long, value_enum, default_value_t = Language::Python)]
     pub(crate) language: Language,
+
+    /// Write an adapter for a lock library, with a local Redis server
+    #[arg(long)]
+    pub(crate) lock: bool,
 }
 
 /// A language in which `new` writes adapters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Language {
-    /// Python 3.9 or later, with nothing but its standard library
+    /// Python 3.9 or later
     Python,
+    /// Node.js 20 or later. Implies --lock
+    Node,
 }
 
 /// Verify that the tester detects deliberately planted bugs and reports no false positives

@@ -1,4 +1,4 @@
-//! `palisade-jepsen new`: writes an adapter to start from, and a small server with a bug to try it on.
+//! `palisade-jepsen new`: writes an adapter to start from, and the file that it needs.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -10,24 +10,69 @@ use anyhow::{Context, Result, anyhow, bail};
 use crate::arguments::{Language, NewArguments};
 use crate::command;
 
+struct Template {
+    adapter: &'static str,
+    /// The name, description and text of the file next to the adapter.
+    companion: [&'static str; 3],
+    next_steps: &'static str,
+}
+
+const PLUMBING: &str = "starts Redis and implements the adapter protocol";
+const SERVER: Template = Template {
+    adapter: include_str!("../templates/python/adapter.py"),
+    companion: [
+        "kv_server.py",
+        "a replicated key-value server, with a bug",
+        include_str!("../templates/python/kv_server.py"),
+    ],
+    next_steps: "Find the bug:",
+};
+const PYTHON_LOCK: Template = Template {
+    adapter: include_str!("../templates/python/lock.py"),
+    companion: [
+        "lock_adapter.py",
+        PLUMBING,
+        include_str!("../templates/python/lock_adapter.py"),
+    ],
+    next_steps: "Replace the adapter's calls with your library's, or try it as it is:\n  pip install redis",
+};
+const NODE_LOCK: Template = Template {
+    adapter: include_str!("../templates/node/lock.cjs"),
+    companion: [
+        "lock-adapter.cjs",
+        PLUMBING,
+        include_str!("../templates/node/lock-adapter.cjs"),
+    ],
+    next_steps: "Replace the adapter's calls with your library's, or try it as it is:\n  npm install ioredis@5 redis-semaphore",
+};
+
 pub(crate) fn run(arguments: &NewArguments) -> Result<u8> {
-    let Language::Python = arguments.language;
+    let template = match (arguments.language, arguments.lock) {
+        (Language::Python, false) => SERVER,
+        (Language::Python, true) => PYTHON_LOCK,
+        (Language::Node, _) => NODE_LOCK,
+    };
+    let ([name, description, text], next_steps) = (template.companion, template.next_steps);
     let adapter = &arguments.path;
-    let server = adapter.with_file_name("kv_server.py");
+    let companion = adapter.with_file_name(name);
     if adapter.exists() {
         bail!("{} exists; choose another name", adapter.display());
     }
-    let text = include_str!("../templates/python/kv_server.py");
-    create_file(&server, 0o644, text)?;
-    let text = include_str!("../templates/python/adapter.py");
-    create_file(adapter, 0o755, text)?;
-    let (adapter, server) = (adapter.display(), server.display());
+    if *adapter == companion {
+        bail!("the adapter needs a second file named {name}; choose another name");
+    }
+    // Several adapters can share an unchanged companion.
+    if !std::fs::read_to_string(&companion).is_ok_and(|existing| existing == text) {
+        create_file(&companion, 0o644, text)?;
+    }
+    create_file(adapter, 0o755, template.adapter)?;
+    let (adapter, companion) = (adapter.display(), companion.display());
     // Show a bare file name as `./NAME`, so that it is not mistaken for the name of a system.
     let is_name = arguments.path.components().count() == 1;
     let folder = if is_name { "./" } else { "" };
     let text = format!(
-        "{adapter}  the adapter\n{server}  a replicated key-value server, with a bug\n\n\
-         Find the bug:\n  palisade-jepsen run --system {folder}{adapter} --time 10s\n"
+        "{adapter}  the adapter\n{companion}  {description}\n\n\
+         {next_steps}\n  palisade-jepsen run --system {folder}{adapter} --time 10s\n"
     );
     let printed = io::stdout().lock().write_all(text.as_bytes());
     printed.context("cannot print")?;
@@ -41,7 +86,7 @@ fn create_file(path: &Path, mode: u32, text: &str) -> Result<()> {
     let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            anyhow!("{} exists; choose another folder", path.display())
+            anyhow!("{} exists; choose another directory", path.display())
         }
         _ => anyhow!("{} cannot be written: {error}", path.display()),
     })
