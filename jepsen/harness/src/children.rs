@@ -41,6 +41,7 @@ pub(crate) fn bind_to_this_thread(command: &mut Command) {
 }
 
 /// A child that reads and writes lines. It is killed when `child` is dropped.
+#[derive(Debug)]
 pub(crate) struct LineProcess {
     pub(crate) child: Child,
     pub(crate) pid: Pid,

@@ -204,8 +204,20 @@ impl Recorder {
     }
 
     pub(crate) fn nemesis(&self, function: &str, target: &str, error: Option<&str>) {
+        self.nemesis_on(None, function, target, error);
+    }
+
+    /// Records a fault, which may concern only one lock.
+    pub(crate) fn nemesis_on(
+        &self,
+        lock: Option<&str>,
+        function: &str,
+        target: &str,
+        error: Option<&str>,
+    ) {
         let process = Process::Named("nemesis".into());
         let mut event = Event::new(process, EventKind::Info, function, Value::text(target));
+        event.key = lock.map(Value::text);
         event.error = error.map(Value::text);
         self.push(event);
     }
@@ -224,6 +236,13 @@ impl Recorder {
         History::new(inner.events.iter().cloned(), FailMeaning::Observation)
             .context("the recorded history is malformed")
     }
+}
+
+/// Marks a `release` that no client sent. It stands for the kill of the lease's client, which may free the lock.
+pub(crate) const KILLED: &str = "killed";
+
+pub(crate) fn is_kill(operation: &Operation) -> bool {
+    operation.input.field(KILLED).is_some()
 }
 
 /// The locks, or other objects, that a request names.

@@ -8,7 +8,7 @@ use super::grants::{Grant, GrantHistory};
 use super::guarded_resource::token;
 use crate::check_report::{CheckReport, name};
 use crate::lock_operation::{Holder, Mode, shortest_life_ns};
-use crate::{EventIndex, Value};
+use crate::{EventIndex, Operation, Value};
 
 /// A holder stops believing in its lock this long before its lease may expire.
 const MARGIN_NS: u64 = 250_000_000;
@@ -40,24 +40,32 @@ pub fn confirmed_overlap(record: &GrantHistory<'_>) -> CheckReport {
         "no two holders that exclude each other say at the same time that they hold a lock";
     let report = CheckReport::new("confirmed overlap", promise);
     // A hold is known by its fencing token, or else by its client.
-    let mut last_check_ns: HashMap<(&Value, Result<u64, u64>), u64> = HashMap::new();
+    let mut last_checks: HashMap<(&Value, Result<u64, u64>), &Operation> = HashMap::new();
     for operation in record.history.operations() {
         if &*operation.function == "check"
             && operation.answer().is_some()
             && let Some(lock) = &operation.key
-            && let Some(asked_ns) = record.history.time_ns(operation.invocation)
         {
             let hold = token(operation).ok_or(operation.client);
-            last_check_ns.insert((lock, hold), asked_ns);
+            last_checks.insert((lock, hold), operation);
         }
     }
-    check_holds(report, record, |_, grant| {
+    let last_check = |grant: &Grant| {
         let hold = grant
             .token
             .ok_or(record.history.operation(grant.operation).client);
-        last_check_ns.get(&(&grant.lock, hold)).copied()
-    })
-    .report
+        last_checks.get(&(&grant.lock, hold)).copied()
+    };
+    let Overlaps { mut report, grants } = check_holds(report, record, |_, grant| {
+        record.history.time_ns(last_check(grant)?.invocation)
+    });
+    for (finding, [earlier, _]) in report.findings.iter_mut().zip(grants) {
+        finding
+            .operations
+            .extend(last_check(earlier).map(|check| check.id));
+        finding.operations.sort_unstable();
+    }
+    report
 }
 
 /// The report of a check, with the grants that overlap.

@@ -224,7 +224,7 @@ fn judge_history(recorder: &Recorder) -> Result {
     Ok(())
 }
 
-/// Lists the operations of a finding with their times. Adds the last successful `check` of each operation's process.
+/// Lists the operations of a finding with their times.
 fn evidence(history: &History, finding: &Finding) -> String {
     let seconds = |event| history.time_ns(event).unwrap_or(0) as f64 / 1e9;
     let line = |operation: &Operation| {
@@ -234,18 +234,11 @@ fn evidence(history: &History, finding: &Finding) -> String {
         let process = operation.client;
         format!("\n    {asked:.3} s to {answered:.3} s: process {process}, {words}")
     };
-    let mut lines = String::new();
-    for id in &finding.operations {
-        let shown = history.operation(*id);
-        lines += &line(shown);
-        let check = history.operations().iter().rev().find(|operation| {
-            operation.client == shown.client
-                && &*operation.function == "check"
-                && operation.answer().is_some()
-        });
-        lines.extend(check.map(line));
-    }
-    lines
+    finding
+        .operations
+        .iter()
+        .map(|id| line(history.operation(*id)))
+        .collect()
 }
 
 async fn wait_until_leases_ended(palisade: &Palisade, cluster: &Cluster) -> Result {

@@ -41,6 +41,9 @@ checks! {
     HolderOverlap [] "request" "for a lock that another client held" "two clients held a lock at once";
     EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had ended";
     Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
+    ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock that it had lost";
+    AutomaticRenewal [] "hold" "of several TTLs" "a healthy holder lost its lock";
+    Handoff [] "release" "with a waiting client" "a client kept waiting for a free lock";
     Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, repeated, or smaller than an earlier one";
     ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
     FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";

@@ -6,14 +6,7 @@ use jepsen_checker::lock_operation::{DEFAULT_TTL_MS, Mode};
 use jepsen_checker::{History, Operation, OperationOutcome, Value};
 
 use crate::history::locks_of;
-
-/// Errors that say that a request has not reached the lock.
-const NOT_SERVED: [&str; 4] = [
-    "no_leader",
-    "connection_refused",
-    "overloaded",
-    "unauthenticated",
-];
+use crate::system::NOT_SERVED;
 
 /// An acquire that began while another client held the lock, in a mode that can make the acquire wait.
 pub(super) struct Contention<'h> {

@@ -11,6 +11,7 @@ mod data;
 mod expiry;
 mod fence;
 mod holders;
+mod liveness;
 mod locks;
 mod log;
 mod once;
@@ -30,7 +31,7 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use jepsen_checker::models::{AnyModel, Locks};
-use jepsen_checker::{EventIndex, FailMeaning, History, Malformed, Operation};
+use jepsen_checker::{EventIndex, FailMeaning, History, Malformed, Operation, OperationOutcome};
 use lock_specification::AppliedLog;
 
 use crate::gap::{Gap, GapKind};
@@ -41,6 +42,7 @@ use crate::run_directory::{
     FaultRecord, NODES_CHECK, Results, RunVerdict,
 };
 use crate::system::{Feature, LockEvent};
+use crate::workload::scenarios::Scenario;
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
 use catalog::Check;
 pub(crate) use quick::Scope;
@@ -53,6 +55,8 @@ pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
     pub(crate) scope: Scope,
+    /// How many trials of the scenarios did not run.
+    pub(crate) skipped_trials: usize,
     pub(crate) uncovered: Uncovered,
     /// Set if clients ran the workload `long-holds`.
     pub(crate) long_holds: Option<LongHoldsOutcome>,
@@ -237,6 +241,21 @@ fn search_locks(
     let promise = "locks, leases and tokens behave as if one node processed one request at a time";
     let has_repeats = scope.features.contains(&Feature::RequestIds);
     let merged = has_repeats.then(|| repeats::merge_repeats(history));
+    // A request may be rejected behind another in the queue, and an adapter cannot tell that from a held lock.
+    let is_certain = |it: &Operation| {
+        let may_queue = it.input.field("mode").is_some()
+            || [
+                Some(Workload::ReadWrite.into_str()),
+                Some(Scenario::Handoffs.into_str()),
+                Some(Scenario::Races.into_str()),
+            ]
+            .contains(&workload_of(it));
+        !(scope.is_adapter
+            && may_queue
+            && &*it.function == "acquire"
+            && matches!(it.outcome, OperationOutcome::Fail(_)))
+    };
+    let history = &keep_operations(history, is_certain, history.fail_meaning())?;
     let locks = locks::lock_history(merged.transpose()?.as_ref().unwrap_or(history))?;
     let shown = "as acquires that fail with already_held".to_owned();
     let facts = [("reads of holders", shown)];

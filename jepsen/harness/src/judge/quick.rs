@@ -3,24 +3,28 @@
 
 use itertools::Itertools;
 use jepsen_checker::lock_checks::{
-    GrantHistory, Overlaps, TokenScope, fencing, guarded_resource, unguarded_resource,
+    GrantHistory, Overlaps, TokenScope, confirmed_overlap, fencing, guarded_resource,
+    unguarded_resource,
 };
+use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::transactions::Isolation;
 use jepsen_checker::{CheckReport, History, Malformed, Operation};
 
 use super::catalog::Check;
 use super::{
     Reach, chosen_ids, client_names, contention, data, expiry, fence, holders, keep_operations,
-    keep_workloads, once, one_of,
+    keep_workloads, liveness, once, one_of,
 };
 use crate::nemesis::Fault;
 use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, RunVerdict};
 use crate::system::Feature;
 use crate::workload::Workload;
+use crate::workload::scenarios::Scenario;
 
 /// What decides which checks apply to a run.
 pub(crate) struct Scope {
     pub(crate) reach: Reach,
+    pub(crate) scenarios: Vec<Scenario>,
     pub(crate) faults: Vec<FaultRecord>,
     pub(crate) features: Vec<Feature>,
     pub(crate) isolation: Isolation,
@@ -53,6 +57,7 @@ impl Scope {
             Some(locks) => self.check_locks(&locks)?,
             None => Vec::new(),
         };
+        checks.extend(self.check_scenarios(history)?);
         for workload in self.workloads_on_data() {
             checks.extend(data::check_quickly(self, history, workload)?);
         }
@@ -90,8 +95,19 @@ impl Scope {
     /// Returns the history of all workloads on locks, which are judged together, or `None` if the run has none.
     pub(super) fn keep_locks(&self, history: &History) -> Result<Option<History>, Malformed> {
         let workloads = self.workloads_on_locks();
-        let is_kept =
-            |name: &str| name.is_empty() || workloads.iter().any(|it| it.into_str() == name);
+        // Like `long-holds`, `handoffs` requests a longer TTL than usual.
+        let keeps_long_ttls =
+            workloads.contains(&Workload::LongHolds) || self.features.contains(&Feature::AutoRenew);
+        let scenarios = self
+            .scenarios
+            .iter()
+            .filter(|it| keeps_long_ttls || **it != Scenario::Handoffs);
+        let names = workloads
+            .iter()
+            .map(|it| it.into_str())
+            .chain(scenarios.map(|it| it.into_str()))
+            .collect_vec();
+        let is_kept = |name: &str| name.is_empty() || names.contains(&name);
         (!workloads.is_empty())
             .then(|| keep_workloads(history, is_kept, history.fail_meaning()))
             .transpose()
@@ -119,13 +135,20 @@ impl Scope {
         // Otherwise Palisade's log shows more exactly whether fencing tokens and reads are right.
         let has_no_log = self.is_adapter || self.is_remote;
         let mut checks = self.check_overlaps(&grants);
-        checks.push(self.excuse_drift(record(Check::Expiry, expiry::check(&grants)?)));
+        checks.push(self.excuse_drift(record(
+            Check::Expiry,
+            expiry::check(&grants, self.is_adapter)?,
+        )));
         if is_restored || has_no_log && has(Feature::Tokens) {
             let token_scope = if is_restored {
                 TokenScope::Cluster
             } else {
                 TokenScope::Lock
             };
+            let mut grants = grants.clone();
+            grants
+                .grants
+                .retain(|it| !self.is_adapter || it.mode == Mode::Exclusive);
             let mut report = fencing(&grants, token_scope);
             let locks = grants.grants.iter().map(|grant| &grant.lock).unique();
             report.examined = grants.grants.len() - locks.count();
@@ -162,6 +185,26 @@ impl Scope {
             let mut report = unguarded_resource(history)?;
             report.examined = report.findings_in_all;
             checks.push(Check::UnguardedResource.record(history, &report, alone));
+        }
+        Ok(checks)
+    }
+
+    fn check_scenarios(&self, history: &History) -> Result<Vec<CheckResult>, Malformed> {
+        let has = |feature| self.features.contains(&feature);
+        let mut checks = Vec::new();
+        for scenario in &self.scenarios {
+            let (check, report) = match scenario {
+                Scenario::Renewals if has(Feature::AutoRenew) => {
+                    (Check::AutomaticRenewal, liveness::check_renewals(history)?)
+                }
+                Scenario::LostLocks if has(Feature::Check) => (
+                    Check::ConfirmedOverlap,
+                    confirmed_overlap(&GrantHistory::read(history)?),
+                ),
+                Scenario::Handoffs => (Check::Handoff, liveness::check_handoffs(history)?),
+                _ => continue,
+            };
+            checks.push(check.record(history, &report, &[]));
         }
         Ok(checks)
     }

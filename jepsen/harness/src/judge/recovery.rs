@@ -6,8 +6,9 @@ use jepsen_checker::lock_checks::{Recovery, recovery};
 use jepsen_checker::{History, Malformed, Operation, OperationOutcome};
 
 use super::catalog::Check;
-use super::{RECOVERY_WITHIN, RunRecord, keep_workloads};
+use super::{RECOVERY_WITHIN, RunRecord, keep_operations};
 use crate::gap::{Gap, GapKind};
+use crate::history::{is_kill, workload_of};
 use crate::nemesis::HEALED;
 use crate::run_directory::{CheckResult, RunVerdict};
 use crate::workload::{LongHoldsOutcome, Workload};
@@ -16,8 +17,9 @@ const WAITS_FOR_LEASES: &str = "no lock was granted after the faults, perhaps be
                                 `long-holds` (if so, let the adapter refuse a long `ttl_ms`)";
 
 pub(super) fn check(run: &RunRecord<'_>, history: &History) -> Result<CheckResult, Malformed> {
-    let is_patient = |name: &str| name != Workload::BlindRetries.into_str();
-    let patient = keep_workloads(history, is_patient, history.fail_meaning())?;
+    let is_patient =
+        |it: &Operation| !is_kill(it) && workload_of(it) != Some(Workload::BlindRetries.into_str());
+    let patient = keep_operations(history, is_patient, history.fail_meaning())?;
     let rules = Recovery {
         healed: HEALED,
         within_ms: RECOVERY_WITHIN.as_millis() as u64,

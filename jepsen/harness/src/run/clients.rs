@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use faults::Proxies;
 use jepsen_checker::{EventKind, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,9 +18,10 @@ use super::{Plan, limit_start};
 use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
 use crate::judge::Recorded;
+use crate::nemesis::Fault;
 use crate::run_directory::{FaultRecord, HISTORY, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess};
-use crate::workload::{self, Client, Shared, Workload};
+use crate::workload::{self, Client, Shared, Workload, scenarios};
 
 /// How long the first fault waits for successful operations.
 const SERVE_LIMIT: Duration = Duration::from_secs(20);
@@ -34,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Clients {
     pub(super) shared: Arc<Shared>,
     stop: watch::Sender<bool>,
+    /// The clients that have not begun their workloads.
+    idle: Vec<Client>,
+    skipped_trials: usize,
     tasks: JoinSet<()>,
     limits: Limits,
 }
@@ -46,7 +51,7 @@ impl Clients {
         addresses: &[Vec<impl ToString>],
         members: Vec<usize>,
     ) -> Result<Self> {
-        let starting = start_processes(plan, addresses, members.len());
+        let starting = start_processes(plan, directory, addresses, members.len());
         let processes = limit_start(
             &plan.limits,
             "the start of the clients, or the adapter's `setup`,",
@@ -73,11 +78,10 @@ impl Clients {
             None => plan.seed,
         };
         let pace = Duration::from_secs_f64(plan.clients as f64 / plan.rate);
-        let mut tasks = JoinSet::new();
+        let mut idle = Vec::new();
         for (number, process) in processes.into_iter().enumerate() {
             let workload = plan.workloads[number % plan.workloads.len()];
             let rng = StdRng::seed_from_u64(seed ^ (0xc11e_0000 + number as u64));
-            let handle = process.handle();
             // The clients of each workload begin at different nodes.
             let first_turn = number / plan.workloads.len() + number % plan.workloads.len();
             let client = Client::new(
@@ -88,16 +92,53 @@ impl Clients {
                 rng,
                 shared.clone(),
             );
-            // With `--within`, there may be no time to finish a step.
-            let hurry = plan.limits.within.map(|_| (stop.subscribe(), handle));
-            tasks.spawn(run_client(client, hurry));
+            idle.push(client);
         }
         Ok(Clients {
             shared,
             stop,
-            tasks,
+            idle,
+            skipped_trials: 0,
+            tasks: JoinSet::new(),
             limits: plan.limits,
         })
+    }
+
+    /// If this fails or is cancelled, the clients are killed, because they may be paused or in the middle of a request.
+    pub(super) async fn play_scenarios(
+        &mut self,
+        plan: &Plan,
+        network: &Proxies,
+    ) -> Result<(), Gap> {
+        if plan.scenarios.is_empty() {
+            return Ok(());
+        }
+        let mut clients = std::mem::take(&mut self.idle);
+        let deadline = self.limits.deadline(Phase::Start, self.limits.began);
+        let last_trial = Instant::now() + (deadline - Instant::now()) / 2;
+        let may_disconnect = plan.faults.contains(&Fault::LinksReset);
+        let playing = scenarios::play(
+            &plan.scenarios,
+            &mut clients,
+            network,
+            may_disconnect,
+            last_trial.into_std(),
+        );
+        let played = timeout_at(deadline, playing).await;
+        self.skipped_trials = played.map_err(|_| Gap::out_of_time("during the lock scenarios"))?;
+        self.idle = clients;
+        Ok(())
+    }
+
+    pub(super) fn begin_workloads(&mut self) {
+        for (client, handle) in self.idle.drain(..).zip(&self.shared.processes) {
+            // With `--within`, there may be no time to finish a step.
+            let hurry = self
+                .limits
+                .within
+                .map(|_| (self.stop.subscribe(), handle.clone()));
+            self.tasks.spawn(run_client(client, hurry));
+        }
     }
 
     pub(super) fn are_all_running(&self) -> bool {
@@ -187,6 +228,7 @@ impl Clients {
         cut_short.extend(shared.failed_clients().map(of_client));
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
+            skipped_trials: self.skipped_trials,
             uncovered: shared.coverage.lock().uncovered(),
             long_holds: has_long_holds.then(|| shared.long_holds.conclude()),
             recorder: shared.recorder.clone(),
@@ -228,15 +270,15 @@ pub(super) fn clear_progress() {
 /// Starts the processes. The first client creates the tables or buckets, if the plan says so.
 async fn start_processes(
     plan: &Plan,
+    directory: &RunDirectory,
     addresses: &[Vec<impl ToString>],
     members: usize,
 ) -> Result<Vec<ClientProcess>> {
     let mut processes = Vec::new();
     for (number, nodes) in addresses.iter().enumerate() {
         let failed = || format!("client {number} does not start");
-        let mut process = ClientProcess::start(&plan.system, nodes)
-            .await
-            .with_context(failed)?;
+        let log = directory.path(&format!("clients/{number}.log"));
+        let mut process = ClientProcess::start(&plan.system, nodes, log).with_context(failed)?;
         if let Some(remote) = &plan.remote {
             process
                 .use_remote(remote.clone())

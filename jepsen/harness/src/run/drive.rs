@@ -52,7 +52,7 @@ async fn use_cluster(
     let folder = || directory.root().display().to_string();
     let limits = &plan.limits;
     let members = cluster.members.clone();
-    let clients = Clients::start(plan, directory, &cluster.client_addresses, members).await?;
+    let mut clients = Clients::start(plan, directory, &cluster.client_addresses, members).await?;
     let shared = clients.shared.clone();
     let samples = directory.lines(CLUSTER).with_context(folder)?;
     let sampling = tokio::spawn(sample(cluster.sampler(), shared.recorder.clone(), samples));
@@ -61,8 +61,14 @@ async fn use_cluster(
     // may still have to elect a leader.
     let (mut failures, mut cut_short) = (Vec::new(), Vec::new());
     let mut interrupt = Interrupt::listen()?;
+    let begin = async {
+        clients.play_scenarios(plan, &cluster.network).await?;
+        clients.begin_workloads();
+        clients.wait_until_ready().await;
+        Ok(())
+    };
     tokio::select! {
-        () = clients.wait_until_ready() => {}
+        begun = begin => cut_short.extend(begun.err()),
         why = interrupt.wait() => cut_short.push(why),
     }
 

@@ -5,6 +5,7 @@
 //! [`report`] writes the page. Everything is written to a [`RunDirectory`], and `limits` bounds how long it all takes.
 
 mod chosen_faults;
+mod chosen_scenarios;
 mod clients;
 mod drive;
 mod environment;
@@ -37,8 +38,10 @@ use crate::run_directory::{
 use crate::system::palisade::applied_log;
 use crate::system::remote::Remote;
 use crate::system::{self, Feature, LockEvent, System};
+use crate::workload::scenarios::Scenario;
 use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
 use chosen_faults::choose_faults;
+use chosen_scenarios::{choose_scenarios, describe_skipped_workloads};
 use limits::{Limits, Phase, RECOVERY};
 
 /// The environment variable that selects the bug in `palisaded-planted`.
@@ -104,6 +107,7 @@ struct Plan {
     /// The value of `--nemesis`, or the groups that are used without it.
     nemesis: Vec<String>,
     workloads: Vec<Workload>,
+    scenarios: Vec<Scenario>,
     faults: Vec<Fault>,
     /// Faults, or groups of faults, that must count.
     expected_faults: Vec<String>,
@@ -203,8 +207,16 @@ impl Plan {
             sends_setup = arguments.remote.setup;
         }
         // A restore waits only for short leases, and forgets the others.
-        if faults.contains(&Fault::Restore) && workloads.contains(&Workload::LongHolds) {
-            let why = "long-holds: the fault `restore` forgets its leases";
+        let against_long_holds = if faults.contains(&Fault::Restore) {
+            Some("long-holds: the fault `restore` discards its leases")
+        } else {
+            features
+                .contains(&Feature::AutoRenew)
+                .then_some("long-holds: with `auto-renew`, the scenario `renewals` replaces it")
+        };
+        if let Some(why) = against_long_holds
+            && workloads.contains(&Workload::LongHolds)
+        {
             workloads.retain(|workload| *workload != Workload::LongHolds);
             if workloads.is_empty() {
                 bail!(why);
@@ -237,7 +249,11 @@ impl Plan {
                 "other workloads of {name} ({names}): without --workload, all run"
             ));
         }
+        if system.adapter().is_some() && asked_workload.is_none_or(|it| it == workload::MIXED) {
+            left_out.extend(describe_skipped_workloads(features));
+        }
         Ok(Plan {
+            scenarios: choose_scenarios(arguments, &system, clients, &limits, &mut left_out),
             workload: match &workloads[..] {
                 [only] => only.into_str(),
                 _ => workload::MIXED,
@@ -282,12 +298,19 @@ impl Plan {
             (!kinds.is_empty()).then(|| format!("{kinds}: these faults need a longer --time"));
         let long_holds = recorded.long_holds.and_then(LongHoldsOutcome::describe);
         let long_holds = long_holds.map(|why| format!("long-holds: {why}"));
-        faults.into_iter().chain(long_holds).collect()
+        let trials = recorded.skipped_trials;
+        let trials = (trials > 0).then(|| {
+            format!(
+                "{trials} trials of the lock scenarios: they need more --clients to finish in time"
+            )
+        });
+        faults.into_iter().chain(long_holds).chain(trials).collect()
     }
 
     fn scope(&self, shared: &Shared, faults: &[FaultRecord]) -> Scope {
         Scope {
             reach: self.reach(shared),
+            scenarios: self.scenarios.clone(),
             faults: faults.to_vec(),
             features: self.system.features.clone(),
             isolation: self

@@ -37,7 +37,8 @@ pub(super) async fn drive(
     directory.lines(CLUSTER).with_context(folder)?;
     let addresses = vec![remote.endpoints.clone(); plan.clients];
     let members = (0..remote.endpoints.len()).collect();
-    let clients = Clients::start(plan, directory, &addresses, members).await?;
+    let mut clients = Clients::start(plan, directory, &addresses, members).await?;
+    clients.begin_workloads();
     let shared = clients.shared.clone();
     let mut interrupt = Interrupt::listen()?;
     let mut faults = UserFaults::new(arguments, remote, &shared, directory).with_context(folder)?;

@@ -195,7 +195,11 @@ impl Adapter {
             // If this future is dropped, so is the process. Otherwise its answer would be taken for the next one.
             let mut process = match idle.take().filter(|it| it.handle().failure().is_none()) {
                 Some(process) => process,
-                None => ClientProcess::start(system, &[node.addresses.client]).await?,
+                None => ClientProcess::start(
+                    system,
+                    &[node.addresses.client],
+                    node.data.with_file_name("client.log"),
+                )?,
             };
             let answer = process.call(0, request, limit).await;
             *idle = Some(process);
@@ -248,9 +252,7 @@ pub(super) async fn is_ready(node: &NodeSpec) -> bool {
 
 fn parse_info(printed: &[u8]) -> Result<Info> {
     let info: Info = serde_json::from_slice(printed)?;
-    let can_offer = |feature: &&Feature| {
-        **feature <= Feature::Leader || (Feature::Transfer..=Feature::Snapshots).contains(*feature)
-    };
+    let can_offer = |feature: &&Feature| feature.is_open_to_adapters();
     if let Some(other) = info.features.iter().find(|feature| !can_offer(feature)) {
         let offers: Vec<&Feature> = Feature::ALL.iter().filter(can_offer).collect();
         let (other, offers) = (json!(other), json!(offers));
@@ -258,6 +260,17 @@ fn parse_info(printed: &[u8]) -> Result<Info> {
     }
     if info.features.contains(&Feature::Transfer) && !info.features.contains(&Feature::Leader) {
         bail!("the feature `transfer` needs the feature `leader`");
+    }
+    let of_locks = [
+        Feature::AutoRenew,
+        Feature::Check,
+        Feature::Shared,
+        Feature::Permits,
+    ];
+    if let Some(feature) = of_locks.iter().find(|it| info.features.contains(it))
+        && !info.features.contains(&Feature::Lock)
+    {
+        bail!("the feature {} needs the feature `lock`", feature.quoted());
     }
     Ok(info)
 }
@@ -296,6 +309,8 @@ mod tests {
                 .to_string()
                 .contains("cas-register")
         );
+        assert!(info("shared").unwrap_err().to_string().contains("`lock`"));
+        assert!(info(r#"shared","lock"#).is_ok());
         assert!(info("membership").is_ok() && info("snapshots").is_ok());
         assert!(
             info("transfer")

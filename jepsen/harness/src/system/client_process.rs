@@ -5,7 +5,9 @@
 //! JSON (`system::protocol`). The harness chooses the requests and records the history. The client only keeps the
 //! connections. For Palisade, a client process runs this program. For other systems, it runs the adapter.
 
+use std::fs::File;
 use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,17 +16,17 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use faults::is_machine_overloaded;
 use jepsen_checker::Value;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::ChildStderr;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::children::{spawn_line_process, this_program};
-use crate::command::{error_text, printable};
+use crate::children::{LineProcess, spawn_line_process, this_program};
+use crate::command::{error_text, message};
 use crate::history::{Completion, Invocation, map};
 
 use super::remote::{Access, Remote};
@@ -103,7 +105,7 @@ impl ClientHandle {
     fn signal(&self, signal: Signal) -> io::Result<()> {
         // While the mutex is held, nobody waits for the process, so its id cannot be reused.
         match *self.state.lock() {
-            State::Running(pid) => kill(pid, signal).map_err(io::Error::from),
+            State::Running(pid) => killpg(pid, signal).map_err(io::Error::from),
             State::Closed | State::Failed { .. } => Ok(()),
         }
     }
@@ -167,33 +169,26 @@ impl ClientHandle {
 #[derive(Debug)]
 pub(crate) struct ClientProcess {
     handle: ClientHandle,
-    child: Child,
-    commands: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
-    /// Forwards what the process writes to standard error, and returns the last line.
+    process: LineProcess,
+    log: PathBuf,
+    /// Copies the process's standard error to `log`, and returns the last line.
     stderr_reader: Option<JoinHandle<Option<String>>>,
     nodes: Vec<String>,
     /// Set for a cluster that already runs.
     remote: Option<Arc<Remote>>,
     /// Adapters get neither lease secrets nor request ids.
-    is_adapter: bool,
+    adapter: Option<PathBuf>,
     isolation: Option<String>,
 }
 
 impl ClientProcess {
     /// Starts a client. Call this from a thread that lives as long as the process should.
-    pub(crate) async fn start(system: &System, nodes: &[impl ToString]) -> io::Result<Self> {
-        let mut command = match system.adapter() {
-            Some(program) => std::process::Command::new(program),
-            None => this_program(),
-        };
-        command.arg(SUBCOMMAND);
-        let mut process = spawn_line_process(command, Stdio::piped())?;
-        let stderr = process
-            .child
-            .stderr
-            .take()
-            .ok_or(io::ErrorKind::BrokenPipe)?;
+    pub(crate) fn start(
+        system: &System,
+        nodes: &[impl ToString],
+        log: PathBuf,
+    ) -> io::Result<Self> {
+        let (process, stderr_reader) = spawn(system.adapter(), &log)?;
         Ok(ClientProcess {
             handle: ClientHandle {
                 state: Arc::new(Mutex::new(State::Running(process.pid))),
@@ -202,22 +197,42 @@ impl ClientProcess {
                 pending: Arc::default(),
                 doubt: Arc::default(),
             },
-            commands: process.input,
-            answers: process.output,
-            stderr_reader: Some(tokio::spawn(forward_stderr(stderr))),
-            child: process.child,
+            process,
+            log,
+            stderr_reader: Some(stderr_reader),
             nodes: nodes.iter().map(ToString::to_string).collect(),
             remote: None,
-            is_adapter: system.adapter().is_some(),
+            adapter: system.adapter().map(Path::to_owned),
             isolation: system.isolation.map(|level| level.to_string()),
         })
+    }
+
+    /// Kills an adapter's client with its process group, and starts a new one.
+    pub(crate) async fn restart(&mut self) {
+        // The new process would escape the pause.
+        self.wait_while_paused().await;
+        if self.handle.failure().is_some() {
+            return;
+        }
+        *self.handle.pending.lock() = None;
+        let killed = self.handle.signal(Signal::SIGKILL);
+        match killed.and_then(|()| spawn(self.adapter.as_deref(), &self.log)) {
+            Ok((process, stderr_reader)) => {
+                *self.handle.state.lock() = State::Running(process.pid);
+                (self.process, self.stderr_reader) = (process, Some(stderr_reader));
+            }
+            Err(error) => {
+                self.fail(&format!("it cannot be restarted: {error}"), false)
+                    .await;
+            }
+        }
     }
 
     /// Makes this a client of a cluster that already runs. Call this before the first request.
     pub(crate) async fn use_remote(&mut self, remote: Arc<Remote>) -> io::Result<()> {
         if let Some(access) = &remote.access {
             let line = serde_json::to_string(access)? + "\n";
-            self.commands.write_all(line.as_bytes()).await?;
+            self.process.input.write_all(line.as_bytes()).await?;
         }
         self.remote = Some(remote);
         Ok(())
@@ -228,7 +243,7 @@ impl ClientProcess {
     }
 
     pub(crate) fn is_adapter(&self) -> bool {
-        self.is_adapter
+        self.adapter.is_some()
     }
 
     pub(crate) async fn wait_while_paused(&mut self) {
@@ -249,7 +264,7 @@ impl ClientProcess {
         }
         let isolation = self.isolation.as_deref().map(|level| ("isolation", level));
         let mut more = Vec::from_iter(isolation);
-        if !self.is_adapter {
+        if !self.is_adapter() {
             let (secret, id) = (request.secret.as_deref(), request.request_id.as_deref());
             more.extend(secret.map(|text| ("secret", text)));
             more.extend(id.map(|text| ("request_id", text)));
@@ -277,7 +292,7 @@ impl ClientProcess {
             .exchange(line, timeout, read)
             .await
             .unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")));
-        if self.is_adapter
+        if self.is_adapter()
             && request.function == "renew"
             && let State::Failed { why, .. } = &mut *self.handle.state.lock()
         {
@@ -305,7 +320,7 @@ impl ClientProcess {
 
     /// Checks that an adapter writes no extra line after its last answer.
     pub(crate) async fn end(&mut self) {
-        if self.is_adapter && self.handle.failure().is_none() {
+        if self.is_adapter() && self.handle.failure().is_none() {
             tokio::time::sleep(UNASKED_LIMIT).await;
             self.refuse_unasked().await;
         }
@@ -313,7 +328,7 @@ impl ClientProcess {
 
     /// Kills the process if it has written a line without a request. That line would be mistaken for the next answer.
     async fn refuse_unasked(&mut self) {
-        let unasked = tokio::time::timeout(Duration::ZERO, self.answers.next_line()).await;
+        let unasked = tokio::time::timeout(Duration::ZERO, self.process.output.next_line()).await;
         if let Ok(Ok(Some(line))) = unasked {
             let why = format!(
                 "the client answered {}, which nobody asked for: it must write one line for each request, and nothing else",
@@ -340,8 +355,8 @@ impl ClientProcess {
         let mut was_paused = self.handle.is_paused.subscribe();
         let mut answer = Box::pin(async {
             line.push(b'\n');
-            self.commands.write_all(&line).await?;
-            let line = self.answers.next_line().await?;
+            self.process.input.write_all(&line).await?;
+            let line = self.process.output.next_line().await?;
             line.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
         });
         let limit = expected + ANSWER_LIMIT;
@@ -382,11 +397,11 @@ impl ClientProcess {
         };
         // Set the state before waiting for the process: afterwards, its id may belong to another process.
         set(error);
-        let killed = self.child.kill().await;
+        let killed = self.process.child.kill().await;
         if is_mistake {
             return io::Error::other(error);
         }
-        let why = match killed.and(self.child.wait().await) {
+        let why = match killed.and(self.process.child.wait().await) {
             Ok(status) => format!("{error}, {status}"),
             Err(other) => format!("{error}, {other}"),
         };
@@ -412,14 +427,34 @@ fn quote(line: &str) -> String {
     format!("`{shown}{}`", if is_all { "" } else { "…" })
 }
 
-/// Copies lines to this program's standard error, and returns the last line that is not empty.
-async fn forward_stderr(from: ChildStderr) -> Option<String> {
+fn spawn(
+    adapter: Option<&Path>,
+    log: &Path,
+) -> io::Result<(LineProcess, JoinHandle<Option<String>>)> {
+    let mut command = adapter.map_or_else(this_program, std::process::Command::new);
+    command.arg(SUBCOMMAND);
+    log.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let log = File::options().create(true).append(true).open(log)?;
+    let mut process = spawn_line_process(command, Stdio::piped())?;
+    let stderr = process
+        .child
+        .stderr
+        .take()
+        .ok_or(io::ErrorKind::BrokenPipe)?;
+    Ok((process, tokio::spawn(save_stderr(stderr, log))))
+}
+
+/// Copies lines to the log, and returns the last line that is not empty.
+async fn save_stderr(from: ChildStderr, log: File) -> Option<String> {
+    let mut log = Some(log);
     let mut from = BufReader::new(from);
     let (mut line, mut last) = (Vec::new(), None);
     while let Ok(1..) = from.read_until(b'\n', &mut line).await {
         let text = String::from_utf8_lossy(&line);
-        // If standard error is closed, nobody reads it.
-        let _ = io::stderr().write_all(printable(&text).as_bytes());
+        if let Some(Err(error)) = log.as_mut().map(|log| log.write_all(&line)) {
+            message(&format!("a client's log cannot be written: {error}"));
+            log = None;
+        }
         let text = text.trim().to_owned();
         last = Some(text).filter(|text| !text.is_empty()).or(last);
         line.clear();

@@ -18,12 +18,13 @@ use anyhow::{Result, anyhow};
 use faults::NodeAddresses;
 use jepsen_checker::transactions::Isolation;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use adapter::Adapter;
 use palisade::Palisade;
 pub(crate) use protocol::{
-    HeldLock, Lease, LockEvent, LockRequest, RENEW_HAS_NO_KEY, WatchEnd, Watched, held_locks,
-    read_answer, read_count, request_line,
+    HeldLock, Lease, LockEvent, LockRequest, NOT_SERVED, RENEW_HAS_NO_KEY, WatchEnd, Watched,
+    held_locks, read_answer, read_count, request_line,
 };
 
 macro_rules! features {
@@ -46,8 +47,7 @@ macro_rules! features {
     };
 }
 
-// The order matters. Adapters can offer the features up to `Leader`, and from `Transfer` to `Snapshots`. Palisade has all
-// from `Lock` on, except `Setup`.
+// The order matters. Palisade has all features from `Lock` on, except `Setup`.
 features! {
     Register "registers";
     CasRegister "registers with compare-and-set";
@@ -57,6 +57,10 @@ features! {
     Queue "queues";
     Bank "accounts";
     Transactions "transactions";
+    /// A lock lasts until it is released or its holder's process dies, without `renew` requests.
+    AutoRenew "automatic renewal";
+    /// A client reports whether it believes that it still holds a lock.
+    Check "holders that notice a lost lock";
     Lock "locks";
     Tokens "fencing tokens";
     Renew "lease renewal";
@@ -88,7 +92,19 @@ features! {
     Peers "connections between nodes";
     LibcClocks "clocks that libfaketime can change";
     /// The nodes survive power cuts, stop when a sync fails, and reject damaged data.
-    Durable "promise to survive power cuts and broken disks";
+    Durable "guarantee to survive power cuts and failing disks";
+}
+
+impl Feature {
+    pub(crate) fn is_open_to_adapters(self) -> bool {
+        use Feature::{Leader, Membership, Permits, Shared, Snapshots, Transfer};
+        self <= Leader || matches!(self, Shared | Permits | Transfer | Membership | Snapshots)
+    }
+
+    /// The name in an adapter's `info`, in backticks.
+    pub(crate) fn quoted(self) -> String {
+        json!(self).to_string().replace('"', "`")
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -18,6 +18,14 @@ use sha2::{Digest, Sha256};
 use crate::command::error_text;
 use crate::history::{ChosenIds, Completion, Invocation, map, number};
 
+/// Errors that say that a request has not reached the lock.
+pub(crate) const NOT_SERVED: [&str; 4] = [
+    "no_leader",
+    "connection_refused",
+    "overloaded",
+    "unauthenticated",
+];
+
 /// What authors of adapters overlook most often.
 pub(crate) const RENEW_HAS_NO_KEY: &str =
     "the `key` of a `renew` is null: find the lock by its `lease`, or remember it at `acquire`";
@@ -141,6 +149,12 @@ impl Lease {
 
     pub(crate) fn renew(&self) -> Invocation {
         self.request("renew", None, Vec::new())
+    }
+
+    /// Asks the client whether it believes that it still holds the lock.
+    pub(crate) fn check(&self, (lock, token): &HeldLock) -> Invocation {
+        let token = token.map(|token| ("token", number(token)));
+        self.request("check", Some(lock), Vec::from_iter(token))
     }
 
     pub(crate) fn release(&self, held: &[HeldLock]) -> Invocation {
@@ -353,6 +367,14 @@ fn check_data(request: &Invocation, value: &Json) -> Result<()> {
             may_be(value, "was_held", Json::is_boolean),
             "an object whose `was_held` is true or false",
         ),
+        (_, "check") => (
+            value.is_null()
+                || value == true
+                || value
+                    .as_object()
+                    .is_some_and(|it| it.keys().all(|name| name == "token")),
+            "absent (respond with `fail` if the lock is lost)",
+        ),
         (_, "read") => {
             let has_token = |holder: &Json| may_be(holder, "token", is_whole);
             let holders = value.as_array();
@@ -489,6 +511,8 @@ mod tests {
         read lock/1           | [{"lease":"a"}]     |
         acquire lock/1        | {"token":7}         |
         acquire lock/1        | {"token":"7"}       | is a whole number, not {"token":"7"}
+        check lock/1          | {}                  |
+        check lock/1          | false               | `fail` if the lock is lost
         release lock/1        | {"was_held":"no"}   | is true or false"#;
 
     #[test]
@@ -498,7 +522,7 @@ mod tests {
                 panic!("{row}");
             };
             let (function, key) = request.trim().split_once(' ').unwrap();
-            let function = ["read", "dequeue", "txn", "acquire", "release"]
+            let function = ["read", "dequeue", "txn", "acquire", "release", "check"]
                 .into_iter()
                 .find(|known| *known == function);
             let request = Invocation::new(function.unwrap(), Some(key), Value::Nil);

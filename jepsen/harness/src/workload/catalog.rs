@@ -32,7 +32,7 @@ macro_rules! workloads {
                 match self { $(Workload::$name => $description,)* }
             }
 
-            fn needed_features(self) -> &'static [Feature] {
+            pub(crate) fn needed_features(self) -> &'static [Feature] {
                 match self { $(Workload::$name => &[$(Feature::$need),*],)* }
             }
         }

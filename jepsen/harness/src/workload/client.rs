@@ -14,7 +14,7 @@ use super::Workload;
 use super::grant::{Abandoned, Grant, TTL_MS};
 use super::shared::{Shared, StaleToken, Subscription};
 use super::slots::LOCKS_OF_LONG_HOLDS;
-use crate::history::{Completion, Invocation, map, number, with_field};
+use crate::history::{Completion, Invocation, KILLED, map, number, with_field};
 use crate::system::client_process::ClientProcess;
 use crate::system::{Feature, Lease, LockRequest, WatchEnd, Watched, read_count};
 
@@ -22,6 +22,7 @@ use crate::system::{Feature, Lease, LockRequest, WatchEnd, Watched, read_count};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client uses a node before it goes on to the next.
 const STAY: Duration = Duration::from_secs(1);
+const WAS_KILLED: &str = "the client was killed";
 
 #[derive(Clone, Debug)]
 pub(super) enum Acquired {
@@ -47,6 +48,8 @@ pub(crate) struct Client {
     turn_ends: Instant,
     connection: ClientProcess,
     pub(super) timeout: Duration,
+    /// If set, the client is killed when its next request has taken this long.
+    pub(super) crash_after: Option<Duration>,
     /// The TTL that the client asks for in this step.
     pub(super) ttl_ms: u64,
     pub(super) abandoned: VecDeque<Abandoned>,
@@ -81,6 +84,7 @@ impl Client {
             turn_ends: Instant::now(),
             connection,
             timeout: TIMEOUT,
+            crash_after: None,
             ttl_ms: TTL_MS,
             abandoned: VecDeque::new(),
             rng,
@@ -141,6 +145,10 @@ impl Client {
     pub(super) fn choose_ttl(&mut self) {
         self.ttl_ms = match (self.chance(0.3), self.is_adapter()) {
             (false, _) => TTL_MS,
+            // Many libraries treat the TTL as a property of the semaphore, on which all holders must agree.
+            (true, true) if matches!(self.workload, Workload::Semaphore | Workload::ReadWrite) => {
+                TTL_MS
+            }
             (true, true) => TTL_MS / 2,
             (true, false) => TTL_MS + self.rng.random_range(1..TTL_MS / 2),
         };
@@ -212,10 +220,29 @@ impl Client {
         let request = &self.with_access_token(request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), request);
-        let answer = amend(self.connection.call(self.node, request, self.timeout).await);
+        let call = self.connection.call(self.node, request, self.timeout);
+        let answer = match self.crash_after.take() {
+            Some(limit) => tokio::time::timeout(limit, call).await.ok(),
+            None => Some(call.await),
+        };
+        let must_crash = answer.is_none();
+        let mut answer = answer.unwrap_or_else(|| Completion::unknown(WAS_KILLED));
+        if self.is_adapter() {
+            let mut leases = self.shared.open_leases.lock();
+            leases.note(self.number, request, &answer, self.shared.is_healed());
+            // Systems disagree on what the fencing tokens of concurrent holders mean.
+            if request.value.field("mode").is_some() && answer.value.field("token").is_some() {
+                answer.value = with_field(&answer.value, "token", Value::Nil);
+            }
+        }
+        let answer = amend(answer);
         recorder.complete(self.process, request, answer.clone());
-        let (client, coverage) = ((self.number, self.workload), &self.shared.coverage);
-        coverage.lock().note_answer(client, asked, request, &answer);
+        // Scenarios and probes use locks outside of the client's workload.
+        let prefix = request.key.as_ref().and_then(|key| key.split('/').next());
+        if !self.is_adapter() || prefix.is_none_or(|it| it == self.workload.into_str()) {
+            let (client, coverage) = ((self.number, self.workload), &self.shared.coverage);
+            coverage.lock().note_answer(client, asked, request, &answer);
+        }
         if answer.kind == EventKind::Ok {
             self.succeeded = Instant::now();
         }
@@ -228,7 +255,46 @@ impl Client {
             (_, Some("no_leader" | "connection_refused" | "overloaded")) => self.switch_node(),
             _ => {}
         }
+        if must_crash {
+            self.crash().await;
+        }
         answer
+    }
+
+    /// Kills an adapter's client and starts a new one. This may free its locks, like releases with unknown outcomes.
+    pub(super) async fn crash(&mut self) {
+        self.connection.wait_while_paused().await;
+        let leases = self.shared.open_leases.lock().take(self.number);
+        for (lease, lock) in leases {
+            let value = map([("lease", lease), (KILLED, Value::Bool(true))]);
+            let release = Invocation::new("release", Some(&lock), value);
+            let recorder = &self.shared.recorder;
+            recorder.invoke(self.process, None, &release);
+            recorder.complete(self.process, &release, Completion::unknown(WAS_KILLED));
+            self.process += self.shared.processes.len() as u64;
+        }
+        // The new process does not know the old leases.
+        self.abandoned.iter_mut().for_each(|it| it.grant = None);
+        self.connection.restart().await;
+    }
+
+    /// Records whether the client believes that it still holds the lock, if it can tell.
+    pub(super) async fn check(&mut self, grant: &Grant) {
+        if self.has(Feature::Check) {
+            self.send(&grant.lease.check(&grant.locks[0])).await;
+        }
+    }
+
+    /// Like [`Self::check`], but unrecorded. Returns false if the client cannot tell.
+    pub(super) async fn believes(&mut self, grant: &Grant) -> bool {
+        let request = grant.lease.check(&grant.locks[0]);
+        self.has(Feature::Check)
+            && self
+                .connection
+                .call(self.node, &request, self.timeout)
+                .await
+                .kind
+                != EventKind::Fail
     }
 
     /// Acquires locks in one attempt. If the outcome is unknown, may cancel the request.
@@ -277,6 +343,10 @@ impl Client {
         if more.iter().all(|(name, _)| *name != "ttl_ms") {
             more.push(("ttl_ms", number(self.ttl_ms)));
         }
+        more.extend(
+            self.has(Feature::AutoRenew)
+                .then_some(("auto_renew", Value::Bool(true))),
+        );
         let request = lease.acquire(locks, request_id, more);
         let ttl_ms = read_count(&request.value, "ttl_ms").unwrap_or(self.ttl_ms);
         self.shared.solo.pass(self.number).await;
@@ -296,9 +366,19 @@ impl Client {
 
     /// Asks for an exclusive lock with a new lease, without waiting.
     pub(super) async fn ask(&mut self, lock: &str, ttl_ms: u64) -> Acquired {
+        self.request(LockRequest::exclusive(lock), ttl_ms, 0).await
+    }
+
+    /// Requests one lock with a new lease.
+    pub(super) async fn request(
+        &mut self,
+        lock: LockRequest,
+        ttl_ms: u64,
+        wait_ms: u64,
+    ) -> Acquired {
         let (lease, request_id) = (Lease::random(&mut self.rng), self.shared.new_request_id());
-        let (locks, ttl) = ([LockRequest::exclusive(lock)], ("ttl_ms", number(ttl_ms)));
-        let acquired = self.try_acquire(&locks, &lease, 0, &request_id, vec![ttl]);
+        let (locks, ttl) = ([lock], ("ttl_ms", number(ttl_ms)));
+        let acquired = self.try_acquire(&locks, &lease, wait_ms, &request_id, vec![ttl]);
         acquired.await
     }
 

@@ -38,7 +38,7 @@ pub(super) async fn late_holders(client: &mut Client) {
         client.renew(&grant).await;
     }
     if client.chance(0.15) {
-        return abandon(client, grant);
+        return abandon(client, grant).await;
     }
     if shared.is_healed() || client.chance(0.3) {
         client.pause(0, longest_ms).await;
@@ -51,7 +51,7 @@ pub(super) async fn late_holders(client: &mut Client) {
     }
     if is_last() {
         // A release would hide that the lease does not expire.
-        return abandon(client, grant);
+        return abandon(client, grant).await;
     }
     use_too_late(client, &grant).await;
 }

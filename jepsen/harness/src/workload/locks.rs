@@ -25,7 +25,12 @@ pub(super) async fn read_write(client: &mut Client) {
 }
 
 pub(super) async fn semaphore(client: &mut Client) {
-    let permits = if client.chance(0.8) { 1 } else { 2 };
+    // Most libraries acquire one permit at a time.
+    let permits = if client.is_adapter() || client.chance(0.8) {
+        1
+    } else {
+        2
+    };
     let limit = Some(PERMITS);
     let mode = Mode::Permits { permits, limit };
     use_lock(client, Workload::Semaphore, mode).await;
@@ -102,7 +107,7 @@ async fn hold_and_release(client: &mut Client, mode: Mode, grant: &Grant) {
     if client.chance(0.1) {
         // As if the client had crashed: the lease expires.
         if mode == Mode::Exclusive {
-            abandon(client, grant.clone());
+            abandon(client, grant.clone()).await;
         }
         return;
     }
@@ -135,7 +140,7 @@ pub(super) async fn lease_churn(client: &mut Client) {
     if client.chance(0.8) {
         client.release(&grant).await;
     } else {
-        abandon(client, grant);
+        abandon(client, grant).await;
     }
 }
 
@@ -155,7 +160,7 @@ pub(super) async fn election(client: &mut Client) {
     };
     for _ in 0..client.rng.random_range(1..5) {
         client.pause(50, 300).await;
-        if !client.renew(&grant).await {
+        if client.has(Feature::Renew) && !client.renew(&grant).await {
             return;
         }
         if let (true, Some(token)) = (client.has(Feature::Update), grant.locks[0].1) {
@@ -166,7 +171,7 @@ pub(super) async fn election(client: &mut Client) {
     if client.chance(0.8) {
         client.release(&grant).await;
     } else {
-        abandon(client, grant);
+        abandon(client, grant).await;
     }
 }
 

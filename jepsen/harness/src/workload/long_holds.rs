@@ -84,7 +84,7 @@ async fn contend(client: &mut Client, lock: &str, epoch: Epoch) -> bool {
 async fn take_hold(client: &mut Client) -> Option<Hold> {
     let (shared, me) = (client.shared.clone(), client.number);
     // An acquire without an answer may block its lock for minutes, so each has a lock of its own.
-    let lock = shared.new_lock(Workload::LongHolds);
+    let lock = shared.new_lock(Workload::LongHolds.into_str());
     for ttl_ms in LONG_TTLS_MS {
         let is_after_faults = shared.is_healed();
         match client.ask(&lock, ttl_ms).await {

@@ -2,11 +2,11 @@
 //!
 //! Each of these layers uses only those below it:
 //!
-//! 1. The workloads, which [`step`] calls. Each is a function of a client.
+//! 1. The workloads, which [`step`] calls. Each is a function of a client. [`scenarios`] are functions of three.
 //! 2. [`Client`] sends requests, records them and makes random choices.
 //! 3. [`Shared`] has what all clients of a run know together, such as the history and the protected [`Resources`].
 //! 4. Its parts remember and decide, but send nothing: `access_tokens`, `fault_coverage`, `long_hold_table`,
-//!    `newest_tokens`, `renewals`, `slots` and `solo_gate`.
+//!    `newest_tokens`, `open_leases`, `renewals`, `slots` and `solo_gate`.
 
 mod abandoned;
 mod access_tokens;
@@ -24,8 +24,10 @@ mod long_holds;
 mod newest_tokens;
 mod once;
 mod one_of;
+mod open_leases;
 mod renewals;
 mod resources;
+pub(crate) mod scenarios;
 mod shared;
 mod slots;
 mod solo;
@@ -49,6 +51,7 @@ pub(crate) async fn step(client: &mut Client) {
         client.choose_ttl();
         solo::do_solo_if_wanted(client).await;
         abandoned::come_back(client).await;
+        abandoned::probe_locks(client).await;
     }
     match workload {
         Workload::Lock => locks::use_lock(client, workload, Mode::Exclusive).await,
@@ -69,6 +72,7 @@ pub(crate) async fn step(client: &mut Client) {
         Workload::FenceChecks => fence::fence_checks(client).await,
         _ => data::use_data(client, workload).await,
     }
+    abandoned::crash_if_blocking(client).await;
 }
 
 /// Gives back the locks that the client keeps between steps, and ends its process.

@@ -15,6 +15,7 @@ use super::access_tokens::AccessTokens;
 use super::fault_coverage::FaultCoverage;
 use super::long_hold_table::LongHoldTable;
 use super::newest_tokens::NewestTokens;
+use super::open_leases::OpenLeases;
 use super::renewals::Renewals;
 use super::slots::{LOCKS, SLOTS, Slots};
 use super::solo_gate::SoloGate;
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) solo: SoloGate,
     /// The lease to which each lock of `late-holders` was granted last.
     pub(super) last_holders: Mutex<BTreeMap<String, Lease>>,
+    pub(super) open_leases: Mutex<OpenLeases>,
     pub(super) renewals: Renewals,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
@@ -80,6 +82,7 @@ impl Shared {
             long_holds: LongHoldTable::default(),
             solo: SoloGate::default(),
             last_holders: Mutex::default(),
+            open_leases: Mutex::default(),
             renewals: Renewals::default(),
             resources: Resources::default(),
             streams: Streams::default(),
@@ -175,9 +178,9 @@ impl Shared {
     }
 
     /// Returns the name of a lock that no slot has had.
-    pub(super) fn new_lock(&self, workload: Workload) -> String {
+    pub(super) fn new_lock(&self, prefix: &str) -> String {
         let number = LOCKS + SLOTS * (FIRST_NEW_LOCK + self.unique_value().unsigned_abs());
-        format!("{}/{number}", workload.into_str())
+        format!("{prefix}/{number}")
     }
 
     /// Returns the number of the newest object in this slot, or `None` if the slot was never used.

@@ -18,7 +18,7 @@ pub(super) async fn do_solo_if_wanted(client: &mut Client) {
     if !shared.solo.try_begin(client.number) {
         return;
     }
-    let lock = shared.new_lock(client.workload);
+    let lock = shared.new_lock(client.workload.into_str());
     // A system may refuse any other.
     client.ttl_ms = TTL_MS;
     let (began, mut unknown) = (Instant::now(), 0);

@@ -9,6 +9,7 @@
 
 mod check;
 mod classic_bugs;
+mod lock_libraries;
 mod real_time;
 mod remote;
 mod wrong_systems;

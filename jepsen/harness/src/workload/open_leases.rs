@@ -1,0 +1,169 @@
+//! Tracks the leases that an adapter's clients have not released, and the locks that have not been seen free since.
+//!
+//! A lock can last as long as its holder's process. So a client must be killed before the system is blamed for such a lease.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use jepsen_checker::lock_operation::Mode;
+use jepsen_checker::{EventKind, Value};
+
+use super::grant::TTL_MS;
+use crate::history::{Completion, Invocation};
+use crate::system::{LockRequest, NOT_SERVED, read_count};
+
+/// How long a lease may block its lock beyond its TTL before its client is killed.
+const GRACE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// A run does not wait for longer leases to expire.
+const LONGEST_PROBED_TTL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct OpenLeases {
+    leases: BTreeMap<Value, OpenLease>,
+    /// The locks that were requested since their last holder released them.
+    locks: BTreeMap<String, WantedLock>,
+}
+
+#[derive(Debug)]
+struct OpenLease {
+    client: usize,
+    lock: String,
+    ttl: Duration,
+    expires: Instant,
+    is_granted: bool,
+    has_outlived_ttl: bool,
+}
+
+#[derive(Debug)]
+struct WantedLock {
+    /// Set for a semaphore.
+    limit: Option<u64>,
+    last_holder: Option<Value>,
+    requested: Instant,
+    longest_ttl: Duration,
+}
+
+impl OpenLeases {
+    pub(super) fn note(
+        &mut self,
+        client: usize,
+        request: &Invocation,
+        response: &Completion,
+        is_healed: bool,
+    ) {
+        let Some(id) = request.value.field("lease") else {
+            return;
+        };
+        match (request.function, response.kind, &request.key) {
+            ("acquire", kind, Some(lock)) => {
+                let is_rejected = response
+                    .code()
+                    .is_some_and(|code| !NOT_SERVED.contains(&code));
+                if is_rejected || is_healed && kind != EventKind::Ok {
+                    for lease in self.leases.values_mut().filter(|it| it.lock == *lock) {
+                        lease.has_outlived_ttl = lease.expires.elapsed() > GRACE;
+                    }
+                }
+                self.note_acquire(client, (lock, id), &request.value, response);
+            }
+            ("renew", EventKind::Ok | EventKind::Info, _) => {
+                if let Some(lease) = self.leases.get_mut(id) {
+                    lease.expires = Instant::now() + lease.ttl;
+                }
+            }
+            ("release", EventKind::Ok, Some(lock)) => {
+                // A library may skip a late release, and still report success.
+                let is_in_time = self
+                    .leases
+                    .remove(id)
+                    .is_some_and(|it| it.expires > Instant::now());
+                let last_holder = self.locks.get(lock).and_then(|it| it.last_holder.as_ref());
+                if is_in_time && last_holder == Some(id) {
+                    self.locks.remove(lock);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_acquire(
+        &mut self,
+        client: usize,
+        (lock, id): (&str, &Value),
+        request: &Value,
+        response: &Completion,
+    ) {
+        let now = Instant::now();
+        let ttl_ms = read_count(&response.value, "ttl_ms").or(read_count(request, "ttl_ms"));
+        let ttl = Duration::from_millis(ttl_ms.unwrap_or(TTL_MS));
+        let wanted = self.locks.entry(lock.to_owned()).or_insert(WantedLock {
+            limit: read_count(request, "limit"),
+            last_holder: None,
+            requested: now,
+            longest_ttl: ttl,
+        });
+        wanted.requested = now;
+        wanted.longest_ttl = wanted.longest_ttl.max(ttl);
+        let is_granted = response.kind == EventKind::Ok;
+        if is_granted {
+            wanted.last_holder = Some(id.clone());
+            if request.field("mode").is_none() {
+                // An acquire with an unknown outcome may still be waiting.
+                self.leases
+                    .retain(|_, it| it.lock != lock || !it.is_granted);
+            }
+        }
+        if response.kind != EventKind::Fail {
+            let lease = OpenLease {
+                client,
+                lock: lock.to_owned(),
+                ttl,
+                expires: now + ttl,
+                is_granted,
+                has_outlived_ttl: false,
+            };
+            self.leases.insert(id.clone(), lease);
+        }
+    }
+
+    pub(super) fn has_any(&self, client: usize) -> bool {
+        self.leases.values().any(|it| it.client == client)
+    }
+
+    /// Whether a lock was unavailable although this client's lease on it should have expired.
+    pub(super) fn may_block_others(&self, client: usize) -> bool {
+        self.leases
+            .values()
+            .any(|it| it.client == client && it.has_outlived_ttl)
+    }
+
+    /// Removes a client's leases. Returns the ids and locks of those whose end the history must record.
+    pub(super) fn take(&mut self, client: usize) -> Vec<(Value, String)> {
+        self.leases
+            .extract_if(.., |_, it| it.client == client)
+            .filter(|(_, it)| it.is_granted || it.expires > Instant::now())
+            .map(|(id, it)| (id, it.lock))
+            .collect()
+    }
+
+    /// Returns a request for the possibly stuck lock that has gone longest without one.
+    pub(super) fn next_probe(&mut self) -> Option<LockRequest> {
+        let (lock, wanted) = self
+            .locks
+            .iter_mut()
+            .filter(|(_, it)| {
+                it.longest_ttl <= LONGEST_PROBED_TTL && it.requested.elapsed() > PROBE_INTERVAL
+            })
+            .min_by_key(|(_, it)| it.requested)?;
+        wanted.requested = Instant::now();
+        let mode = match wanted.limit {
+            None => Mode::Exclusive,
+            limit => Mode::Permits { permits: 1, limit },
+        };
+        Some(LockRequest {
+            lock: lock.clone(),
+            mode,
+        })
+    }
+}

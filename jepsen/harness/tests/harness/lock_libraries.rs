@@ -1,0 +1,52 @@
+//! Tests runs of `lock_library.py` on a real Redis. The campaign `lock-libraries` tests published libraries.
+
+use super::*;
+
+const SCENARIO_CHECKS: [&str; 3] = ["automatic renewal", "confirmed overlap", "handoff"];
+
+fn run_library(library: &str, arguments: &str) -> Run {
+    let (project, folder) = (temporary_folder(), temporary_folder());
+    let adapter = project.path().join("adapter");
+    let created = jepsen().args(["new", "--lock"]).arg(adapter).output();
+    assert!(created.unwrap().status.success());
+    let arguments =
+        format!("--system tests/harness/lock_library.py --nemesis none --seed 1 {arguments}");
+    let mut command = run_command(&arguments, folder.path());
+    command.env("PYTHONPATH", project.path());
+    let output = command.env("LIBRARY", library).output().unwrap();
+    Run { output, folder }
+}
+
+#[test]
+fn a_correct_library_passes_the_scenarios_and_is_told_what_was_skipped() {
+    let run = run_library("correct", "--time 1s --clients 15");
+    let words = run.words();
+    assert_ne!(run.status(), 1, "{words}");
+    for check in SCENARIO_CHECKS {
+        assert_eq!(run.check(check)["verdict"], "valid", "{words}");
+    }
+    assert!(words.contains("read-write: needs `shared`"), "{words}");
+    let log = std::fs::read_to_string(run.folder.path().join("clients/0.log")).unwrap();
+    assert!(log.contains("this line belongs") && !words.contains("this line belongs"));
+}
+
+#[test]
+fn a_careless_library_fails_each_scenario_check() {
+    let run = run_library("careless", "--time 1s --clients 15");
+    for check in SCENARIO_CHECKS {
+        assert_eq!(run.check(check)["verdict"], "invalid", "{}", run.words());
+    }
+}
+
+#[test]
+fn a_lock_that_lasts_as_long_as_its_process_is_freed_by_killing_the_client() {
+    let run = run_library("secretive", "--time 3s --workload late-holders --clients 4");
+    assert_ne!(run.status(), 1, "{}", run.words());
+    assert_eq!(run.check("expiry")["verdict"], "valid", "{}", run.words());
+}
+
+#[test]
+fn a_stuck_lock_is_invalid_whatever_its_rejections_are_called() {
+    let run = run_library("stuck", "--time 1s");
+    assert_eq!(run.check("expiry")["verdict"], "invalid", "{}", run.words());
+}
