@@ -1,0 +1,93 @@
+"""The fault tester detects each library's reported bug, and does not report it in the fixed version."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+FIRST_SEED = int(os.environ.get("PALISADE_SEED", "1"))
+SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("PALISADE_CASES", "3")))
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "palisade/lock-libraries"
+TWO_HOLDERS = frozenset({"holder overlap", "early expiry", "linearizability"})
+REDIS, IOREDIS = "redis==3.5.3", "ioredis@5.11.1"
+
+
+class Library(NamedTuple):
+    # Arguments of pip or npm, with {} for the version.
+    packages: str
+    buggy: str
+    fixed: str
+    # A file in jepsen/adapters/libraries, or None for the adapter that `new` writes.
+    adapter: str | None
+    detected_by: str
+    # The checks that another bug can fail, in both versions.
+    unfixed: frozenset[str] = frozenset()
+
+
+LIBRARIES = {
+    "redis-py": Library("redis=={}", "2.9.1", "2.10.6", "redis_py_lock.py", "holder overlap"),
+    "node-redlock": Library("redlock@{} " + IOREDIS, "0.2.0", "0.4.1", "redlock.cjs", "expiry"),
+    "redis-semaphore": Library("redis-semaphore@{} " + IOREDIS, "5.3.0", "5.3.1", None, "confirmed overlap"),
+    "python-redis-lock": Library("python-redis-lock=={} " + REDIS, "3.3.1", "3.4.0", "python_redis_lock.py", "handoff"),
+    "kazoo": Library("kazoo=={} six==1.17.0", "2.8.0", "2.9.0", "kazoo_lock.py", "handoff"),
+    "walrus": Library("walrus=={} " + REDIS, "0.8.0", "0.8.1", "walrus_lock.py", "handoff"),
+    "beaker": Library("Beaker=={} " + REDIS, "1.10.0", "1.10.1", "beaker_lock.py", "expiry", TWO_HOLDERS),
+    "npm-redis-lock": Library("redis-lock@{} " + IOREDIS, "0.0.2", "0.0.4", "redis-lock.cjs", "handoff", TWO_HOLDERS),
+}
+
+
+def install(packages: list[str], language: str) -> Path:
+    directory = CACHE / "+".join(packages).replace("@", "-")
+    directory.mkdir(parents=True, exist_ok=True)
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--upgrade", "--target"]
+    command = ["npm", "install", "--ignore-scripts", "--no-audit", "--prefix"] if language == "node" else pip
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (directory / "complete").exists():
+            subprocess.run([*command, str(directory), *packages], check=True, timeout=300)
+            (directory / "complete").touch()
+    return directory
+
+
+def run(packages: str, adapter: str | None, seed: int, directory: Path) -> dict[str, str]:
+    """Returns the verdicts of the checks that did not pass."""
+    language = "node" if "@" in packages else "python"
+    installed = install(packages.split(), language)
+    system = str(directory / ("adapter.cjs" if language == "node" else "adapter"))
+    subprocess.run(["palisade-jepsen", "new", system, "--lock", "--language", language], check=True, timeout=60)
+    if adapter:
+        shutil.copy(Path("jepsen/adapters/libraries") / adapter, system)
+    environment = {**os.environ, "PYTHONPATH": str(installed), "NODE_PATH": str(installed / "node_modules")}
+    options = ["--system", system, "--time", "10s", "--seed", str(seed), "--out", str(directory / "run")]
+    status = subprocess.run(["palisade-jepsen", "run", *options], env=environment, check=False, timeout=600).returncode
+    checks = json.loads((directory / "run/results.json").read_text())["checks"]
+    verdicts = {it["check"]: it["verdict"] for it in checks if it["counts"] and it["verdict"] != "valid"}
+    assert status == (1 if "invalid" in verdicts.values() else 2 if verdicts else 0)
+    return verdicts
+
+
+@pytest.mark.parametrize("name", LIBRARIES)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_buggy_version_is_invalid(name: str, seed: int, tmp_path: Path) -> None:
+    library = LIBRARIES[name]
+    verdicts = run(library.packages.format(library.buggy), library.adapter, seed, tmp_path)
+    assert verdicts.get(library.detected_by) == "invalid"
+
+
+@pytest.mark.parametrize("name", LIBRARIES)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_fixed_version_passes(name: str, seed: int, tmp_path: Path) -> None:
+    library = LIBRARIES[name]
+    assert set(run(library.packages.format(library.fixed), library.adapter, seed, tmp_path)) <= library.unfixed
+
+
+def test_python_template_is_valid_as_written(tmp_path: Path) -> None:
+    assert run("redis==8.2.1", None, FIRST_SEED, tmp_path) == {}
