@@ -220,7 +220,7 @@ impl Cluster {
         let ended = process.terminate(TERMINATE_LIMIT).await;
         self.clean_up_after(number, pid);
         let status = ended?;
-        let ended = || format!("{} ended with {status} after SIGTERM", self.name(number));
+        let ended = || format!("{} exited with {status} after SIGTERM", self.name(number));
         match status.signal() {
             None => Ok((!status.success()).then(ended)),
             // Some programs do not handle the signal.

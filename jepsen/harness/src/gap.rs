@@ -47,9 +47,6 @@ impl Gap {
     }
 
     pub(crate) fn out_of_time(when: &str) -> Self {
-        Self::new(
-            GapKind::OutOfTime,
-            format!("the run reached a time limit {when}"),
-        )
+        Self::new(GapKind::OutOfTime, format!("the run timed out {when}"))
     }
 }

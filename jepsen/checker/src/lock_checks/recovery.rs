@@ -28,7 +28,7 @@ pub struct Recovery {
 /// function, a node or a key shows no recovery, the conclusion is unknown.
 pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     let promise =
-        "once faults are healed, every operation is answered and each function succeeds again";
+        "once faults are healed, every operation gets a response and each function succeeds again";
     let mut report = CheckReport::new("recovery", promise);
     let Some(healed) = history.last_remark(rules.healed) else {
         let event = rules.healed;
@@ -59,7 +59,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         late.push(operation);
         if operation.completion.is_none() {
             let words = format!(
-                "{} began more than {within_ms} ms after all was healed, and it was never answered",
+                "{} began more than {within_ms} ms after all faults were healed, and it never got a response",
                 name(history, operation.id)
             );
             report.find([operation.id], words);
@@ -74,7 +74,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
             let answers = describe_common_error(history, &operations);
             let beginning = describe_last_success(history, function);
             let words = format!(
-                "none of {count} `{function}` succeeded that began more than {within_ms} ms after all was \
+                "none of {count} `{function}` succeeded that began more than {within_ms} ms after all faults were \
                  healed{answers}{beginning}"
             );
             if open == 0 {
@@ -91,12 +91,12 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     }
     if report.examined < rules.least_operations && report.findings_in_all == 0 {
         let why = format!(
-            "{} operations began more than {within_ms} ms after all was healed; {} are needed",
+            "{} operations began more than {within_ms} ms after all faults were healed; {} are needed",
             report.examined, rules.least_operations
         );
         return report.unknown(why);
     }
-    report.conclude("no operation began after all was healed")
+    report.conclude("no operation began after all faults were healed")
 }
 
 /// Says why the unknown outcomes among these operations leave it open whether the system has recovered, if they do.
@@ -132,7 +132,7 @@ fn describe_unknown_outcomes(
     };
     let error = history.error(example).map(Value::to_plain_text);
     Some(format!(
-        "{what} began more than {} ms after all was healed, and the outcome is unknown: {}",
+        "{what} began more than {} ms after all faults were healed, and the outcome is unknown: {}",
         rules.within_ms,
         error.as_deref().unwrap_or("no reason was given")
     ))
@@ -199,7 +199,7 @@ mod tests {
             3 fail lock_held
             4 acquire a nil
             4 fail lock_held
-        # one is unanswered => it was never answered
+        # one is unanswered => it never got a response
             3 acquire a nil -> 1
             4 acquire a nil
         # one outcome is unknown => 2 / unknown

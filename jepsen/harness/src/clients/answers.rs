@@ -64,7 +64,7 @@ impl Trial<'_> {
         let holder = self.post("/v1/acquire", request).await?;
         self.relay.repeat_last_grant();
         if self.try_lock(&lock).await?.is_ok() {
-            let why = format!("{name} believed the answer to another request, and took {lock}");
+            let why = format!("{name} accepted the response to another request, and took {lock}");
             return Err(Ended::Violation(why));
         }
         if !self.relay.has_repeated_grant() {

@@ -26,9 +26,9 @@ pub(super) enum Fault {
     NodeCutOff,
     #[strum(to_string = "holder paused beyond its TTL")]
     HolderPaused,
-    #[strum(to_string = "renewals answered late, then not at all")]
+    #[strum(to_string = "renewal responses delayed, then lost")]
     AnswersLate,
-    #[strum(to_string = "answers lost")]
+    #[strum(to_string = "responses lost")]
     AnswersLost,
     #[strum(to_string = "access token replaced")]
     TokenReplaced,

@@ -254,7 +254,7 @@ async fn wait_until_leases_ended(palisade: &Palisade, cluster: &Cluster) -> Resu
             };
             let leases = leases.iter().map(|lease| format!("\n    {lease}"));
             return Err(Ended::Violation(format!(
-                "all programs have ended, and {} s later their leases still live:{}",
+                "all programs have exited, and {} s later their leases still live:{}",
                 LEASES_END_WITHIN.as_secs(),
                 leases.collect::<String>()
             )));

@@ -107,7 +107,7 @@ impl ClientProgram {
     pub(super) async fn open(&mut self, request: Json) -> Result {
         let answer = self.demand("open", request).await?;
         self.nature = Option::deserialize(&answer)
-            .with_context(|| format!("{} answered `open` with {answer}", self.name))?
+            .with_context(|| format!("{} responded to `open` with {answer}", self.name))?
             .unwrap_or_default();
         Ok(())
     }
@@ -130,7 +130,7 @@ impl ClientProgram {
             (answer, request.to_string())
         };
         line.push('\n');
-        let ended = || Ended::Violation(format!("{} ended by itself", self.name));
+        let ended = || Ended::Violation(format!("{} exited unexpectedly", self.name));
         let mut requests = self.requests.lock().await;
         let written = requests.write_all(line.as_bytes()).await;
         drop(requests);
@@ -138,8 +138,11 @@ impl ClientProgram {
         let limit = Duration::from_millis(request["timeout_ms"].as_u64().unwrap_or(0));
         let limit = ANSWER_LIMIT + limit;
         let name = &self.name;
-        let late =
-            |_| Ended::Violation(format!("{name} did not answer {request} within {limit:?}"));
+        let late = |_| {
+            Ended::Violation(format!(
+                "{name} did not respond to {request} within {limit:?}"
+            ))
+        };
         let mut answer = timeout(limit, answer)
             .await
             .map_err(late)?
@@ -147,7 +150,7 @@ impl ClientProgram {
         let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
         let error = text("error");
         if matches!(&*error, "refused" | "usage") {
-            let why = format!("{name} answered {request} with {answer}");
+            let why = format!("{name} responded to {request} with {answer}");
             return Err(Ended::Violation(why));
         }
         Ok(if error.is_empty() {
@@ -180,8 +183,8 @@ impl ClientProgram {
         drop(self.requests);
         let why = match timeout(END_LIMIT, child.wait()).await {
             Ok(Ok(status)) if status.success() => return Ok(()),
-            Ok(status) => format!("{name} ended with {status:?} after its input"),
-            Err(_) => format!("{name} did not end within {END_LIMIT:?} after its input"),
+            Ok(status) => format!("{name} exited with {status:?} after its input"),
+            Err(_) => format!("{name} did not exit within {END_LIMIT:?} after its input"),
         };
         Err(Ended::Violation(why))
     }

@@ -39,30 +39,30 @@ macro_rules! checks {
 // Columns: name, workloads, a case as a noun and the rest, violation.
 checks! {
     HolderOverlap [] "request" "for a lock that another client held" "two clients held a lock at once";
-    EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had ended";
+    EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had expired";
     Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
     ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock that it had lost";
     AutomaticRenewal [] "hold" "of several TTLs" "a healthy holder lost its lock";
     Handoff [] "release" "with a waiting client" "a client kept waiting for a free lock";
-    Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, repeated, or smaller than an earlier one";
+    Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, duplicated, or smaller than an earlier one";
     ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
     FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";
     OneOf [] "grant" "of one of several locks" "a request for one of several locks got a wrong lock, or more than one";
-    Once [] "run" "that succeeded" "a job ran again after its success, or counted as over without one";
+    Once [] "run" "that succeeded" "a job ran again after its success, or was marked as done without one";
     GuardedResource [] "write" "with a fencing token" "a resource that checks fencing tokens lost an update";
     UnguardedResource [FencedCounter] "lost update" "without a fencing token" "a resource without fencing lost no update";
     QueueOrder [LongWaits] "request" "that waited at a healthy node" "a request overtook one that had waited longer";
     Specification [] "command" "in the nodes' logs" "the nodes disagree about their log, or applied a command against the rules";
-    Answers [] "answer" "with a position in the log" "a client got an answer that the log does not explain";
-    Terms [] "command" "with a term" "a term had two leaders, or the terms in the log fell";
+    Answers [] "response" "with a position in the log" "a client got a response that the log does not explain";
+    Terms [] "command" "with a term" "a term had two leaders, or the terms in the log went backwards";
     Events [] "event" "that a subscription received" "a subscription missed an event, or got a wrong one";
-    Locks [] "successful operation" "on locks" "a request got an answer that contradicts the other answers";
-    Data [] "read" "that saw a write of another client" "a request got an answer that contradicts the other answers";
+    Locks [] "successful operation" "on locks" "a response contradicts the other responses";
+    Data [] "read" "that saw a write of another client" "a response contradicts the other responses";
     Transactions [] "read" "that saw a write of another client" "transactions disturbed each other more than their isolation level allows";
     Bank [] "read" "that saw a transfer of another client" "money appeared or disappeared, or a balance was negative";
     LostElements [] "element" "that a read after the faults had to show" "an acknowledged element was lost";
     LostTransfers [] "read" "that had to show all earlier transfers" "an acknowledged transfer was lost";
-    Recovery [] "operation" "after the faults" "the system did not serve again after all faults had ended";
+    Recovery [] "operation" "after the faults" "the system did not recover after all faults were healed";
 }
 
 impl Check {
@@ -80,7 +80,7 @@ impl Check {
                 result.violation.get_or_insert(self.violation().to_owned());
             }
             (_, 0) => {
-                let mut words = format!("nothing to judge: no {}", self.describe_case(""));
+                let mut words = format!("nothing to check: no {}", self.describe_case(""));
                 let wanted = self.workloads();
                 if !wanted.is_empty() && !wanted.iter().any(|it| workloads.contains(it)) {
                     result.counts = false;
@@ -161,7 +161,7 @@ mod tests {
         for (found, cases, workload, verdict, counts, summary) in [
             (Valid, 14, Lock, Valid, true, "14 abandoned locks that"),
             (Valid, 1, Once, Valid, true, "1 abandoned lock that"),
-            (Valid, 0, Lock, Unknown, true, "nothing to judge: no"),
+            (Valid, 0, Lock, Unknown, true, "nothing to check: no"),
             (Valid, 0, Once, Unknown, false, "try --workload lock"),
             (Unknown, 2, Lock, Unknown, true, "why"),
             (Invalid, 0, Once, Invalid, true, "why"),

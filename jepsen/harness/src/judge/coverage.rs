@@ -39,7 +39,7 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
     if !uncounted.is_empty() {
         let names = uncounted.join(", ");
         let why = parts.into_iter().unique().map(describe_gap).join(",");
-        let words = format!("no fault {names} counted:{why}");
+        let words = format!("no fault {names} was covered:{why}");
         missing.push(Gap::new(GapKind::FaultNotCounted, words));
     }
     missing.extend(
@@ -55,7 +55,7 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
     let (verdict, mut explanation) = if missing.is_empty() {
         (
             RunVerdict::Valid,
-            format!("{counted} of {} faults counted", faults.len()),
+            format!("{counted} of {} faults covered", faults.len()),
         )
     } else {
         let words = missing.iter().map(|gap| &gap.words).join("; ");

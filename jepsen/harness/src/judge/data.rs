@@ -62,7 +62,8 @@ pub(super) fn check_order(
     let (check, result) = match workload.data_check() {
         Some(DataCheck::Linearizable(data_type)) => {
             let model = AnyModel::Data(Data::new(data_type));
-            let promise = "all answers are those of one copy that processes one request at a time";
+            let promise =
+                "all responses are those of a single copy that processes one request at a time";
             let searched = searches.run(&model, workload.into_str(), promise, history, &[])?;
             (Check::Data, searched)
         }

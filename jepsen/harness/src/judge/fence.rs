@@ -33,7 +33,7 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
             report.find([later.operation, check.id], words);
         }
     }
-    report.conclude("no check of a superseded fencing token was answered")
+    report.conclude("no check of a superseded fencing token got a response")
 }
 
 #[cfg(test)]

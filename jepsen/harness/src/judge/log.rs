@@ -30,7 +30,7 @@ pub(super) fn judge_log(
     let promise =
         "every node applies the same log, and each command leads to what the specification says";
     let mut outcomes = CheckReport::new("specification", promise);
-    let promise = "every answer is what the log says, in an order that agrees with real time";
+    let promise = "every response is what the log says, in an order that agrees with real time";
     let mut answers = CheckReport::new("answers", promise);
     if let Some(unknown) = explain_unreadable_log(applied) {
         outcomes.conclusion = unknown.clone();
@@ -78,14 +78,14 @@ pub(super) fn judge_log(
     outcomes.examined = applied.applied;
     Ok([
         outcomes.conclude("no node applied anything"),
-        answers.conclude("no answer has a position"),
+        answers.conclude("no response has a position"),
     ])
 }
 
 /// Returns the conclusion `Unknown` if the log contains something that this build does not know.
 fn explain_unreadable_log(applied: &AppliedLog) -> Option<Conclusion> {
     let unknown = applied.unknown.as_ref()?;
-    let why = format!("not judged: a node recorded what this build does not know, {unknown}");
+    let why = format!("not checked: a node recorded what this build does not know, {unknown}");
     Some(Conclusion::Unknown(why))
 }
 
@@ -294,7 +294,7 @@ fn check_order(history: &History, report: &mut CheckReport) {
             && position < newer
         {
             let words =
-                format!("{position} was answered to a request that was sent after {newer} was");
+                format!("{position} was returned to a request that was sent after {newer} was");
             report.find([id, operation.id], words);
         }
     }
@@ -302,8 +302,7 @@ fn check_order(history: &History, report: &mut CheckReport) {
 
 /// Checks that each subscription received every event of the log, from the first event that it received to the last.
 pub(super) fn check_events(applied: &AppliedLog, streams: &[Vec<LockEvent>]) -> CheckReport {
-    let promise =
-        "every node sends the same events, in order, without gaps, and as clients were answered";
+    let promise = "every node sends the same events, in order, without gaps, and consistent with the responses";
     let mut report = CheckReport::new("events", promise);
     if let Some(unknown) = explain_unreadable_log(applied) {
         report.conclusion = unknown;
@@ -450,7 +449,7 @@ mod tests {
                     ("acquire", granted(5), "2.0"),
                     ("read", Value::list([]), "1.0"),
                 ],
-                "1.0 was answered to a request that was sent after 2.0 was",
+                "1.0 was returned to a request that was sent after 2.0 was",
             ),
         ] {
             let [_, report] = judge(&[&record(&["a"])], &answers);
@@ -499,7 +498,7 @@ mod tests {
         let record = record(&["a"]).replace("Acquire\"", "Lend\"");
         let reports = judge(&[&record], &[]);
         let [why, _] = reports.map(|report| format!("{:?}", report.conclusion));
-        assert!(why.contains("not judged") && why.contains("Lend"), "{why}");
+        assert!(why.contains("not checked") && why.contains("Lend"), "{why}");
     }
 
     #[test]

@@ -138,7 +138,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     // The checks of what clients saw stay before these, because they interest readers most.
     checks.extend(of_cluster);
     if !judges_answers {
-        let why = "no check of the answers applies at this isolation level or under these faults";
+        let why = "no check of the responses applies at this isolation level or under these faults";
         cut_short.push(Gap::new(GapKind::NoCheck, why));
     }
     checks.push(coverage::check(run, cut_short)?);
@@ -155,7 +155,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     if let Some(mistake) = recorded.mistake.as_ref().or(doubt) {
         // The history does not show what the system really answered.
         checks.iter_mut().for_each(|check| check.counts = false);
-        let promise = "the adapter answers each request once, as the protocol says";
+        let promise = "the adapter responds to each request once, as the protocol says";
         let why = format!("this is the adapter's mistake: {mistake}");
         checks.push(CheckResult {
             gap: Some(GapKind::AdapterMistake),
@@ -308,7 +308,7 @@ fn describe_faults(faults: &[FaultRecord], is_counted: impl Fn(&FaultRecord) -> 
     };
     if !others.is_empty() {
         let names = others.iter().map(|fault| &fault.fault).unique().join(", ");
-        words += &format!(", but {} more did not count ({names})", others.len());
+        words += &format!(", with {} more not covered ({names})", others.len());
     }
     words + &describe_power_cut_losses(faults)
 }
@@ -399,7 +399,7 @@ mod tests {
         let faults = [fault("kill", "n1", 1, 2), fault("pause", "n1", 3, 3)];
         assert_eq!(
             describe_faults(&faults, is_counted),
-            " under 1 fault, but 1 more did not count (pause-one)"
+            " under 1 fault, with 1 more not covered (pause-one)"
         );
     }
 }

@@ -11,7 +11,7 @@ use crate::history::locks_of;
 /// A cluster that `is_restored` has forgotten requests, so a repeat may get another lock.
 pub(super) fn check(history: &History, is_restored: bool) -> Result<CheckReport, Malformed> {
     let promise =
-        "a request for one of several locks gets exactly one of them, and a repeat gets the same";
+        "a request for one of several locks gets exactly one of them, and a retry gets the same";
     let mut report = CheckReport::new("one of several", promise);
     let mut reader = LockReader::new(history);
     let mut first_grants = HashMap::new();
@@ -35,7 +35,7 @@ pub(super) fn check(history: &History, is_restored: bool) -> Result<CheckReport,
             .entry((holder.clone(), acquire.request.clone()))
             .or_insert_with(|| (acquire.id, got.clone()));
         if *had != got && !is_restored {
-            let words = format!("{holder} got {had}, and {got} when it repeated the request");
+            let words = format!("{holder} got {had}, and {got} when it retried the request");
             report.find([*first, acquire.id], words);
         }
     }

@@ -106,7 +106,7 @@ impl Reach {
         let recovered = nodes_with(&|it| it.answer().is_some() && Some(it.invocation) > healed);
         if self.some_nodes_refuse {
             let silent = self.name_nodes(|node| !asked.contains(node));
-            let silent = silent.map(|nodes| format!("{unserved} or was refused at {nodes}"));
+            let silent = silent.map(|nodes| format!("{unserved} or was rejected at {nodes}"));
             return silent.map(not_served);
         }
         if let Some(nodes) = self.name_nodes(|node| !served.contains(node)) {
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn find_gaps_needs_a_refusal_of_a_node_that_may_refuse() {
         let at_leader = "0 n1 write 1 -> null\n1 n1 read null -> 1";
-        assert!(gaps("register", at_leader, true).ends_with("was refused at n2"));
+        assert!(gaps("register", at_leader, true).ends_with("was rejected at n2"));
         let refused = format!("{at_leader}\n2 n2 read null -> fail");
         assert_eq!(gaps("register", &refused, true), "");
     }

@@ -14,7 +14,7 @@ use crate::run_directory::{CheckResult, RunVerdict};
 use crate::workload::{LongHoldsOutcome, Workload};
 
 const WAITS_FOR_LEASES: &str = "no lock was granted after the faults, perhaps because the system waits for the leases of \
-                                `long-holds` (if so, let the adapter refuse a long `ttl_ms`)";
+                                `long-holds` (if so, let the adapter reject a long `ttl_ms`)";
 
 pub(super) fn check(run: &RunRecord<'_>, history: &History) -> Result<CheckResult, Malformed> {
     let is_patient =

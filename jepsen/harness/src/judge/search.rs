@@ -99,10 +99,8 @@ fn describe_plainly(history: &History, wrong: &Operation) -> Option<&'static str
     if let Some((mistake, _)) = cause(history, wrong.id) {
         return Some(match mistake {
             Mistake::Lost => "an acknowledged write was lost",
-            Mistake::Stale | Mistake::Missing => {
-                "a node answered without a write that had been acknowledged"
-            }
-            Mistake::OutOfThinAir => "a node answered with a value that nobody wrote",
+            Mistake::Stale | Mistake::Missing => "a response missed an acknowledged write",
+            Mistake::OutOfThinAir => "a node returned a value that nobody wrote",
             Mistake::AppliedTwice => "a request took effect twice",
         });
     }
@@ -115,9 +113,9 @@ fn describe_plainly(history: &History, wrong: &Operation) -> Option<&'static str
                 "a lock was granted although it was held, or with an old fencing token"
             }
             ("acquire", false) if is_read => "a read named a holder that did not hold the lock",
-            ("acquire", false) => "a lock was refused although nobody held it",
+            ("acquire", false) => "an acquire was rejected although nobody held the lock",
             ("release", true) => "a lease released a lock that it did not hold",
-            ("renew", true) => "a lease was renewed after it had ended",
+            ("renew", true) => "a lease was renewed after it had expired or been released",
             ("release" | "renew", false) => "a holder lost its lock before its TTL was over",
             _ => return None,
         },
@@ -165,7 +163,7 @@ fn cause_words(
         let invocation = history.event(history.operation(id).invocation);
         invocation.node.as_deref().unwrap_or("the system")
     };
-    let words = format!("; {mistake}: {} answered", node(wrong));
+    let words = format!("; {mistake}: {} responded", node(wrong));
     let Some(change) = contradicted else {
         return format!("{words} what nobody wrote");
     };

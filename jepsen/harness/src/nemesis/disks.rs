@@ -231,9 +231,9 @@ impl Injector<'_> {
         let names = self.cluster.names(&stopped);
         match (refused, &stopped[..]) {
             (0, []) => Err(anyhow!("no node tried to write")),
-            (0, _) => Err(anyhow!("{names} exited, but no write was refused")),
-            (_, []) => Ok(format!("{refused} writes were refused")),
-            _ => Ok(format!("{refused} writes were refused, {names} stopped")),
+            (0, _) => Err(anyhow!("{names} exited, but no write was rejected")),
+            (_, []) => Ok(format!("{refused} writes were rejected")),
+            _ => Ok(format!("{refused} writes were rejected, {names} stopped")),
         }
     }
 

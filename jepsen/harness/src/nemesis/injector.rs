@@ -220,7 +220,7 @@ impl Injector<'_> {
 
     pub(super) async fn leader(&self) -> Result<usize> {
         let leader = self.cluster.leader().await;
-        leader.context("no node says that it leads")
+        leader.context("no node reports being the leader")
     }
 
     /// Returns the leader with this probability, if there is one. Otherwise returns any running member.

@@ -40,7 +40,7 @@ async fn copy_folder(from: &Path, to: &Path) -> Result<()> {
         .kill_on_drop(true);
     let output = tokio::time::timeout(COPY_LIMIT, command.output())
         .await
-        .map_err(|_| anyhow!("`cp` did not end within {COPY_LIMIT:?}"))?
+        .map_err(|_| anyhow!("`cp` did not exit within {COPY_LIMIT:?}"))?
         .context("`cp` cannot be started")?;
     if output.status.success() {
         Ok(())

@@ -54,7 +54,7 @@ impl<'r> Shell<'r> {
             .await
             .with_context(|| format!("`{shown}` cannot be run"))?;
         let end = match ended {
-            Some(status) => format!("ended with {status}"),
+            Some(status) => format!("exited with {status}"),
             None => format!("was killed after {:?}, the --command-timeout", self.limit),
         };
         let output = self.remote.hide_token(&output);

@@ -46,7 +46,8 @@ pub(super) fn choose_faults(
             Err(why) => error_text(why),
             Ok(()) if nodes < fault.least_nodes() => format!("needs {} nodes", fault.least_nodes()),
             Ok(()) if asked.is_empty() && !fault.is_in_all() => {
-                "only --nemesis chooses faults under which systems may promise less".to_owned()
+                "only --nemesis chooses faults under which systems may have weaker guarantees"
+                    .to_owned()
             }
             Ok(()) => return true,
         };

@@ -221,7 +221,7 @@ impl Clients {
         let shared = &self.shared;
         if finished.await.is_err() {
             let is_waiting = shared.processes.iter().any(ClientHandle::is_waiting);
-            let late = is_waiting.then(|| Gap::out_of_time("while clients waited for answers"));
+            let late = is_waiting.then(|| Gap::out_of_time("while clients waited for responses"));
             cut_short.extend(shared.hanging_clients().map(of_client).or(late));
             self.tasks.shutdown().await;
         }

@@ -75,7 +75,7 @@ async fn limit_start<T>(
         let seconds = limits.began.elapsed().as_secs();
         let advice = limits.within.map_or("", |_| "; use a longer --within");
         Err(anyhow!(
-            "the run has not begun after {seconds} s, because {what} takes too long{advice}"
+            "the run has not started after {seconds} s, because {what} takes too long{advice}"
         ))
     })
 }
@@ -176,7 +176,7 @@ impl Plan {
         }
         if system.some_nodes_refuse {
             left_out.push(format!(
-                "whether every node serves: {name} says that some refuse"
+                "whether every node serves: {name} says that some reject requests"
             ));
         }
         if remote.is_some() && arguments.workload.as_deref() == Some(Workload::Events.into_str()) {
@@ -548,7 +548,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
             .deadline(Phase::Search, Instant::now())
             .into_std(),
     })
-    .context("the history cannot be judged")?;
+    .context("the history cannot be checked")?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.
     if let Some(locks) = &judged.locks {
         write_file(&directory, CHECKED, |out| write_json_lines(locks, out))?;

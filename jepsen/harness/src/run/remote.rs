@@ -174,7 +174,7 @@ fn describe_failed_start(plan: &Plan, history: &History) -> String {
         .rev()
         .find_map(|operation| history.error(operation))
         .map(|error| error.field("code").unwrap_or(error).to_plain_text())
-        .unwrap_or_else(|| "no answer".to_owned());
+        .unwrap_or_else(|| "no response".to_owned());
     let lacks_setup = plan.system.features.contains(&Feature::Setup) && !plan.sends_setup;
     let advice = if lacks_setup {
         "; if the tables or buckets do not exist yet, add --setup"

@@ -77,7 +77,7 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
         .output();
     let output = tokio::time::timeout(INFO_LIMIT, output)
         .await
-        .map_err(|_| anyhow!("`{shown} info` did not end within {INFO_LIMIT:?}"))?
+        .map_err(|_| anyhow!("`{shown} info` did not exit within {INFO_LIMIT:?}"))?
         .map_err(|error| {
             anyhow!("{shown} cannot be started: {error}; is it executable (chmod +x)?")
         })?;
@@ -208,7 +208,7 @@ impl Adapter {
         match tokio::time::timeout(limit + ANSWER_GRACE, asking).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => Completion::unknown(&format!("the client does not start: {error}")),
-            Err(_) => Completion::unknown("the adapter does not answer"),
+            Err(_) => Completion::unknown("the adapter does not respond"),
         }
     }
 }

@@ -160,7 +160,7 @@ impl ClientHandle {
         let waited = since.elapsed();
         (waited > UNANSWERED_LIMIT).then(|| {
             let seconds = waited.as_secs();
-            format!("it hangs: for {seconds} s it has not answered {request}")
+            format!("it hangs: for {seconds} s it has not responded to {request}")
         })
     }
 }
@@ -331,7 +331,7 @@ impl ClientProcess {
         let unasked = tokio::time::timeout(Duration::ZERO, self.process.output.next_line()).await;
         if let Ok(Ok(Some(line))) = unasked {
             let why = format!(
-                "the client answered {}, which nobody asked for: it must write one line for each request, and nothing else",
+                "the client responded with {}, which nobody asked for: it must write one line for each request, and nothing else",
                 quote(&line)
             );
             self.fail(&why, true).await;
@@ -372,7 +372,7 @@ impl ClientProcess {
                 Err(_) => {
                     let seconds = asked.elapsed().as_secs();
                     break Err(anyhow!(
-                        "it hangs: it did not answer {request} in {seconds} s"
+                        "it hangs: it did not respond to {request} in {seconds} s"
                     ));
                 }
             }

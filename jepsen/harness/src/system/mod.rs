@@ -242,7 +242,7 @@ pub(crate) async fn find(
         (PALISADE, binary, None) => palisade::find(binary),
         (PALISADE, _, Some(_)) => Err(anyhow!("palisade has no transactions to isolate")),
         (_, Some(_), _) => Err(anyhow!(
-            "--binary is for palisade; an adapter finds its own programs"
+            "--binary is for palisade; an adapter finds its own binaries"
         )),
         (path, None, isolation) => adapter::find(Path::new(path), isolation).await,
     };

@@ -235,7 +235,7 @@ pub(crate) fn read_answer(
     let function = request.function;
     let wrong = |problem: &str| {
         let shown: String = line.chars().take(MAX_QUOTED_CHARS).collect();
-        anyhow!("the client answered `{shown}` to `{function}`: {problem}")
+        anyhow!("the client responded with `{shown}` to `{function}`: {problem}")
     };
     let answer = read_json_value(line).map_err(|error| wrong(&error.to_string()))?;
     let mut doubt = None;
@@ -245,7 +245,7 @@ pub(crate) fn read_answer(
             Some(value) => {
                 check_data(request, value).map_err(|problem| wrong(&error_text(problem)))?;
                 doubt = is_default_for_nothing(request, value)
-                    .then(|| wrong("no client wrote that: answer null if there is no value"));
+                    .then(|| wrong("no client wrote that: return null if there is no value"));
             }
             None => {
                 check_names(function, &answer).map_err(|problem| wrong(&error_text(problem)))?;
@@ -297,7 +297,7 @@ fn check_names(function: &str, answer: &Value) -> Result<()> {
             r#"`token` belongs into `value`: {"type":"ok","value":{"token":7}}"#
         )),
         (_, "txn") => Err(anyhow!(
-            "it has no `value`: a transaction answers its steps"
+            "it has no `value`: a transaction returns its steps"
         )),
         _ => Ok(()),
     }

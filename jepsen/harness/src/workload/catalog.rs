@@ -48,13 +48,13 @@ workloads! {
     ReadWrite [Lock, Shared] "shared and exclusive holders of the same locks";
     LeaseChurn [Lock, Renew] "renew leases shortly before or after they expire";
     Semaphore [Lock, Permits] "more clients than a lock has permits";
-    Election [Lock, Wait, Read] "candidates lead, change their value, and resign or crash; others read who leads";
+    Election [Lock, Wait, Read] "candidates lead, change their value, and resign or crash; others read the current leader";
     SeveralLocks [Lock, SeveralLocks, Tokens] "read and write two resources that one request locks";
-    OneOf [Lock, OneOf, Tokens] "workers with different lists take any free lock of a pool, repeat the request, and use that lock's resource";
+    OneOf [Lock, OneOf, Tokens] "workers with different lists take any free lock of a pool, retry the request, and use that lock's resource";
     Once [Lock, Once] "candidates for a job succeed, fail or crash, until the cluster says that its run is done";
-    BlindRetries [Lock, RequestIds] "repeat requests with the same id, after very short timeouts";
+    BlindRetries [Lock, RequestIds] "retry requests with the same id, after very short timeouts";
     Events [Lock, Events] "subscribe to events, fall behind, and continue at other nodes";
-    Failover [Lock, RequestIds, Wait, Renew] "wait for a lock, with or without ids; repeat the request at other nodes; hold the lock for a while";
+    Failover [Lock, RequestIds, Wait, Renew] "wait for a lock, with or without ids; retry the request on other nodes; hold the lock for a while";
     LongWaits [Lock, RequestIds, Wait, Renew, Shared] "shared and exclusive requests wait for seconds, each at one node";
     FenceChecks [Lock, Fence] "locks change hands, and others ask any node whether a fencing token is current";
     Register [Register] "read and write registers";

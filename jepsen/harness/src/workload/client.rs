@@ -438,7 +438,7 @@ impl Client {
         let doubt = |answer: Completion| {
             let is_bare = answer.kind == EventKind::Ok && answer.value.field("was_held").is_none();
             if is_adapter && is_bare && grant.may_have_expired(TTL_MS.min(grant.requested_ttl_ms)) {
-                Completion::unknown("the answer to a late release has no `was_held`")
+                Completion::unknown("the response to a late release has no `was_held`")
             } else {
                 answer
             }

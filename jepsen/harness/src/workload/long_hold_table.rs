@@ -28,7 +28,7 @@ impl LongHoldsOutcome {
             Self::Usable => return None,
             Self::NeverGranted => "no lease with a long `ttl_ms` was granted",
             Self::TtlIgnored => {
-                "a lease ended long before its `ttl_ms` without any fault; pass `ttl_ms` on to the system"
+                "a lease expired long before its `ttl_ms` without any fault; pass `ttl_ms` on to the system"
             }
             Self::InDoubt => {
                 "a long hold was lost, but the run could not find out whether the adapter passes `ttl_ms` on"

@@ -126,7 +126,7 @@ impl Shared {
 
     /// Describes the clients that ended too early.
     pub(crate) fn failed_clients(&self) -> Option<String> {
-        self.describe_clients(" ended", ClientHandle::failure)
+        self.describe_clients(" exited", ClientHandle::failure)
     }
 
     /// Describes the clients that have not answered their last request in time.

@@ -69,7 +69,7 @@ fn run_gives_one_lock_the_grants_before_and_after_a_restart() {
     run.until_recorded("history.jsonl", 4, |event| event["f"] == "kill-all");
     run.press_ctrl_c();
     run.finish()
-        .must_end(1, "; a fencing token was missing, repeated");
+        .must_end(1, "; a fencing token was missing, duplicated");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn run_says_that_no_abandoned_lock_became_free() {
     );
     run.until_further_grants();
     run.press_ctrl_c();
-    run.must_be_unknown_as("expiry: nothing to judge: no abandoned lock that became free again");
+    run.must_be_unknown_as("expiry: nothing to check: no abandoned lock that became free again");
 }
 
 mod real_time {

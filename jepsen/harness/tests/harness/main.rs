@@ -454,5 +454,5 @@ fn run_is_unknown_if_a_client_dies() {
     run.until_stopped(1);
     let clients = run.until_stopped(0);
     run.signal("-9", &clients[2].0.to_string());
-    run.must_be_unknown_as(" ended: ");
+    run.must_be_unknown_as(" exited: ");
 }

@@ -315,7 +315,7 @@ mod real_time {
         run.must_end(2, "was killed after 2s");
         run.must_end(
             2,
-            "may still be broken: --heal `echo no way; false` ended with exit status: 1: no way",
+            "may still be broken: --heal `echo no way; false` exited with exit status: 1: no way",
         );
         let sleep: u32 = read_to_string(servers.path("pid"))
             .unwrap()

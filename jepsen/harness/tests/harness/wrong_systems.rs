@@ -49,7 +49,7 @@ fn run_names_a_node_that_only_refuses() {
 #[test]
 fn run_is_unknown_if_no_check_applies() {
     let arguments = "--workload bank --isolation read-committed --nodes 1 --clients 4";
-    run_briefly("drops-writes", arguments).must_end(2, "no check of the answers applies");
+    run_briefly("drops-writes", arguments).must_end(2, "no check of the responses applies");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn run_judges_data_beside_renewals() {
     // Each workload has one client, which sees only its own writes.
     run.interrupt().must_end(
         2,
-        "register: nothing to judge: no read that saw a write of another client",
+        "register: nothing to check: no read that saw a write of another client",
     );
 }
 
@@ -178,7 +178,7 @@ mod real_time {
         let run = begin("ignores-ttl", "--nodes 1 --clients 6 --time 20s").finish();
         run.must_end(
             0,
-            "left out: long-holds: a lease ended long before its `ttl_ms`",
+            "left out: long-holds: a lease expired long before its `ttl_ms`",
         );
     }
 

@@ -149,7 +149,7 @@ impl Palisade {
         {
             Ok((head, answer)) if head.status == StatusCode::OK => Ok(answer),
             Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
-            Err(error) => Err(anyhow!("{path} got no answer: {}", error.reason)),
+            Err(error) => Err(anyhow!("{path} got no response: {}", error.reason)),
         }
     }
 
@@ -161,7 +161,7 @@ impl Palisade {
 
     async fn member_id(&self, node: &NodeSpec, name: &str) -> Result<String> {
         let answer = self.get(node, "/v1/cluster").await;
-        let (_, cluster) = answer.with_context(|| format!("{} does not answer", node.name))?;
+        let (_, cluster) = answer.with_context(|| format!("{} is unreachable", node.name))?;
         cluster["members"]
             .as_array()
             .into_iter()
@@ -342,7 +342,7 @@ impl Palisade {
         loop {
             let piece = next_piece(&mut body)
                 .await?
-                .ok_or_else(|| WatchEnd::Failed("the stream ended".to_owned()))?;
+                .ok_or_else(|| WatchEnd::Failed("the stream closed".to_owned()))?;
             received.extend_from_slice(&piece);
             while let Some(event) = take_event(&mut received) {
                 read_event(event, into)?;

@@ -75,7 +75,7 @@ impl Palisade {
         {
             Ok((head, _)) if head.status == StatusCode::OK => Ok(()),
             Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
-            Err(error) => Err(anyhow!("{path} got no answer: {}", error.reason)),
+            Err(error) => Err(anyhow!("{path} got no response: {}", error.reason)),
         }
     }
 
@@ -119,7 +119,7 @@ pub(crate) async fn restore(
     }
     let output = tokio::time::timeout(RESTORE_TIMEOUT, command.output())
         .await
-        .map_err(|_| anyhow!("`palisaded restore` did not end within {RESTORE_TIMEOUT:?}"))?
+        .map_err(|_| anyhow!("`palisaded restore` did not exit within {RESTORE_TIMEOUT:?}"))?
         .context("`palisaded restore` cannot be started")?;
     if output.status.success() {
         return Ok(());

@@ -40,7 +40,7 @@ impl Palisade {
         let field = async |path: &str, name: &str| {
             let asked = self.http.call(endpoint, path, None, None, TIMEOUT).await;
             let (head, body) = asked.map_err(|error| anyhow!("{path}: {}", error.reason))?;
-            let missing = || format!("the answer to {path} ({}) has no `{name}`", head.status);
+            let missing = || format!("the response to {path} ({}) has no `{name}`", head.status);
             body[name].as_str().map(String::from).with_context(missing)
         };
         Ok(Identity {
@@ -119,6 +119,6 @@ fn describe_refusal(status: StatusCode, problem: &Json) -> String {
     };
     let detail = problem["detail"]
         .as_str()
-        .unwrap_or("this is no answer of Palisade");
+        .unwrap_or("this is not a Palisade response");
     format!("{status}: {detail}{advice}")
 }

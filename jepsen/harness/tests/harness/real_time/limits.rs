@@ -25,7 +25,7 @@ fn within_holds_if_nodes_ignore_sigterm() {
     let stubborn = "import signal\nsignal.signal(signal.SIGTERM, signal.SIG_IGN)\nmain(";
     let arguments = "--within 34s --nemesis restart-rolling";
     let run = run_for_at_most(34, "kv_server.py", &[("\nmain(", stubborn)], arguments);
-    run.must_end(2, "time limit during `restart-rolling`");
+    run.must_end(2, "timed out during `restart-rolling`");
     assert_eq!(run.json("results.json")["faults"][0]["indeterminate"], 1);
 }
 

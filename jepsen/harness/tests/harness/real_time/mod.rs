@@ -149,7 +149,7 @@ fn run_accepts_any_exit_status_after_a_stop() {
     let run = run_adapter(folder.path(), "--nemesis none --time 5s --seed 1");
     run.must_end(0, "");
     let nodes = run.check("nodes")["explanation"].to_string();
-    assert!(nodes.contains("n1 ended with exit status: 143"), "{nodes}");
+    assert!(nodes.contains("n1 exited with exit status: 143"), "{nodes}");
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn run_is_unknown_if_the_system_was_always_down() {
     );
     run.must_end(
         2,
-        "no fault `kill-one` counted: no key of `register` was written",
+        "no fault `kill-one` was covered: no key of `register` was written",
     );
 }
 
@@ -237,7 +237,7 @@ fn run_accuses_nobody_for_a_dead_client() {
         sample["time_ns"].as_u64() >= Some(5_000_000_000)
     });
     run.signal("-9", &clients[1].0.to_string());
-    run.must_be_unknown_as(" ended: ");
+    run.must_be_unknown_as(" exited: ");
 }
 
 #[test]
