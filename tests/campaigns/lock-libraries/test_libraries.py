@@ -65,7 +65,13 @@ def run(packages: str, adapter: str | None, seed: int, directory: Path) -> dict[
     subprocess.run(["palisade-jepsen", "new", system, "--lock", "--language", language], check=True, timeout=60)
     if adapter:
         shutil.copy(Path("jepsen/adapters/libraries") / adapter, system)
-    environment = {**os.environ, "PYTHONPATH": str(installed), "NODE_PATH": str(installed / "node_modules")}
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(installed),
+        "NODE_PATH": str(installed / "node_modules"),
+        # Otherwise each client spends most of its start importing setuptools.
+        "SETUPTOOLS_USE_DISTUTILS": "stdlib",
+    }
     options = ["--system", system, "--time", "10s", "--seed", str(seed), "--out", str(directory / "run")]
     status = subprocess.run(["palisade-jepsen", "run", *options], env=environment, check=False, timeout=600).returncode
     checks = json.loads((directory / "run/results.json").read_text())["checks"]

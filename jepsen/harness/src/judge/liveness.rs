@@ -8,7 +8,7 @@ use itertools::Itertools;
 use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, LockReader, Mode};
 use jepsen_checker::{CheckReport, EventIndex, History, Malformed, OperationId, Value};
 
-use crate::history::workload_of;
+use crate::history::{is_kill, workload_of};
 use crate::nemesis::HEALED;
 use crate::workload::scenarios::{HANDOFF_LIMIT, REPETITIONS, Scenario};
 
@@ -22,7 +22,7 @@ struct Incident {
 pub(super) fn check_handoffs(history: &History) -> Result<CheckReport, Malformed> {
     let mut report = CheckReport::new(
         "handoff",
-        "a waiting client acquires a lock soon after its release",
+        "a waiting client acquires a lock soon after its release or expiry",
     );
     let mut incidents = Vec::new();
     for (lock, operations) in read_trials(history, Scenario::Handoffs)? {
@@ -32,6 +32,7 @@ pub(super) fn check_handoffs(history: &History) -> Result<CheckReport, Malformed
                 .any(|it| it.function == LockFunction::Release),
         );
         incidents.extend(find_stall(history, lock, &operations));
+        incidents.extend(find_missed_expiry(history, lock, &operations));
     }
     // A lost wake-up is a race, which a repetition can miss.
     Ok(conclude(report, incidents, REPETITIONS - 1))
@@ -44,11 +45,15 @@ pub(super) fn check_renewals(history: &History) -> Result<CheckReport, Malformed
     );
     let mut incidents = Vec::new();
     for (lock, operations) in read_trials(history, Scenario::Renewals)? {
-        let mut grants = operations.iter().filter(|it| is_grant(it));
-        let Some(held) = grants.next() else { continue };
-        report.examined += 1;
-        // The script stops its rival before it releases the lock.
-        if let Some(taken) = grants.next()
+        let grants = operations.iter().filter(|it| is_grant(it));
+        report.examined += grants.clone().take(1).count();
+        let is_loss = |(held, taken): &(&LockOperation, &LockOperation)| {
+            let mut releases = operations
+                .iter()
+                .filter(|it| it.function == LockFunction::Release);
+            !releases.any(|it| it.holder == held.holder && Some(it.invoked) < taken.completed)
+        };
+        if let Some((held, taken)) = grants.tuple_windows().find(is_loss)
             && let Some((from, until)) = held.completed.zip(taken.completed)
         {
             let seconds = seconds_between(history, from, until);
@@ -151,6 +156,31 @@ fn find_stall(history: &History, lock: &Value, operations: &[LockOperation]) -> 
     None
 }
 
+/// Finds a waiter that gave up long after the holder's death, although the next request then got the lock.
+fn find_missed_expiry(
+    history: &History,
+    lock: &Value,
+    operations: &[LockOperation],
+) -> Option<Incident> {
+    let acquires = operations
+        .iter()
+        .filter(|it| it.function == LockFunction::Acquire);
+    let (held, waiter, next) = acquires.collect_tuple()?;
+    let kill = operations
+        .iter()
+        .find(|it| it.holder == held.holder && is_kill(history.operation(it.id)))?;
+    let (from, until) = (kill.invoked, history.operation(waiter.id).completion?);
+    let seconds = seconds_between(history, from, until);
+    // A waiter may look only once per TTL.
+    let limit = 2.0 * held.ttl_ms? as f64 / 1e3 + HANDOFF_LIMIT.as_secs_f64();
+    (!is_grant(waiter) && is_grant(next) && seconds > limit).then(|| Incident {
+        from,
+        until,
+        operations: vec![held.id, kill.id, waiter.id, next.id],
+        words: format!("{lock} had expired, but its waiter had not noticed {seconds:.1} s after the holder was killed"),
+    })
+}
+
 fn has_room(holders: &[&LockOperation], waiter: &LockOperation) -> bool {
     let mode = |operation: &LockOperation| operation.locks.first().and_then(|lock| lock.mode);
     match mode(waiter) {
@@ -182,8 +212,11 @@ mod tests {
         let operations = itertools::iproduct!(starts, trial.split(", ")).map(|(start, operation)| {
             let (from, until, lease, what, outcome) = operation.split(' ').collect_tuple().unwrap();
             let key = format!("{scenario}/{start}");
-            let f = if what == "release" { what } else { "acquire" };
-            let request = json!({"f": f, "key": key, "value": {"lease": lease, "mode": what, "limit": 2}});
+            let f = if matches!(what, "release" | "kill") { "release" } else { "acquire" };
+            let mut request = json!({"f": f, "key": key, "value": {"lease": lease, "mode": what, "limit": 2, "ttl_ms": 2000}});
+            if what == "kill" {
+                request["value"]["killed"] = json!(true);
+            }
             let [from, until] = [from, until].map(|it| start + it.parse::<u64>().unwrap());
             (from, until, request, json!({"key": key, "type": outcome}))
         });
@@ -211,6 +244,12 @@ mod tests {
             ),
             ("2 2 a release ok, 8 9 b write ok", false),
             ("2 5 a release ok, 1 6 b write ok", false),
+            ("1 1 a kill info, 1 9 b write fail, 10 10 c write ok", true),
+            (
+                "1 1 a kill info, 1 9 b write fail, 10 10 c write fail",
+                false,
+            ),
+            ("1 1 a kill info, 1 3 b write fail, 4 4 c write ok", false),
             ("2 2 a release info, 1 6 b write ok", false),
         ] {
             let has_failed = |starts| {
@@ -226,6 +265,7 @@ mod tests {
     fn automatic_renewal_fails_only_after_repeated_losses() {
         for (starts, outcome, expected) in [
             (&[0, 10, 20], "ok", Conclusion::Fail),
+            (&[0, 10, 20], "ok, 3 5 a release ok", Conclusion::Pass),
             (&[0, 1, 20], "ok", Conclusion::Pass),
             (&[0, 10, 20], "fail", Conclusion::Pass),
         ] {

@@ -114,8 +114,13 @@ impl Clients {
             return Ok(());
         }
         let mut clients = std::mem::take(&mut self.idle);
+        let began = Instant::now();
         let deadline = self.limits.deadline(Phase::Start, self.limits.began);
-        let last_trial = Instant::now() + (deadline - Instant::now()) / 2;
+        // With `--within`, the faults need their share of the time.
+        let last_trial = self
+            .limits
+            .within
+            .map_or(deadline, |_| began + (deadline - began) / 2);
         let may_disconnect = plan.faults.contains(&Fault::LinksReset);
         let playing = scenarios::play(
             &plan.scenarios,

@@ -301,7 +301,7 @@ impl Plan {
         let trials = recorded.skipped_trials;
         let trials = (trials > 0).then(|| {
             format!(
-                "{trials} trials of the lock scenarios: they need more --clients to finish in time"
+                "{trials} trials of the lock scenarios: --within is too short, or clients acquired no lock"
             )
         });
         faults.into_iter().chain(long_holds).chain(trials).collect()

@@ -34,7 +34,10 @@ pub(super) async fn crash_if_blocking(client: &mut Client) {
             || client.has(Feature::AutoRenew) && leases.has_any(client.number)
     };
     // Long holds must outlast the faults.
-    if is_blocking && (client.workload != Workload::LongHolds || client.shared.is_healed()) {
+    if is_blocking
+        && !client.should_stop()
+        && (client.workload != Workload::LongHolds || client.shared.is_healed())
+    {
         long_holds::release_all(client).await;
         for hold in client
             .shared

@@ -55,7 +55,12 @@ impl Scenario {
     fn scripts(self, features: &[Feature], may_disconnect: bool) -> Vec<Script> {
         let mut scripts = Vec::new();
         match self {
-            Scenario::Renewals => scripts.push(Script::LongHold),
+            Scenario::Renewals => {
+                scripts.push(Script::LongHold);
+                if features.contains(&Feature::AutoRenew) && features.contains(&Feature::Wait) {
+                    scripts.push(Script::LongHoldAfterWait);
+                }
+            }
             Scenario::LostLocks => {
                 let outages = [Outage::Pause]
                     .into_iter()
@@ -68,7 +73,12 @@ impl Scenario {
                 }
             }
             Scenario::Handoffs => {
-                scripts.extend([Script::Queue, Script::ImpatientWaiter, Script::TwoAtOnce]);
+                scripts.extend([
+                    Script::Queue,
+                    Script::ImpatientWaiter,
+                    Script::TwoAtOnce,
+                    Script::DeadHolder,
+                ]);
                 scripts.extend((0..6).map(Script::SlowWaiter));
             }
             Scenario::Crashes => {
@@ -167,12 +177,16 @@ async fn play_trials(
 
 /// Returns whether the client has started and is connected to a node that grants locks.
 async fn warm_up(client: &mut Client) -> bool {
-    let began = Instant::now();
+    // The first request also waits for the process to start.
+    let mut first_failure: Option<Instant> = None;
     client.take_turn();
-    while began.elapsed() < WARM_UP_LIMIT && client.shared.failed_clients().is_none() {
+    while first_failure.is_none_or(|at| at.elapsed() < WARM_UP_LIMIT)
+        && client.shared.failed_clients().is_none()
+    {
         if let Acquired::Granted(_) = try_other_lock(client).await {
             return true;
         }
+        first_failure.get_or_insert_with(Instant::now);
         client.switch_node();
         client.pause(100, 300).await;
     }

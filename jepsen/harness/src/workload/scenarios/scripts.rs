@@ -30,10 +30,12 @@ type Team = [Client; TEAM_SIZE];
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Script {
     LongHold,
+    LongHoldAfterWait,
     LostLock { outage: Outage, is_free_again: bool },
     Queue,
     ImpatientWaiter,
     TwoAtOnce,
+    DeadHolder,
     SlowWaiter(u32),
     CrashWhileHolding,
     CrashInAcquire(u32),
@@ -45,7 +47,8 @@ pub(super) enum Script {
 impl Script {
     pub(super) async fn play(self, stage: &Stage<'_>, team: &mut Team) -> Option<()> {
         match self {
-            Script::LongHold => long_hold(stage, team).await,
+            Script::LongHold => long_hold(stage, team, false).await,
+            Script::LongHoldAfterWait => long_hold(stage, team, true).await,
             Script::LostLock {
                 outage,
                 is_free_again,
@@ -55,6 +58,7 @@ impl Script {
                 queue(stage, team, 1_000, Duration::from_millis(1_400)).await
             }
             Script::TwoAtOnce => two_at_once(stage, team).await,
+            Script::DeadHolder => dead_holder(stage, team).await,
             Script::SlowWaiter(trip) => slow_waiter(stage, team, trip).await,
             Script::CrashWhileHolding => crash_while_holding(stage, &mut team[0]).await,
             Script::CrashInAcquire(trip) => crash_in_acquire(stage, &mut team[0], trip).await,
@@ -83,8 +87,18 @@ async fn hold(stage: &Stage<'_>, holder: &mut Client) -> Option<(Grant, Duration
 }
 
 /// Holds a contended lock across many renewals. The holder uses another lock too, because a library may share one timer.
-async fn long_hold(stage: &Stage<'_>, [holder, rival, _]: &mut Team) -> Option<()> {
-    let (grant, ttl) = hold(stage, holder).await?;
+async fn long_hold(
+    stage: &Stage<'_>,
+    [holder, rival, earlier]: &mut Team,
+    waits: bool,
+) -> Option<()> {
+    let (mut grant, ttl) = hold(stage, if waits { &mut *earlier } else { &mut *holder }).await?;
+    if waits {
+        // A library may wrongly count the TTL from the start of the wait.
+        let wait = stage.acquire(holder, stage.rival_mode, WAIT_MS);
+        let (taken, ()) = join!(wait, release_after(earlier, &grant, ttl + ENQUEUE));
+        grant = taken?;
+    }
     try_other_lock(holder).await;
     let (until, mut taken) = (Instant::now() + (5 * ttl).min(2 * LONGEST_TTL), None);
     while taken.is_none() && Instant::now() < until {
@@ -213,6 +227,29 @@ async fn two_at_once(stage: &Stage<'_>, [holder, first, second]: &mut Team) -> O
     let wait = |client| timed(stage, stage.acquire(client, wanted, WAIT_MS));
     let (one, other, ()) = join!(wait(first), wait(second), make_room);
     join!(release(first, one), release(second, other));
+    Some(())
+}
+
+/// No release wakes the waiter, so it must notice the expiry. If it does not, a third client shows that the lock is free.
+async fn dead_holder(stage: &Stage<'_>, [holder, waiter, third]: &mut Team) -> Option<()> {
+    hold(stage, holder).await?;
+    let crash = async {
+        sleep(ENQUEUE).await;
+        holder.crash().await;
+    };
+    let began = Instant::now();
+    let (taken, ()) = join!(
+        stage.acquire(waiter, stage.rival_mode, 2 * TTL_MS + WAIT_MS),
+        crash
+    );
+    if taken.is_none() {
+        let proof = stage.poll(third, Duration::ZERO).await;
+        stage.is_suspicious.set(
+            proof.is_some() && began.elapsed() > Duration::from_millis(2 * TTL_MS) + HANDOFF_LIMIT,
+        );
+        release(third, proof).await;
+    }
+    release(waiter, taken).await;
     Some(())
 }
 
