@@ -19,6 +19,7 @@ use jepsen_checker::{EventIndex, History, Operation, OperationId, Value, operati
 use super::{duration_text, shorten};
 use crate::history::locks_of;
 use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, FindingRecord};
+use crate::system::read_count;
 use leases::Leases;
 use overlap::Overlap;
 
@@ -90,6 +91,9 @@ impl Story {
         let end = ends.map(|id| last_event(history.operation(id))).max()?;
         let narrator = Narrator::new(&leases, shown, end, clients);
         let mut steps = narrator.steps(blamed);
+        if check.check == "handoff" {
+            steps.extend(named.iter().filter_map(|it| narrator.start_of_wait(it)));
+        }
         let (from_ns, until_ns) = steps.iter().map(|it| it.time_ns).minmax().into_option()?;
         // A fault before the first of two overlapping grants cannot have ended it.
         let from_ns = overlap.map_or(from_ns, |it| leases.time_ns(it.first.invoked));
@@ -208,6 +212,18 @@ impl<'l> Narrator<'l> {
         steps
     }
 
+    /// The step of a successful acquire only shows when its wait ended.
+    fn start_of_wait(&self, acquire: &Operation) -> Option<Step> {
+        let has_waited = acquire.answer().is_some() && read_count(&acquire.input, "wait_ms")? > 0;
+        has_waited.then(|| Step {
+            time_ns: self.leases.time_ns(acquire.invocation),
+            actor: self.actor(acquire.id),
+            text: "starts to wait for the lock".to_owned(),
+            label: "wait".to_owned(),
+            ..Step::default()
+        })
+    }
+
     /// Names the client of an operation, and also its lease if the client uses several in this story.
     fn actor(&self, id: OperationId) -> String {
         let name = |id| client_name(self.leases.history().operation(id), self.clients);
@@ -242,18 +258,22 @@ fn client_fault_steps(history: &History, keys: &[&Value]) -> Vec<Step> {
         .filter(|it| {
             it.client().is_none() && it.key.as_ref().is_some_and(|key| keys.contains(&key))
         })
-        .map(|event| {
-            let target = event.value.to_plain_text();
-            Step {
+        .filter_map(|event| {
+            let (label, text) = match &*event.function {
+                "pause-client" => ("paused", "is paused"),
+                "heal-pause-client" => ("resumes", "resumes"),
+                "disconnect-client" => ("disconnected", "is disconnected"),
+                "heal-disconnect-client" => ("reconnects", "can connect again"),
+                "delay-client" => ("delayed", "gets its responses with a delay"),
+                _ => return None,
+            };
+            Some(Step {
                 time_ns: event.time_ns.unwrap_or(0),
-                actor: TESTER.to_owned(),
-                text: match event.function.strip_prefix("heal-") {
-                    Some(fault) => format!("heals {fault} ({target})"),
-                    None => format!("injects {} ({target})", event.function),
-                },
-                label: event.function.to_string(),
+                actor: event.value.to_plain_text(),
+                text: text.to_owned(),
+                label: label.to_owned(),
                 ..Step::default()
-            }
+            })
         })
         .collect()
 }

@@ -66,6 +66,16 @@ impl<'l> Overlap<'l> {
             mentioned: None,
             conclusion,
         };
+        if check.check == CONFIRMED
+            && let Some(finding) = check.findings.first()
+            && let Some(belief) = operations_of(self.leases.history(), finding).last()
+        {
+            let (by, successor) = (name(belief.id), other(self.second, belief.id));
+            let conclusion = format!(
+                "The lock went to {successor}, but {by} did not notice that it had lost it."
+            );
+            return explanation(belief.id, conclusion);
+        }
         let blame_renewal = |id, successor| {
             let (by, successor) = (name(id), other(successor, id));
             let conclusion = format!(
@@ -115,11 +125,11 @@ impl<'l> Overlap<'l> {
             return explanation(release.id, conclusion);
         }
         let id = self.second.operation;
-        let what = self.describe(check, &other(self.first, id), &name(id));
+        let what = self.describe(&other(self.first, id), &name(id));
         explanation(id, format!("{what}. The history does not show why."))
     }
 
-    fn describe(&self, check: &CheckResult, first: &str, second: &str) -> String {
+    fn describe(&self, first: &str, second: &str) -> String {
         if let (
             Mode::Permits { .. },
             Mode::Permits {
@@ -129,11 +139,6 @@ impl<'l> Overlap<'l> {
         {
             return format!(
                 "The grant to {second} exceeded the limit of {limit} permits. One of the holders was {first}"
-            );
-        }
-        if check.check == CONFIRMED {
-            return format!(
-                "After the grant to {second}, {first} still believed that it held the lock"
             );
         }
         if self.are_concurrent() {
@@ -219,9 +224,11 @@ impl<'l> Overlap<'l> {
                 // A paused client may learn of its grant only after the next one.
                 let is_earlier = old.completed < first.completed
                     || old.invoked < first.invoked && !self.may_have_waited(old);
+                let ends_later =
+                    last_event(leases.history().operation(release.id)) > first.completed;
                 is_earlier
                     && (release.invoked > first.completed
-                        || release.answer == LockAnswer::Unknown && had_expired())
+                        || release.answer == LockAnswer::Unknown && (ends_later || had_expired()))
             })
         };
         let releases = leases.record.releases.iter();

@@ -115,6 +115,10 @@ fn cause_is_named_only_if_the_history_supports_it() {
         ("2200 3 acquire ok, 2300 1 release true", NO_CAUSE),
         // The release was in time, although its response arrived after the next grant.
         ("2000 1 release true, 2200 3 acquire ok", NO_CAUSE),
+        (
+            "2000 1 release bare, 2200 3 acquire ok",
+            "Likely cause: a late release by client 1",
+        ),
         // The lock was still held after the release.
         (
             "2100 1 release bare, 2150 4 acquire busy, 2200 3 acquire ok",
@@ -169,7 +173,7 @@ fn client_fault_is_a_step_only_in_the_story_of_its_lock() {
         events.insert(2, pause);
         let history = History::new(events, FailMeaning::Observation).unwrap();
         let story = tell("any", &history, &[vec![OperationId(1)]], &[]);
-        let is_told = sentences(&story)[1] == "the tester injects pause-client (client 1)";
+        let is_told = sentences(&story)[1] == "client 1 is paused";
         assert_eq!(is_told, expected);
     }
 }
