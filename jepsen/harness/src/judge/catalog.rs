@@ -43,7 +43,7 @@ checks! {
     Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
     ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock that it had lost";
     AutomaticRenewal [] "hold" "of several TTLs" "a healthy holder lost its lock";
-    Handoff [] "release" "with a waiting client" "a client kept waiting for a free lock";
+    Handoff [] "release" "of a contended lock" "a client kept waiting for a free lock";
     Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, duplicated, or smaller than an earlier one";
     ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
     FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";

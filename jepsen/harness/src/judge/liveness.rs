@@ -92,6 +92,7 @@ fn read_trials(
     let healed = history.last_remark(HEALED);
     for operation in history.operations() {
         if healed.is_none_or(|healed| operation.invocation < healed)
+            && &*operation.function != "renew"
             && let Some(lock) = &operation.key
             && workload_of(operation) == Some(scenario.into_str())
         {

@@ -59,6 +59,11 @@ pub(super) fn choose_scenarios(
             scenario.into_str()
         ));
     }
+    if !has(&Feature::Wait) {
+        left_out.push(
+            "whether a release wakes a waiter: needs `wait` in the adapter's features".to_owned(),
+        );
+    }
     if has(&Feature::AutoRenew) && !has(&Feature::Check) {
         left_out.push(
             "whether a holder notices a lost lock: needs `check` in the adapter's features"

@@ -36,6 +36,7 @@ fn a_careless_library_fails_each_scenario_check() {
     for check in SCENARIO_CHECKS {
         assert_eq!(run.check(check)["verdict"], "invalid", "{}", run.words());
     }
+    run.must_end(1, "although its holder was running and connected");
 }
 
 #[test]

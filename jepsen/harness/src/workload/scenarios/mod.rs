@@ -47,8 +47,7 @@ impl Scenario {
         match self {
             Scenario::Renewals => &[Feature::Renew, Feature::AutoRenew],
             Scenario::LostLocks => &[Feature::Check, Feature::AutoRenew],
-            Scenario::Handoffs => &[Feature::Wait],
-            Scenario::Crashes | Scenario::Races => &[Feature::Lock],
+            Scenario::Handoffs | Scenario::Crashes | Scenario::Races => &[Feature::Lock],
         }
     }
 
@@ -73,6 +72,10 @@ impl Scenario {
                 }
             }
             Scenario::Handoffs => {
+                scripts.push(Script::Release);
+                if !features.contains(&Feature::Wait) {
+                    return scripts;
+                }
                 scripts.extend([
                     Script::Queue,
                     Script::ImpatientWaiter,

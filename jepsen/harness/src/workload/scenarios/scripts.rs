@@ -32,6 +32,7 @@ pub(super) enum Script {
     LongHold,
     LongHoldAfterWait,
     LostLock { outage: Outage, is_free_again: bool },
+    Release,
     Queue,
     ImpatientWaiter,
     TwoAtOnce,
@@ -53,6 +54,7 @@ impl Script {
                 outage,
                 is_free_again,
             } => lost_lock(stage, team, outage, is_free_again).await,
+            Script::Release => plain_release(stage, team).await,
             Script::Queue => queue(stage, team, WAIT_MS, 2 * ENQUEUE).await,
             Script::ImpatientWaiter => {
                 queue(stage, team, 1_000, Duration::from_millis(1_400)).await
@@ -193,9 +195,25 @@ async fn queue(
         release_after(holder, &grant, held_for),
     );
     // The waiters must have left nothing behind.
-    let last = timed(stage, stage.poll(holder, HANDOFF_LIMIT + ENQUEUE)).await;
-    release(holder, last).await;
+    expect_free(stage, holder).await;
     Some(())
+}
+
+/// A release must free the lock, even after a rejected request and a renewal.
+async fn plain_release(stage: &Stage<'_>, [holder, rival, _]: &mut Team) -> Option<()> {
+    let grant = hold_for_handoff(stage, holder, stage.mode).await?;
+    intrude(stage, rival).await;
+    if holder.has(Feature::Renew) {
+        holder.renew(&grant).await;
+    }
+    holder.release_once(&grant).await;
+    expect_free(stage, rival).await;
+    Some(())
+}
+
+async fn expect_free(stage: &Stage<'_>, client: &mut Client) {
+    let grant = timed(stage, stage.poll(client, HANDOFF_LIMIT + ENQUEUE)).await;
+    release(client, grant).await;
 }
 
 async fn release_after(holder: &mut Client, grant: &Grant, delay: Duration) {
