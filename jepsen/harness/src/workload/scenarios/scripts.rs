@@ -348,12 +348,17 @@ async fn slow_at_expiry(
             holder.release_once(&grant).await;
         }
     };
-    let ((), taken) = join!(
+    let take_over = async {
+        let taken = stage.poll(rival, lead + SLOW_TRIP).await;
+        // The slow call may outlast the rival's lease.
+        sleep(2 * SLOW_TRIP).await;
+        intrude(stage, third).await;
+        release(rival, taken).await;
+    };
+    join!(
         stage.during(Outage::Delay(SLOW_TRIP), holder, call),
-        stage.poll(rival, lead + SLOW_TRIP)
+        take_over
     );
-    intrude(stage, third).await;
-    release(rival, taken).await;
     release(holder, Some(grant).filter(|_| renews)).await;
     Some(())
 }
