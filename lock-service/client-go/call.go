@@ -287,7 +287,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 
 func (a *call) giveUp(cause error) error {
 	if errors.Is(cause, context.Canceled) {
-		return &Error{detail: "the request was given up", cause: cause, uncertain: a.uncertain}
+		return &Error{detail: "the request was abandoned", cause: cause, uncertain: a.uncertain}
 	}
 	if a.rejection != nil && !a.uncertain {
 		return refused(a.rejection, false)
@@ -320,7 +320,7 @@ func refused(answer *reply, uncertain bool) *Error {
 	return &Error{kind: ErrRefused, Code: answer.Code, detail: detail, uncertain: uncertain, problem: answer}
 }
 
-const peerPortHint = "nodes use this port for each other; clients use another one, by default from 7101 on"
+const peerPortHint = "this is a peer port; clients use another one, by default from 7101 on"
 
 var otherPorts = regexp.MustCompile(`:7[23]0[123]$`)
 

@@ -215,7 +215,7 @@ func (c *Client) Close() {
 	left := c.cleanUps
 	c.mutex.Unlock()
 	if left > 0 {
-		c.log("closed while locks are still given back; those that are not become free after their TTL: ", left)
+		c.log("closed while locks are still being released; those that are not become free after their TTL: ", left)
 	}
 	c.closedAt.Store(int64(now()))
 	c.closeIdle()

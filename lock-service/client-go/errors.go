@@ -5,7 +5,7 @@ import "errors"
 // The kinds of errors, for errors.Is. Any other error means that an argument is wrong, or that a context has ended.
 var (
 	// ErrHeld means that somebody else has the lock, and it did not become free in time. Try later.
-	ErrHeld = errors.New("the lock is held by somebody else")
+	ErrHeld = errors.New("the lock is held by another client")
 	// ErrLost means that you no longer have the lock, or never had it. Stop using the resource that the lock protects.
 	ErrLost = errors.New("the lock is lost")
 	// ErrUnavailable means that no node could serve the request in time. The request may still have had its effect. If

@@ -83,7 +83,7 @@ func newTLS(ca string, text []byte) (*tls.Config, error) {
 	}
 	certificates, err := parseCertificates(text)
 	if err != nil {
-		return nil, fmt.Errorf("CA: %s has no certificates in PEM format, or a damaged one: %w", ca, err)
+		return nil, fmt.Errorf("CA: %s has no certificates in PEM format, or a corrupt one: %w", ca, err)
 	}
 	config.RootCAs = x509.NewCertPool()
 	for _, certificate := range certificates {
@@ -106,7 +106,7 @@ func readClientCertificate(certificateFile, keyFile string) ([]tls.Certificate, 
 	}
 	certificates, err := parseCertificates(text)
 	if err != nil {
-		return nil, fmt.Errorf("the Certificate has no certificates in PEM format, or a damaged one: %w", err)
+		return nil, fmt.Errorf("the Certificate has no certificates in PEM format, or a corrupt one: %w", err)
 	}
 	var chain []byte
 	for _, certificate := range certificates {
@@ -121,7 +121,7 @@ func readClientCertificate(certificateFile, keyFile string) ([]tls.Certificate, 
 		if keys, err := decodePEM(text, label); err == nil {
 			pair, err := tls.X509KeyPair(chain, pem.EncodeToMemory(&pem.Block{Type: label, Bytes: keys[0]}))
 			if err != nil {
-				return nil, fmt.Errorf("the Key does not fit the Certificate: %w", err)
+				return nil, fmt.Errorf("the Key does not match the Certificate: %w", err)
 			}
 			return []tls.Certificate{pair}, nil
 		}
@@ -217,7 +217,7 @@ func newBearer(token, file string) (*bearer, error) {
 		trimmed = trimPadding(string(text))
 	}
 	if (token != "" || file != "") && !isToken(trimmed) {
-		return nil, errors.New("the access token is empty, or has characters that no access token has")
+		return nil, errors.New("the access token is empty, or has invalid characters")
 	}
 	return &bearer{file: file, token: &trimmed}, nil
 }

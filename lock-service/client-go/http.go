@@ -178,7 +178,7 @@ func (c *Client) explainFailure(err error, p *progress) *noReply {
 	return failure
 }
 
-const proxyPasswordHint = "the proxy wants another user or password (HTTP status 407); set them in Config.Proxy"
+const proxyPasswordHint = "the proxy requires a valid user and password (HTTP status 407); set them in Config.Proxy"
 
 // send sends a request and reads the whole answer. Nothing here retries.
 func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, limit time.Duration, token string) (*reply, error) {
@@ -241,11 +241,11 @@ func noReplyFor(err error) *noReply {
 	case errors.As(err, &plain), strings.Contains(err.Error(), "HTTP response to HTTPS client"):
 		return &noReply{reason: "it serves http, not https", misconfigured: true}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return &noReply{reason: "no answer in time", arrived: arrived}
+		return &noReply{reason: "no response in time", arrived: arrived}
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return &noReply{reason: "it closed the connection without an answer", arrived: arrived}
+		return &noReply{reason: "it closed the connection without a response", arrived: arrived}
 	case network != nil && network.Op == "remote error" && strings.Contains(network.Error(), "certificate"):
-		return &noReply{reason: "it wants another client certificate (" + network.Err.Error() +
+		return &noReply{reason: "it requires a valid client certificate (" + network.Err.Error() +
 			"); set Config.Certificate and Config.Key", arrived: arrived}
 	case network != nil && network.Op == "proxyconnect":
 		return &noReply{reason: "cannot connect to the proxy: " + network.Err.Error()}

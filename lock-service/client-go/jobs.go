@@ -131,9 +131,9 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	}
 	// After a lost answer, later holds may have pushed a recorded result out of the history.
 	if isLeaseGone(e) || e.Code == "token_stale" || e.Code == "hold_not_found" && !e.uncertain {
-		return lease.loseAfterRelease("the cluster refused the result of the work (" + e.Error() + ")")
+		return lease.loseAfterRelease("the cluster rejected the result of the work (" + e.Error() + ")")
 	}
-	return &Error{kind: ErrUnavailable, detail: l.first + ": the work has ended, but its result is not confirmed: " + e.Error()}
+	return &Error{kind: ErrUnavailable, detail: l.first + ": the work has finished, but its result is not confirmed: " + e.Error()}
 }
 
 // stopReason is like ctx.Err, but reads the clock. Work can see its deadline pass before the context's timer fires.

@@ -174,7 +174,7 @@ func (l *lease) noteResult(result leaseResult, retryAt time.Duration) {
 		err := refused(result.Problem, false)
 		l.noteFailure(err, retryAt)
 		if l.granted != nil && isLeaseGone(err) {
-			l.endGrant("the cluster ended its lease" + l.lastFailure)
+			l.endGrant("its lease expired or was revoked" + l.lastFailure)
 		}
 	case !isLater(result.Renewal.Position, l.position):
 		l.noteFailure(errors.New("the reply is older than the last one"), retryAt)
@@ -267,7 +267,7 @@ func (l *lease) handleForgotten(ctx context.Context) {
 	if l.check() != nil {
 		return
 	}
-	l.client.log(l.order.names(), ": the lock was forgotten, and stays held until its context or the process ends; call Unlock")
+	l.client.log(l.order.names(), ": the lock was leaked, and stays held until its context is cancelled or the process exits; call Unlock")
 	<-ctx.Done()
 	time.Sleep(l.order.stopTime)
 	if l.check() == nil {
@@ -301,7 +301,7 @@ func (l *lease) revokeInBackground(undecidedID string) {
 			err = revoke()
 		}
 		if err != nil {
-			l.client.log(l.order.names(), ": what was taken becomes free after its TTL: ", err)
+			l.client.log(l.order.names(), ": any acquired lock becomes free after its TTL: ", err)
 		}
 	})
 }

@@ -198,7 +198,7 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 	// A renewal is due after a third of the TTL. It must have at least half a second before the deadline.
 	if safeTime(o.ttl, o.stopTime)-o.ttl/3 < 500*time.Millisecond {
 		smallest := (o.stopTime + schedulingMargin + 500*time.Millisecond).Seconds() / (0.99 - 1.0/3)
-		return nil, fmt.Errorf("a TTL of %v is too short to stop in %v: take %.1f s or more", o.ttl, o.stopTime, smallest+0.05)
+		return nil, fmt.Errorf("a TTL of %v is too short to stop in %v: use %.1f s or more", o.ttl, o.stopTime, smallest+0.05)
 	}
 	return c.observeWait(ctx, o, func(waiting context.Context) (*Lock, error) { return c.wait(waiting, ctx, o) })
 }
@@ -384,7 +384,7 @@ func (c *Client) acquire(
 		return nil, err
 	}
 	if c.fake != nil {
-		c.fake.NoteHeld(lease.secret, func() { lease.lose("the cluster ended its lease") })
+		c.fake.NoteHeld(lease.secret, func() { lease.lose("its lease expired or was revoked") })
 	}
 	handle := &handle{lease}
 	lock = &Lock{
@@ -413,10 +413,10 @@ func (o *order) explain(err error) error {
 		}
 		return &Error{kind: ErrHeld, Code: e.Code, detail: detail}
 	case o.isJob && e.Code == "not_found":
-		return &Error{kind: ErrRefused, Code: e.Code, detail: "the cluster's version does not know jobs: upgrade its nodes"}
+		return &Error{kind: ErrRefused, Code: e.Code, detail: "the cluster's version does not support jobs: upgrade its nodes"}
 	case e.problem.Field == "minimum_hold_ms" && strings.Contains(e.detail, "unknown field"):
 		return &Error{kind: ErrRefused, Code: e.Code,
-			detail: "the cluster's version does not know MinimumHold: upgrade its nodes, or take the lock without it"}
+			detail: "the cluster's version does not support MinimumHold: upgrade its nodes, or take the lock without it"}
 	}
 	return err
 }

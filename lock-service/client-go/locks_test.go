@@ -108,7 +108,7 @@ func TestALossEndsTheContextTheTokenAndTheWork(t *testing.T) {
 		}
 		return failure
 	}, palisade.TTL(shortTTL))
-	if !errors.Is(err, palisade.ErrLost) || !errors.Is(err, failure) || !strings.Contains(err.Error(), "the cluster ended its lease") {
+	if !errors.Is(err, palisade.ErrLost) || !errors.Is(err, failure) || !strings.Contains(err.Error(), "its lease expired or was revoked") {
 		t.Error(err)
 	}
 }

@@ -100,7 +100,7 @@ func readClusters() (file string, stored storedClusters, err error) {
 		}
 	}
 	if err != nil { // Replace the error, because its text could quote the access token.
-		err = fmt.Errorf("%s is damaged: remove it, and run `palisade login` again", file)
+		err = fmt.Errorf("%s is corrupt: remove it, and run `palisade login` again", file)
 	}
 	return file, stored, err
 }

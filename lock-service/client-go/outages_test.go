@@ -259,7 +259,7 @@ func TestAForgottenLockIsReportedAndFreedWhenItsContextEnds(t *testing.T) {
 		runtime.GC()
 		select {
 		case line := <-lines:
-			return strings.Contains(line, "forgotten")
+			return strings.Contains(line, "leaked")
 		default:
 			return false
 		}

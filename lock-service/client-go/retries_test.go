@@ -171,7 +171,7 @@ func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
 		}
 	}
 	client := newClient(t, palisade.Config{Endpoints: []string{"http://127.0.0.1:1"}})
-	if _, err := client.Lock(context.Background(), "a", palisade.TTL(2*time.Second)); err == nil || !strings.Contains(err.Error(), "take 2.7 s or more") {
+	if _, err := client.Lock(context.Background(), "a", palisade.TTL(2*time.Second)); err == nil || !strings.Contains(err.Error(), "use 2.7 s or more") {
 		t.Error(err)
 	}
 }

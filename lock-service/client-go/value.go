@@ -33,9 +33,9 @@ func (l *Lock) setValue(ctx context.Context, text string) error {
 	case l.updating <- struct{}{}:
 		defer func() { <-l.updating }()
 	case <-timeout.C:
-		return &Error{kind: ErrUnavailable, detail: "earlier calls of SetValue did not end in time"}
+		return &Error{kind: ErrUnavailable, detail: "earlier calls of SetValue did not finish in time"}
 	case <-ctx.Done():
-		return &Error{detail: "the request was given up", cause: ctx.Err()}
+		return &Error{detail: "the request was abandoned", cause: ctx.Err()}
 	}
 	var value any
 	if text != "" {

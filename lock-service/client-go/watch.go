@@ -134,7 +134,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 		case "problem":
 			var problem reply
 			if err := json.Unmarshal([]byte(data), &problem); err != nil {
-				return false, errors.New("the node ended the stream with a problem that cannot be read")
+				return false, errors.New("the node closed the stream with a problem that cannot be read")
 			}
 			return false, c.fatalWatchError(&problem, token, bearer)
 		default:

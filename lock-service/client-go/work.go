@@ -129,7 +129,7 @@ func (f *follower) follow(ctx context.Context) {
 		view, err := f.client.view(ctx, f.name)
 		if err != nil {
 			if ctx.Err() == nil {
-				f.client.log("cannot see who leads ", f.name, ": ", err)
+				f.client.log("cannot determine the leader of ", f.name, ": ", err)
 			}
 			_ = sleep(ctx, time.Second)
 			continue

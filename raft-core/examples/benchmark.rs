@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Measures writes per second and latency on three nodes, or what a large state costs one node
 #[derive(Parser)]
 struct Settings {
-    /// Where to make a temporary folder for the nodes. It should be on a disk, which /tmp may not be
+    /// Where to make a temporary directory for the nodes. It should be on a disk, which /tmp may not be
     #[arg(long, default_value = ".")]
     folder: PathBuf,
     /// How often to measure each number of proposers

@@ -22,9 +22,9 @@ pub(crate) fn with_context(what: impl Display, error: io::Error) -> io::Error {
 /// Continues a sentence about a node that was asked for its version of commands.
 pub(crate) fn version_answer(understood: Option<u32>) -> String {
     match understood {
-        Some(version) => format!("understands only version {version}"),
+        Some(version) => format!("supports only version {version}"),
         None => {
-            "has not said which version it understands: it is unreachable, or uses raft-core 0.1.0"
+            "has not reported which version it supports: it is unreachable, or uses raft-core 0.1.0"
                 .to_owned()
         }
     }
@@ -61,7 +61,7 @@ impl DataFault {
 #[non_exhaustive]
 pub enum ProposeError {
     /// Not applied, and never will be: no leader accepted it before the deadline.
-    #[error("no leader took the proposal before the deadline; it was not applied")]
+    #[error("no leader accepted the proposal before the deadline; it was not applied")]
     NotProposed,
     /// Not applied: its encoding exceeds [`MAX_COMMAND_BYTES`](crate::MAX_COMMAND_BYTES).
     #[error("the command takes {bytes} bytes, more than the limit of {limit}; it was not applied")]

@@ -38,7 +38,7 @@ pub enum StartError {
     /// The data directory is empty, and the settings say [`Start::Existing`](crate::Start::Existing).
     #[error(
         "the data directory is empty. If this node had data, mount its disk or restore a backup. For a new node, use \
-         `Start::InitialPeers`, with the same list on every node, to begin a cluster, or `Start::Join` to join a \
+         `Start::InitialPeers`, with the same list on every node, to bootstrap a cluster, or `Start::Join` to join a \
          running one"
     )]
     EmptyDirectory,
@@ -179,8 +179,8 @@ pub enum NodeFailure {
     /// The node's data contradicts the leader's, and it is not known which is right. The node can start again. The text
     /// says how the data differs.
     #[error(
-        "this node's data contradicts the leader's: {0}. No majority has confirmed either. Start the members that are \
-         down, and then this node: the one that is wrong then stops for good"
+        "this node's data has diverged from the leader's: {0}. No majority has confirmed either. Start the members \
+         that are down, and then this node: the one that is wrong then stops permanently"
     )]
     DiffersFromLeader(String),
     /// The state machine cannot continue, for example because `apply` has panicked.
@@ -196,7 +196,7 @@ pub enum NodeFailure {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "there are two clusters, which would contradict each other: {} ({}) is in cluster {peer_cluster}, and this node has \
-     begun cluster {own_cluster}, because a backup was restored here or the node was bootstrapped alone. To continue \
+     created cluster {own_cluster}, because a backup was restored here or the node was bootstrapped alone. To continue \
      with the data of this node, stop all nodes of the other cluster, move their data aside, and start this node and \
      then the others: they join it. Only if the other cluster has a majority and is the one that you want, move the \
      data of this node aside instead, and start it again",
@@ -219,7 +219,7 @@ const HOW_TO_COME_BACK: &str = "A removed node cannot return, and its data direc
 /// Says what has happened to a node that has diverged for the reason `why`, and what to do.
 pub(crate) fn divergence_message(why: &str) -> String {
     format!(
-        "this node's data contradicts the cluster's: {why}. This happens when disks of nodes are restored from \
+        "this node's data has diverged from the cluster's: {why}. This happens when disks of nodes are restored from \
          snapshots, or when hardware is faulty. Acknowledged changes may be lost. The node does not start again with \
          this data directory; keep the directory, because it may have the only copy of those changes. If a majority of \
          the voters still serves, replace this node with an empty one. Otherwise, make a new cluster from the data \

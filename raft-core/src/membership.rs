@@ -179,16 +179,16 @@ pub enum MemberField {
 #[non_exhaustive]
 pub enum MembershipError {
     /// No leader with a quorum accepted the call before its deadline.
-    #[error("no leader with a quorum took the call before its deadline; nothing was changed")]
+    #[error("no leader with a quorum accepted the call before its deadline; nothing was changed")]
     NoLeader,
     /// The change may have been made, or may still be made later.
     #[error(
         "the outcome is unknown: the change may have been made, or may yet be; read the membership, \
-         and repeat the call if it is not as wanted"
+         and retry the call if it is not as wanted"
     )]
     Unknown,
     /// Another membership change or leadership transfer is in progress.
-    #[error("another change of the membership is under way; try again when it has ended")]
+    #[error("another membership change is in progress; retry when it has finished")]
     InProgress,
     /// An earlier leader began a change of voters that is unfinished.
     #[error(
@@ -217,7 +217,7 @@ pub enum MembershipError {
         node: NodeId,
     },
     /// The call needs a learner, and this member is a voter.
-    #[error("{node} has a vote already; remove the other member instead of replacing it")]
+    #[error("{node} is already a voter; remove the other member instead of replacing it")]
     NotALearner {
         /// The voter.
         node: NodeId,
@@ -267,7 +267,7 @@ pub enum MembershipError {
     },
     /// Another member has this name or address.
     #[error(
-        "the {field} {value} belongs to member {node} already. If that member is gone for good and \
+        "the {field} {value} belongs to member {node} already. If that member is permanently lost and \
          this node takes its place, remove that member first, or let this node join under another \
          {field} and replace that member by it"
     )]

@@ -33,11 +33,11 @@ declare! {
     describe_gauge TERM = "raft_term", Count:
         "The newest term that this node knows.";
     describe_counter LEADER_CHANGES = "raft_leader_changes_total", Count:
-        "How often this node saw another leader than before; two changes within 250 ms count once.";
+        "Leader changes seen by this node; two changes within 250 ms count once.";
     describe_gauge IS_LEADER = "raft_is_leader", Count:
-        "1 while this node leads and a quorum answers it, else 0.";
+        "1 while this node is the leader and reaches a quorum, else 0.";
     describe_gauge HAS_QUORUM = "raft_has_quorum", Count:
-        "1 while this node knows a leader that, as far as it knows, a quorum answers, else 0.";
+        "1 while this node knows a leader that, as far as it knows, reaches a quorum, else 0.";
     describe_gauge LAST_LOG_INDEX = "raft_last_log_index", Count:
         "The last index in this node's log.";
     describe_gauge COMMITTED_INDEX = "raft_committed_index", Count:
@@ -47,25 +47,25 @@ declare! {
     describe_gauge SNAPSHOT_INDEX = "raft_snapshot_index", Count:
         "The last index that this node's newest snapshot covers.";
     describe_gauge PURGED_INDEX = "raft_purged_index", Count:
-        "The last index that is gone from this node's log.";
+        "The last index purged from this node's log.";
 
     describe_gauge VOTERS = "raft_voters", Count:
         "The number of voters, as far as this node knows.";
     describe_gauge SPARE_VOTERS = "raft_spare_voters", Count:
-        "On the leader: how many more voters may fail. A voter counts if it answers, stores and applies entries, \
-         and its disk works. NaN when not leading.";
+        "On the leader: how many more voters may fail. A voter counts if it is reachable, stores and applies entries, \
+         and its disk is healthy. NaN when not leading.";
     describe_gauge COMMIT_STALL_SECONDS = "raft_commit_stall_seconds", Seconds:
-        "For how long this node has led with a quorum and with new entries, but has committed nothing.";
+        "For how long this node has been the leader with a quorum and with new entries, but has committed nothing.";
     describe_gauge APPLY_STALL_SECONDS = "raft_apply_stall_seconds", Seconds:
         "For how long this node has known of committed entries, but has applied none of them.";
     describe_gauge SMALL_PACKET_LINKS = "raft_small_packet_links", Count:
         "On the leader: members whose network link drops large packets. 0 when not leading.";
     describe_gauge NEEDED_ELECTION_TIMEOUT_SECONDS = "raft_needed_election_timeout_seconds", Seconds:
-        "If syncs or round trips of a majority are slower than the time limits follow: an election timeout that would \
-         do. Else 0.";
+        "A sufficient election timeout, if a majority's syncs or round trips are too slow for the adaptive timeouts. \
+         Otherwise 0.";
 
     describe_gauge OLDEST_WRITE_SECONDS = "raft_oldest_write_seconds", Seconds:
-        "Age of the oldest write or sync of the log or of a snapshot that has not ended; 0 when there is none.";
+        "Age of the oldest write or sync of the log or of a snapshot that has not completed; 0 when there is none.";
     describe_histogram LOG_SYNC_SECONDS = "raft_log_sync_seconds", Seconds:
         "Time to write one batch of the log and sync it to disk.";
     describe_histogram LOG_SYNC_ENTRIES = "raft_log_sync_entries", Count:
@@ -110,14 +110,14 @@ declare! {
     describe_gauge PEER_LAG_ENTRIES = "raft_peer_lag_entries", Count:
         "On the leader: entries of its log that this peer is not known to have. NaN when not leading.";
     describe_gauge PEER_ACKNOWLEDGED_SECONDS = "raft_peer_acknowledged_seconds", Seconds:
-        "On the leader: time since this peer acknowledged anything, or since the node leads. NaN when not \
-         leading.";
+        "On the leader: time since this peer acknowledged anything, or since this node became the leader. NaN when \
+         not leading.";
     describe_counter ROLLED_BACK_FOLLOWERS = "raft_rolled_back_followers_total", Count:
         "How often this node, as the leader, found that a follower had lost entries that it had stored.";
     describe_gauge DIVERGED_MEMBERS = "raft_diverged_members", Count:
-        "Members that have told this node that they stop, because their data contradicts the cluster's.";
+        "Members that have told this node that they stop, because their data has diverged from the cluster's.";
     describe_gauge CERTIFICATE_EXPIRY = "raft_certificate_expiry_timestamp_seconds", Seconds:
-        "When this node's certificate for peers expires, in Unix time; absent without one.";
+        "When this node's peer certificate expires, in Unix time; absent without one.";
     describe_counter CONNECTION_FAILURES = "raft_connection_failures_total", Count:
         "Connections to this peer that could not be made.";
 }

@@ -589,7 +589,7 @@ async fn sighup_reloads_the_certificate_of_https() {
     assert!(trusts(&old.ca(), address).await);
 
     new.issue("new", HERE).install(&files);
-    reload(&cluster, "reloaded the certificate").await;
+    reload(&cluster, "reloaded the HTTPS certificate").await;
     assert!(trusts(&new.ca(), address).await);
     assert!(!trusts(&old.ca(), address).await);
     drop(silent);

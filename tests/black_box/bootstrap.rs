@@ -83,7 +83,7 @@ async fn bootstrap_names_the_peers_that_it_waits_for() {
         for path in ["/readyz", "/v1/cluster", "/v1/locks?name=a"] {
             let problem = http.get(path).await.expect_problem(503, "no_leader");
             let detail = problem["detail"].as_str().unwrap();
-            assert!(detail.contains("waits for other nodes"), "{problem}");
+            assert!(detail.contains("waiting for other nodes"), "{problem}");
         }
         let reply = Acquire::new("a").send(&http).await;
         reply.expect_problem(503, "no_leader");
@@ -190,7 +190,9 @@ async fn nodes_remember_their_cluster_without_bootstrap_until() {
     for node in 0..3 {
         cluster.wipe(node);
         cluster.restart(node);
-        cluster.until_logged(node, &["begins no new cluster"]).await;
+        cluster
+            .until_logged(node, &["will not bootstrap a new cluster"])
+            .await;
     }
 }
 

@@ -143,7 +143,7 @@ async fn node_whose_certificate_clients_reject_is_no_spare() {
             75,
         ),
         (WRONG_HOST, "advertise_http", 75),
-        (VALID, "2 of 3 voters work", 0),
+        (VALID, "2 of 3 voters are healthy", 0),
     ] {
         secured.cluster.terminate(1).await;
         secured.replace(1, "http", &secured.issue(chain));

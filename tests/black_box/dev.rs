@@ -160,7 +160,7 @@ async fn dev_continues_without_a_node_that_ended() {
     let folder = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;
     tests::send_signal(dev.nodes[0].pid, Signal::SIGKILL);
-    let line = dev.says("n1 ended").await;
+    let line = dev.says("n1 exited").await;
     assert!(line.contains("signal: 9"), "{line}");
     let others = [dev.nodes[1].http.clone(), dev.nodes[2].http.clone()];
     Acquire::new("job").granted_by_any(&others).await;
@@ -178,7 +178,7 @@ async fn dev_names_a_node_that_cannot_start() {
     let mut dev = Dev::launch(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;
     // `palisaded dev` does not wait until the other nodes are ready.
     let next = dev.says("").await;
-    assert!(next.contains("n2 ended"), "{next}");
+    assert!(next.contains("n2 exited"), "{next}");
     dev.interrupt().await;
 }
 

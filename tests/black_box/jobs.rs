@@ -434,13 +434,13 @@ async fn forget_takes_old_histories_of_a_prefix_but_no_scheduled_job() {
     assert!(
         print(&cluster, &format!("{forget} 1h --yes"), 0)
             .await
-            .starts_with("forgot 0 ")
+            .starts_with("deleted 0 ")
     );
     let (_, said) = run_to_end(&mut cluster.palisade(&format!("{forget} 0")), 2).await;
-    assert!(said.contains("Forget 2 histories"), "{said}");
+    assert!(said.contains("Delete 2 histories"), "{said}");
     let done = print(&cluster, &format!("{forget} 0 --yes"), 0).await;
     assert!(
-        done.starts_with("forgot 2 ") && done.contains("kept 1 "),
+        done.starts_with("deleted 2 ") && done.contains("kept 1 "),
         "{done}"
     );
     let left = cluster.http(0).list("histories").await;
@@ -529,7 +529,7 @@ async fn later_steps_learn_that_their_hold_is_lost() {
     let token = holder(&cluster.http(0).lock("job").await)["token"].clone();
     assert_eq!(step("renew", 0).await.0, format!("{token}\n"));
     let (_, said) = step("acquire other", 75).await;
-    assert!(said.contains("carries a hold of job"), "{said}");
+    assert!(said.contains("contains a hold on job"), "{said}");
 
     step("force-release job --now --yes", 0).await;
     for line in ["renew", "release"] {

@@ -150,15 +150,17 @@ async fn node_whose_fsync_hangs_still_answers() {
     let [first, second] = others(unhealthy);
     let held = cluster.take(unhealthy, "held", 1).await;
     disks[unhealthy].set_fsync(Fsync::Hang);
-    cluster.until_logged(unhealthy, &["the disk hangs"]).await;
-    until_may_not_stop(&cluster, first, unhealthy, "has a disk that hangs").await;
+    cluster
+        .until_logged(unhealthy, &["the disk is stalled"])
+        .await;
+    until_may_not_stop(&cluster, first, unhealthy, "has a stalled disk").await;
 
     // The two nodes that are left answer, but commit nothing.
     cluster.kill9(first);
     until("status names the disk", async || {
         let status = cluster.palisade("status").output().await.unwrap();
         let shown = String::from_utf8_lossy(&status.stdout);
-        status.status.code() == Some(69) && shown.contains("has a disk that hangs")
+        status.status.code() == Some(69) && shown.contains("has a stalled disk")
     })
     .await;
     disks[unhealthy].set_fsync(Fsync::Honest);
@@ -174,7 +176,9 @@ async fn node_whose_fsync_hangs_ends_after_sigterm() {
     let [unhealthy, _] = others(leader);
     disks[unhealthy].set_fsync(Fsync::Hang);
     cluster.take(leader, "job", 1).await;
-    cluster.until_logged(unhealthy, &["the disk hangs"]).await;
+    cluster
+        .until_logged(unhealthy, &["the disk is stalled"])
+        .await;
     let pid = Pid::from_raw(cluster.pid(unhealthy).try_into().unwrap());
     kill(pid, Signal::SIGTERM).unwrap();
     cluster

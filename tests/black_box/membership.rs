@@ -100,7 +100,7 @@ async fn members_compare_names_a_silent_member() {
     assert!(shown.contains("lock tables at log index"), "{shown}");
     cluster.terminate(2).await;
     let (_, said) = cluster.run_palisade("members compare", 69).await;
-    assert!(said.contains("no hash has come from n3"), "{said}");
+    assert!(said.contains("no hash was received from n3"), "{said}");
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn status_names_the_timeout_for_long_round_trips() {
     links.set(0..3, delay);
     until("status names the setting", async || {
         let status = cluster.palisade("status").output().await.unwrap();
-        String::from_utf8_lossy(&status.stdout).contains("raise election_timeout_ms")
+        String::from_utf8_lossy(&status.stdout).contains("increase election_timeout_ms")
     })
     .await;
 }

@@ -79,7 +79,7 @@ async fn certificates_of_other_cas_and_hosts_are_rejected() {
     let mut tls = TlsCluster::start().await;
     let other_ca = Authority::create();
     let not_issued = &["cannot connect to a peer", "not issued by the CA"][..];
-    let refuse = &["WARN", "refuse its certificate", "db9.example"][..];
+    let refuse = &["WARN", "reject its certificate", "db9.example"][..];
     let not_valid = &[
         "cannot connect to a peer",
         "not valid for that host",

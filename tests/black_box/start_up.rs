@@ -117,7 +117,7 @@ async fn serve_advises_chown_if_it_may_not_use_its_data() {
     fs::write(data.join("identity.json"), "").unwrap();
     let said = serve().await;
     assert!(
-        said.contains("damaged") && !said.contains("chown"),
+        said.contains("corrupt") && !said.contains("chown"),
         "{said}"
     );
 }

@@ -46,19 +46,19 @@ async fn verify(directory: &Path, status: i32) -> Value {
 type Damage = (&'static str, fn(&mut [u8]), i32, [&'static str; 2]);
 
 const DAMAGES: [Damage; 3] = [
-    (".log", flip_in_the_middle, 1, ["is damaged", "--join"]),
+    (".log", flip_in_the_middle, 1, ["is corrupt", "--join"]),
     (
         ".snapshot",
         flip_in_the_middle,
         1,
-        ["its checksum is wrong", "--join"],
+        ["its checksum does not match", "--join"],
     ),
     // The data is not damaged, so the advice is not to rebuild the node.
     (
         "identity.json",
         change_version,
         2,
-        ["format version 9 is not known", "newer one"],
+        ["format version 9 is not supported", "newer one"],
     ),
 ];
 

@@ -327,7 +327,7 @@ async fn hanging_collector_delays_no_request() {
     })
     .await;
     cluster
-        .until_logged(0, &["traces are lost: no answer in 3s"])
+        .until_logged(0, &["traces are lost: no response in 3s"])
         .await;
     granted.renew(&http).await.expect(200);
     cluster.terminate(0).await;

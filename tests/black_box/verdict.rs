@@ -126,7 +126,7 @@ async fn node_without_the_auth_file_of_the_others_is_reported() {
             .cluster()
             .await
             .to_string()
-            .contains("anyone is admitted at n1")
+            .contains("authentication is disabled on n1")
     })
     .await;
 }

@@ -72,9 +72,8 @@ impl LockRequest {
 
 /// Body of `POST /v1/acquire`: exactly one of `lock`, `locks` and `one_of`.
 ///
-/// Send your own `lease` and `request_id`. Then you can repeat the request on any node if the response or the
-/// connection is lost. A repeated request has no second effect, and continues to wait in the queue. It must have the
-/// same fields as the first request.
+/// Send your own `lease` and `request_id`. Then you can retry the request on any node if the response or the connection
+/// is lost. A retry is idempotent, and keeps its place in the queue. It must have the same fields as the first request.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -102,7 +101,7 @@ pub struct AcquireRequest {
     /// by default).
     #[serde(default, deserialize_with = "positive_ms")]
     pub ttl_ms: Option<u64>,
-    /// The name of the lease's owner, for people.
+    /// Human-readable name of the lease's owner.
     #[serde(default, deserialize_with = "Owner::deserialize_named")]
     pub owner: Option<Owner>,
     /// How long to wait in the queue, in milliseconds. With the default, 0, the request fails immediately if a lock is
@@ -112,8 +111,8 @@ pub struct AcquireRequest {
     pub wait_ms: u64,
     /// Value to attach to each of the locks.
     pub value: Option<LockValue>,
-    /// How long the locks stay blocked after the lease expires or is ended by somebody else, in
-    /// milliseconds; 0 when absent.
+    /// How long the locks stay blocked after the lease expires or is revoked by an administrator, in milliseconds; 0
+    /// when absent.
     #[serde(default, deserialize_with = "optional")]
     pub lock_delay_ms: Option<u64>,
     /// For this many milliseconds after the grant, nobody else can acquire the locks, even if they are released or lost
@@ -234,7 +233,7 @@ pub struct GrantedResponse {
     /// Position at which the request joined the queue. If the request was granted immediately, this is the position of
     /// its first response.
     pub queued_position: Position,
-    /// A warning about this grant, for people.
+    /// A human-readable warning about this grant.
     pub warning: Option<String>,
 }
 
@@ -322,9 +321,9 @@ open_enum! {
         Cancelled = "cancelled",
         /// The request was granted before the cancel arrived. Its locks have now been released.
         Released = "released",
-        /// The request had already ended, and holds no lock.
+        /// The request had already completed, and holds no lock.
         AlreadyEnded = "already_ended",
-        /// The request has not arrived yet. If it arrives later, it is refused.
+        /// The request has not arrived yet. If it arrives later, it is rejected.
         Recorded = "recorded",
     }
 }

@@ -79,7 +79,7 @@ open_enum! {
         Leader = "leader",
         /// Follows the leader and votes.
         Follower = "follower",
-        /// Requests votes.
+        /// Requests votes in an election.
         Candidate = "candidate",
         /// Follows the leader without a vote.
         Learner = "learner",
@@ -89,13 +89,13 @@ open_enum! {
 }
 
 open_enum! {
-    /// Why the cluster cannot rely on a member that answers.
+    /// Why a reachable member is unhealthy.
     pub enum MemberSickness {
-        /// A write to its disk does not end.
+        /// A disk write is stalled.
         DiskHangs = "disk_hangs",
         /// Its network link passes small packets and drops large ones.
         DropsLargePackets = "drops_large_packets",
-        /// It leads and a majority answers it, but it commits nothing.
+        /// It is the leader and reaches a quorum, but commits nothing.
         CommitsNothing = "commits_nothing",
         /// It has not stored the newest entries. It may still be catching up.
         Behind = "behind",
@@ -103,7 +103,7 @@ open_enum! {
         Stuck = "stuck",
         /// Its data directory was deleted or replaced while it runs.
         DataLost = "data_lost",
-        /// It has crashed several times, and last within a minute.
+        /// It has crashed several times, most recently within the last minute.
         KeepsCrashing = "keeps_crashing",
         /// Clients reject its HTTPS certificate.
         CertificateInvalid = "certificate_invalid",
@@ -112,7 +112,7 @@ open_enum! {
     }
 }
 
-/// The leader, as the answering node knows it.
+/// The leader, as the responding node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaderView {
     /// The leader's id.
@@ -135,18 +135,18 @@ pub struct MemberView {
     pub http_address: String,
     /// Address at which the other nodes reach the member, as `host:port`.
     pub peer_address: String,
-    /// Whether the member replied when the node that made the verdict last asked for its report.
+    /// Whether the member responded to the last poll by the node that computed the health status.
     pub reachable: bool,
     /// Age of the member's report, in milliseconds; `null` if the member is not reachable.
     pub reported_ms_ago: Option<u64>,
-    /// Whether the member has answered the leader within the last second; `null` if the answering node is not the
+    /// Whether the member has responded to the leader within the last second; `null` if the responding node is not the
     /// leader.
     pub heard_by_leader: Option<bool>,
-    /// How many entries of the leader's log the member does not have yet; `null` if the answering node is not the
+    /// How many entries of the leader's log the member does not have yet; `null` if the responding node is not the
     /// leader. Prefer `last_log_index`.
     #[serde(default)]
     pub lag_entries: Option<u64>,
-    /// As the member itself reports it. Absent if it has not answered.
+    /// As the member itself reports it. Absent if it has not responded.
     pub role: Option<MemberRole>,
     /// The member's term.
     pub term: Option<u64>,
@@ -160,21 +160,21 @@ pub struct MemberView {
     pub snapshot_index: Option<u64>,
     /// Index of the last entry purged from the member's log.
     pub purged_index: Option<u64>,
-    /// Whether the member's disk is nearly full. Such a leader transfers its leadership, or refuses new locks.
+    /// Whether the member's disk is nearly full. Such a leader transfers its leadership, or rejects new locks.
     #[serde(default)]
     pub low_on_space: bool,
     /// The nodes to which this member cannot open connections, for example because of a firewall. The member still
     /// reaches such a node if the node can open a connection in the other direction.
     #[serde(default)]
     pub cannot_connect_to: Vec<NodeId>,
-    /// Why the cluster cannot rely on the member although it answers. Absent if nothing is known against it.
+    /// Why the member is unhealthy although it is reachable. Absent if no problem is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sickness: Option<MemberSickness>,
-    /// Present if this member and a majority of the voters are too slow for the election timeout: a value of
-    /// `election_timeout_ms` that would do.
+    /// Present if this member and a majority of the voters are too slow for the election timeout: a sufficient value
+    /// for `election_timeout_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_election_timeout_ms: Option<u64>,
-    /// Whether the member has told the answering node that it stops, because its data contradicts the cluster's.
+    /// Whether the member has told the responding node that it stops, because its data has diverged from the cluster's.
     #[serde(default)]
     pub diverged: bool,
 }
@@ -194,19 +194,19 @@ pub const fn majority_of(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node answers, even without a majority.
+/// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node responds, even without a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterResponse {
-    /// Made when the cluster begins. A cluster that is restored from a backup has a new id.
+    /// Generated when the cluster is bootstrapped. A cluster that is restored from a backup has a new id.
     pub cluster_id: ClusterId,
-    /// The node that answers.
+    /// The responding node.
     pub answered_by: NodeId,
-    /// The answering node's version of `palisaded`. Absent before 0.2.0.
+    /// The responding node's version of `palisaded`. Absent before 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// The leader; `null` if the answering node knows none.
+    /// The leader; `null` if the responding node knows none.
     pub leader: Option<LeaderView>,
-    /// The answering node's term.
+    /// The responding node's term.
     pub term: u64,
     /// Version of the membership, for `if_membership`.
     pub membership_version: Option<MembershipVersion>,
@@ -222,18 +222,19 @@ pub struct ClusterResponse {
     /// tests this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits: Option<bool>,
-    /// How many more voters may fail. A voter counts if it is reachable, has no `sickness`, and can talk to the
-    /// others. Absent if there is no leader, if the working voters are no majority, or if `commits` is `false`.
+    /// How many more voters can fail without loss of quorum. A voter counts if it is reachable, has no `sickness`, and
+    /// can talk to the others. Absent if there is no leader, if the healthy voters are not a quorum, or if `commits` is
+    /// `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_fail: Option<u32>,
-    /// Whether the cluster grants locks, and what is wrong with it. Absent before 0.4.0.
+    /// Health status: whether the cluster grants locks, and what is wrong with it. Absent before 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
-    /// Voters and learners, also those that do not answer.
+    /// Voters and learners, including unreachable ones.
     pub members: Vec<MemberView>,
 }
 
-/// 200 response of `GET /v1/cluster/node`: the version, certificates and settings of the answering node. If these
+/// 200 response of `GET /v1/cluster/node`: the version, certificates and settings of the responding node. If these
 /// differ between members, the cause may be a mistake in the configuration.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -244,9 +245,9 @@ pub struct NodeResponse {
     pub version: String,
     /// The Git commit that this release was built from; absent if the build is not a release.
     pub commit: Option<String>,
-    /// When the node's certificate for clients expires, in Unix time; absent if it has no such certificate.
+    /// When the node's HTTPS certificate expires, in Unix time; absent if it has no such certificate.
     pub http_certificate_expires: Option<u64>,
-    /// When the node's certificate for peers expires, in Unix time; absent if it has no such certificate.
+    /// When the node's peer certificate expires, in Unix time; absent if it has no such certificate.
     pub peer_certificate_expires: Option<u64>,
     /// A hash of the access tokens in the node's own file. Nodes with the same access tokens have the same hash. Absent
     /// if the node has no such file.
@@ -264,7 +265,7 @@ pub struct NodeResponse {
 /// 200 response of `GET /v1/cluster/clock`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClockResponse {
-    /// The date of the answering node's clock, in Unix time. The node checks certificates with it.
+    /// The responding node's wall-clock time, in Unix time. The node checks certificates with it.
     pub date: u64,
 }
 
@@ -274,14 +275,14 @@ pub struct ClockResponse {
 pub struct VersionResponse {
     /// Always `palisaded`.
     pub program: String,
-    /// The version of the program.
+    /// The version of the binary.
     pub version: String,
     /// The Git commit that this release was built from; absent if the build is not a release.
     pub commit: Option<String>,
     /// Version of the HTTP API.
     pub api_version: u32,
-    /// The newest model version that this node supports. The cluster can use a version that all members
-    /// support.
+    /// The newest model version (the version of the replicated state machine) that this node supports. The cluster can
+    /// use a version that all members support.
     #[serde(default)]
     pub model_version_max: u32,
 }
@@ -295,7 +296,7 @@ pub struct ReadyResponse {
     /// After a restore from a backup, the cluster grants no lock for this many more milliseconds. Absent at all other
     /// times.
     pub held_back_ms: Option<u64>,
-    /// With `held_back_ms`: why no lock is granted, and how to end this time early.
+    /// With `held_back_ms`: why no lock is granted, and how to end this restore hold early.
     pub detail: Option<String>,
     /// Position of this response.
     pub position: Position,

@@ -86,7 +86,7 @@ open_enum! {
         Released = "released",
         /// A lock was lost because its lease expired.
         Expired = "expired",
-        /// A lock was lost because somebody else ended its lease; `reason` says how.
+        /// A lock was lost because an administrator revoked its lease; `reason` says how.
         Forced = "forced",
         /// A holder changed the value of its lock.
         Updated = "updated",
@@ -118,11 +118,11 @@ open_enum! {
         LeaseRevokedById = "lease_revoked_by_id",
         /// The cluster was restored from a backup.
         Restored = "restored",
-        /// A request with `one_of` has got another lock of its list.
+        /// A request with `one_of` was granted another lock from its list.
         GotOtherLock = "got_other_lock",
-        /// Another holder has succeeded with the run that the request waited for.
+        /// Another holder has successfully completed the run that the request waited for.
         RunDone = "run_done",
-        /// The run that the request waited for has failed, and the request does not try it again.
+        /// The run that the request waited for has failed, and the request does not retry it.
         RunFailed = "run_failed",
     }
 }
@@ -168,8 +168,8 @@ pub struct DatedEvent {
     /// What happened.
     #[serde(flatten)]
     pub event: LockEvent,
-    /// When the node that sends the stream has learned of the event, in milliseconds since 1970. Absent for an event from
-    /// before its start.
+    /// When the node that sends the stream learned of the event, in milliseconds since 1970. Absent for an event from
+    /// before the node started.
     pub unix_ms: Option<u64>,
 }
 

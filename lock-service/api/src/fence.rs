@@ -18,7 +18,7 @@ pub struct FenceQuery {
     pub lock: LockName,
     /// The fencing token to check.
     pub token: FencingToken,
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 
@@ -26,7 +26,7 @@ open_enum! {
     /// The result of a fence check.
     pub enum FenceVerdict {
         /// 200: the fencing token was current at `position`, but it may be stale when the response arrives. To be
-        /// certain, the protected resource itself must remember the largest fencing token that it has seen.
+        /// certain, the protected resource itself must store the largest fencing token that it has seen.
         Current = "current",
         /// 409: the fencing token is no longer current and never will be again.
         Superseded = "superseded",
@@ -62,14 +62,14 @@ impl FenceVerdict {
     }
 }
 
-/// Body of `POST /v1/fence`. All checks are answered from the same state, at one position.
+/// Body of `POST /v1/fence`. All checks are evaluated against the same state, at one position.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FenceBatchRequest {
     /// The fencing tokens to check, 1 to 1,024.
     pub checks: Vec<FenceCheck>,
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 

@@ -27,26 +27,26 @@ const DATES: RangeInclusive<u64> = 1_000_000_000_000..=253_402_300_799_999;
 pub struct StartRequest {
     /// The lock to acquire.
     pub lock: LockName,
-    /// The name of a run, such as a date or a version. If this run has succeeded, or succeeds while the request waits,
-    /// the response is `run_done`.
+    /// The name of a run (the job's idempotency key), such as a date or a version. If this run has succeeded, or
+    /// succeeds while the request waits, the response is `run_done`.
     pub once: Option<RunName>,
     /// With `once`: the response is `run_failed` if the run has had this many attempts; 3 when absent.
     #[serde(default, deserialize_with = "optional")]
     #[schema(minimum = 1)]
     pub max_attempts: Option<u32>,
-    /// With `once`: whether to try again after an attempt that has recorded a failure; `false` when absent.
+    /// With `once`: whether to retry after a failed attempt; `false` when absent.
     pub retry_failed: Option<bool>,
-    /// If this hold succeeds, the job's next success is due by this date, in milliseconds since 1970. After that, the job
-    /// is overdue. The date is only for people and alerts.
+    /// If this hold succeeds, the job's next success is due by this time, in milliseconds since 1970. After that, the
+    /// job is overdue. It affects only status displays and alerts.
     #[serde(default, deserialize_with = "optional")]
     #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
     pub next_due_unix_ms: Option<u64>,
-    /// With `next_due_unix_ms` and `next_scheduled_unix_ms`: when this run was meant to start. Then this run is due as
-    /// long after its start as the next one.
+    /// With `next_due_unix_ms` and `next_scheduled_unix_ms`: when this run was scheduled to start. This run then has
+    /// the same interval between scheduled start and due time as the next run.
     #[serde(default, deserialize_with = "optional")]
     #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
     pub scheduled_unix_ms: Option<u64>,
-    /// With `scheduled_unix_ms`: when the next run is meant to start.
+    /// With `scheduled_unix_ms`: when the next run is scheduled to start.
     #[serde(default, deserialize_with = "optional")]
     #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
     pub next_scheduled_unix_ms: Option<u64>,
@@ -132,11 +132,11 @@ impl StartRequest {
             (None, Some(_)) => invalid("scheduled_unix_ms", "needed with `next_scheduled_unix_ms`"),
             _ if next <= this => invalid(
                 "next_scheduled_unix_ms",
-                "expected a date after `scheduled_unix_ms`",
+                "expected a timestamp after `scheduled_unix_ms`",
             ),
             _ if due < next => invalid(
                 "next_due_unix_ms",
-                "expected a date from `next_scheduled_unix_ms` on",
+                "expected a timestamp at or after `next_scheduled_unix_ms`",
             ),
             _ => Ok(()),
         }
@@ -175,7 +175,7 @@ impl StartRequest {
 }
 
 open_enum! {
-    /// What has become of a run, or of one of its attempts.
+    /// The state of a run, or of one of its attempts.
     pub enum RunState {
         /// An attempt holds the lock.
         Running = "running",
@@ -183,7 +183,7 @@ open_enum! {
         Succeeded = "succeeded",
         /// The holder has recorded a failure.
         Failed = "failed",
-        /// The hold has ended without a result. The work may be done in part, or completely.
+        /// The lock was released or lost without a result. The work may be done in part, or completely.
         Unfinished = "unfinished",
     }
 }
@@ -201,7 +201,7 @@ pub struct StartedResponse {
     pub previous_attempt: Option<RunState>,
 }
 
-/// What a holder records about its work.
+/// The result that a holder records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobResult {
@@ -224,7 +224,7 @@ pub struct FinishRequest {
     pub token: FencingToken,
     /// Whether the work has succeeded.
     pub result: JobResult,
-    /// A few words for people, such as `exit status 3`.
+    /// A short human-readable message, such as `exit status 3`.
     pub message: Option<ResultMessage>,
 }
 
@@ -249,11 +249,12 @@ pub struct HistoryQuery {
     pub lock: LockName,
     /// Show only the attempts of this run, and its state.
     pub run: Option<RunName>,
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 
-/// A hold in the history of a lock. Dates come from the nodes' clocks, in milliseconds since 1970.
+/// An entry in a lock's history: one period for which the lock was held. Timestamps come from the nodes' wall clocks,
+/// in milliseconds since 1970.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RecordedHold {
@@ -267,21 +268,21 @@ pub struct RecordedHold {
     pub run: Option<RunName>,
     /// With `run`: the number of the attempt, from 1.
     pub attempt: Option<u32>,
-    /// The date of the grant.
+    /// When the lock was granted.
     pub began_unix_ms: u64,
-    /// The date of the end; absent while the lock is held.
+    /// When the lock was released or lost; absent while the lock is held.
     pub ended_unix_ms: Option<u64>,
     /// How long the lock was held, or has been held so far, in milliseconds of cluster time.
     pub duration_ms: u64,
-    /// How the hold has ended; absent while the lock is held.
+    /// How the lock was released or lost; absent while the lock is held.
     pub end: Option<EndReason>,
     /// What the holder has recorded, if anything.
     pub result: Option<JobResult>,
-    /// The holder's words about its result.
+    /// The holder's result message.
     pub message: Option<ResultMessage>,
     /// Why the lock was taken, or why there is no result.
     pub note: Option<ResultMessage>,
-    /// As in the request. A request without dates gets those of an earlier attempt of its run.
+    /// As in the request. A request without schedule timestamps inherits those of an earlier attempt of its run.
     pub next_due_unix_ms: Option<u64>,
     /// As in the request.
     pub scheduled_unix_ms: Option<u64>,
@@ -291,7 +292,7 @@ pub struct RecordedHold {
     pub follows_missed_run: Option<bool>,
 }
 
-/// Whether a job keeps its schedule, by the date at the node that answers. Nodes before 0.4.0 send none of this.
+/// Whether a job is on schedule, according to the responding node's wall clock. Nodes before 0.4.0 send none of this.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -299,16 +300,16 @@ pub struct RecordedHold {
 pub struct JobHealth {
     /// When the next success is due, in milliseconds since 1970; absent without a schedule, and for a retired job.
     pub due_unix_ms: Option<u64>,
-    /// Whether that date has passed.
+    /// Whether the due time has passed.
     pub overdue: bool,
-    /// Whether the holder has run past that date. Without such a date: whether it has run for more than an hour, and
+    /// Whether the holder has run past the due time. Without a due time: whether it has run for more than an hour, and
     /// twice as long as the slowest success in the history.
     pub hanging: bool,
     /// Whether an administrator has retired the job.
     pub retired: bool,
 }
 
-/// What the cluster remembers of a run.
+/// The stored state of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RunView {
     /// The state of its last attempt.
@@ -329,12 +330,12 @@ pub struct HistoryResponse {
     pub holds: Vec<RecordedHold>,
     /// The last hold of the lock that has recorded a success, even if it is no longer in `holds`.
     pub last_success: Option<RecordedHold>,
-    /// The run of the query; absent if it has had no attempt, or is forgotten.
+    /// The run of the query; absent if it has had no attempt, or its state was deleted.
     pub run: Option<RunView>,
-    /// Whether the job keeps its schedule.
+    /// Whether the job is on schedule.
     #[serde(flatten)]
     pub health: JobHealth,
-    /// The date at the node that answers, in milliseconds since 1970.
+    /// The responding node's wall-clock time, in milliseconds since 1970.
     pub unix_ms: u64,
     /// Position of this response.
     pub position: Position,
@@ -352,7 +353,7 @@ pub struct HistoriesQuery {
     pub cursor: Option<LockName>,
     /// The maximum number of locks in one page: 1 to 1,000. The default is 1,000.
     pub page_size: Option<u64>,
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 
@@ -364,9 +365,9 @@ pub struct HistorySummary {
     pub lock: LockName,
     /// Its newest recorded hold.
     pub last_hold: Option<RecordedHold>,
-    /// The date of its last success, in milliseconds since 1970.
+    /// The time of its last success, in milliseconds since 1970.
     pub last_success_unix_ms: Option<u64>,
-    /// Whether the job keeps its schedule.
+    /// Whether the job is on schedule.
     #[serde(flatten)]
     pub health: JobHealth,
 }
@@ -379,20 +380,21 @@ pub struct HistoryPage {
     pub histories: Vec<HistorySummary>,
     /// The `cursor` of the next page; absent on the last page.
     pub next_cursor: Option<LockName>,
-    /// The date at the node that answers, in milliseconds since 1970.
+    /// The responding node's wall-clock time, in milliseconds since 1970.
     pub unix_ms: u64,
     /// Position of this response.
     pub position: Position,
 }
 
-/// Body of `POST /v1/history/forget`. A run that is forgotten can run again.
+/// Body of `POST /v1/history/forget`. Deletes stored run state, so that a run can be executed again.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetRequest {
     /// The lock whose history is changed.
     pub lock: LockName,
-    /// Forget only this run, and keep the recorded holds. When absent, the whole history is deleted, with all runs.
+    /// Delete only this run's state, and keep the recorded holds. When absent, the whole history is deleted, with all
+    /// runs.
     pub run: Option<RunName>,
 }
 
@@ -405,15 +407,15 @@ pub struct ForgetResponse {
     pub position: Position,
 }
 
-/// Body of `POST /v1/histories/forget`: deletes old histories, whose runs can then run again. One request looks at up to
-/// 500 histories. It keeps those that are in use, and those of jobs that have a due date.
+/// Body of `POST /v1/histories/forget`: deletes old histories, whose runs can then run again. One request looks at up
+/// to 500 histories. It keeps those that are in use, and those of jobs that have a due time.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetOldRequest {
     /// Only locks whose names have this prefix.
     pub prefix: String,
-    /// Only histories whose last hold has ended before this date, in milliseconds since 1970.
+    /// Only histories whose lock was last held before this time, in milliseconds since 1970.
     pub ended_before_unix_ms: u64,
     /// With `true`, nothing is deleted, and the response says what would be.
     pub dry_run: Option<bool>,
@@ -427,7 +429,7 @@ pub struct ForgetOldRequest {
 pub struct ForgetOldResponse {
     /// The locks whose histories this request has deleted.
     pub forgotten: Vec<LockName>,
-    /// How many old histories were kept, because they are in use or have a due date.
+    /// How many old histories were kept, because they are in use or have a due time.
     pub kept: u64,
     /// The `cursor` of the next request; absent after the last history.
     pub next_cursor: Option<LockName>,
@@ -435,7 +437,8 @@ pub struct ForgetOldResponse {
     pub position: Position,
 }
 
-/// Body of `POST /v1/history/note`: sets the note of a recorded hold that has no result. The hold may have ended.
+/// Body of `POST /v1/history/note`: sets the note of a recorded hold that has no result. The lock need not be held any
+/// more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NoteRequest {
@@ -445,7 +448,7 @@ pub struct NoteRequest {
     pub lease: LeaseSecret,
     /// Fencing token of the grant.
     pub token: FencingToken,
-    /// A few words for people, such as `killed by SIGKILL`.
+    /// A short human-readable message, such as `killed by SIGKILL`.
     pub note: ResultMessage,
 }
 
@@ -456,7 +459,7 @@ pub struct NoteResponse {
     pub position: Position,
 }
 
-/// Body of `POST /v1/history/retire`: no success of the job is due, until a request has `next_due_unix_ms` again.
+/// Body of `POST /v1/history/retire`: turns off the job's overdue alert until a request has `next_due_unix_ms` again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RetireRequest {

@@ -49,13 +49,13 @@ pub struct Renewal {
     pub waits: Vec<RequestId>,
 }
 
-/// 200 response of `POST /v1/renew` with `lease`. If the lease has ended, the response is 409 `lease_ended`. If the
-/// lease is unknown, the response is 404 `lease_not_found`.
+/// 200 response of `POST /v1/renew` with `lease`. If the lease has expired or was revoked, the response is 409
+/// `lease_ended`. If the lease is unknown, the response is 404 `lease_not_found`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RenewResponse {
     /// Identifies the lease in listings and events. It cannot renew or release anything.
     pub lease_id: LeaseId,
-    /// Its fields stand beside `lease_id` in JSON.
+    /// Its fields are in the same JSON object as `lease_id`.
     #[serde(flatten)]
     pub renewal: Renewal,
     /// Position of the renewal.
@@ -89,15 +89,15 @@ pub struct RenewAnswer {
 #[serde(deny_unknown_fields)]
 pub struct CreateLeaseRequest {
     /// Secret of the lease. If this field is absent, the node chooses a secret. If you send your own secret, you can
-    /// repeat the request safely.
+    /// retry the request safely.
     pub lease: Option<LeaseSecret>,
     /// TTL in milliseconds; 15,000 when absent.
     #[serde(default, deserialize_with = "positive_ms")]
     pub ttl_ms: Option<u64>,
-    /// The name of the lease's owner, for people.
+    /// Human-readable name of the lease's owner.
     #[serde(default, deserialize_with = "Owner::deserialize_named")]
     pub owner: Option<Owner>,
-    /// Keys and values, for people and tools. With the default settings, they can have at most 4 KiB.
+    /// Arbitrary key-value metadata. With the default settings, they can have at most 4 KiB.
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     #[serde(default, deserialize_with = "Metadata::deserialize_optional")]
     #[schema(value_type = Option<Metadata>)]
@@ -120,7 +120,7 @@ pub struct LeaseCreatedResponse {
     pub remaining_ms: u64,
     /// Position of the creation.
     pub position: Position,
-    /// A warning about this lease, for people.
+    /// A human-readable warning about this lease.
     pub warning: Option<String>,
 }
 
@@ -129,22 +129,22 @@ pub struct LeaseCreatedResponse {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeLeaseRequest {
-    /// Secret of the lease to end. All locks of the lease become free immediately.
+    /// Secret of the lease to revoke. All locks of the lease become free immediately.
     pub lease: Option<LeaseSecret>,
-    /// Id of the lease to end, for administrators. The holder may not know that its lease has ended. So the locks stay
-    /// blocked until the lease would have expired and their lock delays have passed.
+    /// Id of the lease to revoke, for administrators. The holder may not know that its lease was revoked. So the locks
+    /// stay blocked until the lease would have expired and their lock delays have passed.
     pub lease_id: Option<LeaseId>,
     /// With `lease_id`: `true` frees the locks immediately. Only safe if the old holder has stopped.
     pub now: Option<bool>,
 }
 
 /// 200 response of `POST /v1/leases/revoke` and `POST /v1/locks/force-release`: this request or an earlier request has
-/// ended the lease.
+/// revoked the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RevokeLeaseResponse {
-    /// The lease that has ended.
+    /// The revoked lease.
     pub lease_id: LeaseId,
-    /// Whether this request ended the lease; `false` if the lease had ended before.
+    /// Whether this request revoked the lease; `false` if the lease was no longer live.
     pub was_live: bool,
     /// Locks that the lease held.
     #[serde(default)]
@@ -162,7 +162,7 @@ pub struct RevokeLeaseResponse {
 pub struct LeaseWait {
     /// The lock in whose queue the request waits.
     pub lock: LockName,
-    /// Needed to repeat or cancel the request.
+    /// Needed to retry or cancel the request.
     pub request_id: RequestId,
     /// The requested mode.
     pub mode: LockMode,
@@ -206,7 +206,7 @@ pub struct LeaseView {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseResponse {
-    /// Its fields stand at the top of the JSON object.
+    /// Its fields are at the top level of the JSON object.
     #[serde(flatten)]
     pub lease: LeaseView,
     /// Position of this response.
@@ -221,7 +221,7 @@ pub struct LeaseResponse {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct LeaseQuery {
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 
@@ -235,7 +235,7 @@ pub struct LeasesQuery {
     pub cursor: Option<String>,
     /// The maximum number of leases in one page: 1 to 1,000. The default is 1,000.
     pub page_size: Option<u64>,
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 

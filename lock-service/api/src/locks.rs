@@ -24,7 +24,7 @@ pub struct LocksQuery {
     /// The maximum number of locks in one page: 1 to 1,000. The default is 1,000. A page has fewer locks if its locks
     /// have many holders or waiters.
     pub page_size: Option<u64>,
-    /// Whether outdated data is acceptable.
+    /// Whether stale data is acceptable.
     pub consistency: Option<Consistency>,
 }
 
@@ -62,7 +62,7 @@ pub struct WaiterView {
     pub owner: Option<Owner>,
     /// The lease that will hold the lock.
     pub lease_id: LeaseId,
-    /// Tells the requests of one lease apart.
+    /// Identifies the request within its lease.
     pub request_id: RequestId,
     /// The requested mode.
     pub mode: LockMode,
@@ -76,7 +76,7 @@ pub struct WaiterView {
     pub waiting_ms: Option<u64>,
     /// Remaining time of the wait, in milliseconds.
     pub wait_remaining_ms: u64,
-    /// Whether the client has stopped asking for now. Other waiters get the lock first, and are listed first.
+    /// Whether the client is currently disconnected. Other waiters get the lock first, and are listed first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub away: bool,
 }
@@ -96,7 +96,7 @@ pub struct Obstacle {
     pub holder_lease_id: Option<LeaseId>,
     /// How long that lock stays blocked, in milliseconds.
     pub remaining_ms: Option<u64>,
-    /// The same information as a sentence, for people.
+    /// The same information as a human-readable sentence.
     pub detail: String,
 }
 
@@ -147,7 +147,7 @@ pub struct ForceReleaseRequest {
     pub lock: LockName,
     /// The fencing token of its holder.
     pub token: FencingToken,
-    /// Id of the lease that holds the lock. This lease ends, and loses all its locks.
+    /// Id of the lease that holds the lock. This lease is revoked, and loses all its locks.
     pub lease_id: LeaseId,
     /// `true` frees the locks immediately. Otherwise they stay blocked until the lease would have expired and their
     /// lock delays have passed, because the old holder may not know that it has lost the locks.

@@ -39,9 +39,9 @@ pub struct AddressRequest {
     pub node_id: NodeId,
     /// The member's new name.
     pub name: Option<String>,
-    /// The member's new address for peers, as `host:port`. The member must be reachable there.
+    /// The member's new peer address, as `host:port`. The member must be reachable there.
     pub peer_address: Option<String>,
-    /// The member's new address for clients, as `host:port`.
+    /// The member's new client address, as `host:port`.
     pub http_address: Option<String>,
     /// If present, the request fails unless the membership has this version.
     pub if_membership: Option<MembershipVersion>,
@@ -88,9 +88,9 @@ pub struct MemberEntry {
     pub name: String,
     /// Whether the member is a voter.
     pub voter: bool,
-    /// The member's address for peers.
+    /// The member's peer address.
     pub peer_address: String,
-    /// The member's address for clients.
+    /// The member's client address.
     pub http_address: String,
 }
 
@@ -133,8 +133,8 @@ pub struct MemberHash {
     pub node_id: NodeId,
     /// The member's name.
     pub name: String,
-    /// 32 hexadecimal digits; `null` if the member has not answered in time.
+    /// 32 hexadecimal digits; `null` if the member has not responded in time.
     pub hash: Option<String>,
-    /// Whether the member has stopped, because its data contradicts the cluster's.
+    /// Whether the member has stopped, because its data has diverged from the cluster's.
     pub diverged: bool,
 }

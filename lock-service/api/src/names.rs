@@ -212,7 +212,7 @@ text_type! {
 }
 
 text_type! {
-    /// What a holder says about its result, for people: up to 512 bytes of any UTF-8.
+    /// A holder's result message: up to 512 bytes of any UTF-8.
     ResultMessage,
     Rules {
         expected: "a message of at most 512 bytes of UTF-8",

@@ -64,18 +64,18 @@ error_codes! {
     ModeMismatch = "mode_mismatch", 409, "The lock is used in another mode";
     /// The lease does not hold a lock with this fencing token.
     TokenStale = "token_stale", 409, "The fencing token is stale";
-    /// The request repeats an acquire that was granted, but the lease no longer holds that grant.
-    GrantEnded = "grant_ended", 409, "The grant has ended";
-    LeaseEnded = "lease_ended", 409, "The lease has ended";
-    /// To continue waiting, repeat the request with `lease` and `request_id`.
+    /// The request is a retry of an acquire that was granted, but the lease no longer holds that grant.
+    GrantEnded = "grant_ended", 409, "The grant was released or lost";
+    LeaseEnded = "lease_ended", 409, "The lease is no longer live";
+    /// To continue waiting, retry the request with `lease` and `request_id`.
     StillWaiting = "still_waiting", 409, "The request is still in the queue";
-    WaitTimeout = "wait_timeout", 409, "The wait ended without a grant";
+    WaitTimeout = "wait_timeout", 409, "The wait timed out";
     /// The events after this position are no longer stored, or the position belongs to another cluster.
     PositionGone = "position_gone", 410, "The events are no longer stored";
     TooLarge = "too_large", 413, "The body is too large";
     /// The body's content type is not `application/json`.
     UnsupportedMediaType = "unsupported_media_type", 415, "The content type is not supported";
-    QuotaExceeded = "quota_exceeded", 429, "The quota of the access token is reached";
+    QuotaExceeded = "quota_exceeded", 429, "The access token's quota is exhausted";
     /// A bug in the server.
     Internal = "internal", 500, "The server failed";
     NoLeader = "no_leader", 503, "There is no leader with a quorum";
@@ -97,7 +97,7 @@ error_codes! {
     MemberNotReady = "member_not_ready", 409, "The member is not ready";
     /// The change would endanger the quorum, or contradicts the membership.
     ChangeRefused = "change_refused", 409, "The change was rejected";
-    /// Another access token has the same name or the same text.
+    /// Another access token has the same name or the same secret.
     TokenExists = "token_exists", 409, "There is already such an access token";
     TokenNotFound = "token_not_found", 404, "There is no such access token";
     /// There must always be an access token with the role `admin` on all locks.
@@ -212,21 +212,21 @@ pub struct Problem {
     /// A URI for the kind of error.
     #[serde(rename = "type", default)]
     pub type_uri: String,
-    /// A short description of the code, for people.
+    /// A short human-readable description of the code.
     #[serde(default)]
     pub title: String,
     /// The HTTP status.
     #[serde(default)]
     pub status: u16,
-    /// What happened and what to do, for people.
+    /// A human-readable explanation of what happened and what to do.
     #[serde(default)]
     pub detail: String,
-    /// The kind of error, for programs.
+    /// The machine-readable error code.
     pub code: ErrorCode,
     /// Whether the request may have had an effect.
     #[serde(default)]
     pub outcome: Outcome,
-    /// Whether the same request, with the same ids, can succeed if it is repeated.
+    /// Whether the same request, with the same ids, can succeed if it is retried.
     #[serde(default)]
     pub retryable: bool,
     /// Path of the invalid field (`invalid_request`), such as `leases[3]`.
@@ -250,11 +250,11 @@ pub struct Problem {
     /// The request's place in the queue of each lock (`still_waiting`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queue: Vec<QueuePlace>,
-    /// Secret of the request's lease (`still_waiting`, `deadline_exceeded`). Send it when you repeat the request.
+    /// Secret of the request's lease (`still_waiting`, `deadline_exceeded`). Send it when you retry the request.
     pub lease: Option<LeaseSecret>,
     /// Id of the request's lease.
     pub lease_id: Option<LeaseId>,
-    /// Id of the request (`still_waiting`, `deadline_exceeded`). Send it when you repeat the request.
+    /// Id of the request (`still_waiting`, `deadline_exceeded`). Send it when you retry the request.
     pub request_id: Option<RequestId>,
     /// When to retry, in milliseconds. The header `Retry-After` has the same time in seconds.
     pub retry_after_ms: Option<u64>,

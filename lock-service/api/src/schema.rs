@@ -57,16 +57,16 @@ open_enums! {
     ErrorCode: "The kind of error.";
     EventType: "What happened.";
     EndReason: "Why a wait, a hold or a lease ended.";
-    RunState: "What has become of a run, or of one of its attempts.";
+    RunState: "The state of a run, or of one of its attempts.";
     TokenRole: "What an access token allows. Each role includes the roles that are listed before it.";
     MemberRole: "The role that a member reports for itself.";
-    MemberSickness: "Why the cluster cannot rely on a member that answers.";
+    MemberSickness: "Why a reachable member is unhealthy.";
 }
 
 schemas! {
     LockName: text("The name of a lock: 1 to 512 bytes of UTF-8 without control characters.")
         .min_length(Some(1)).max_length(Some(512)).pattern(Some(NO_CONTROLS));
-    Owner: text("The name of a lease's owner, for people: 1 to 256 bytes of UTF-8 by default settings, \
+    Owner: text("The human-readable name of a lease's owner: 1 to 256 bytes of UTF-8 by default settings, \
         without control characters.")
         .min_length(Some(1)).max_length(Some(Owner::MAX_BYTES)).pattern(Some(NO_CONTROLS));
     Principal: text("The name of an access token.").min_length(Some(1)).max_length(Some(Principal::MAX_BYTES));
@@ -77,11 +77,11 @@ schemas! {
         settings.").max_length(Some(LockValue::MAX_BYTES));
     RunName: text("The name of a run: 1 to 128 bytes of UTF-8 without control characters.")
         .min_length(Some(1)).max_length(Some(RunName::MAX_BYTES)).pattern(Some(NO_CONTROLS));
-    ResultMessage: text("What a holder says about its result: at most 512 bytes of UTF-8.")
+    ResultMessage: text("A holder's result message: at most 512 bytes of UTF-8.")
         .max_length(Some(ResultMessage::MAX_BYTES));
     Metadata: ObjectBuilder::new()
         .schema_type(SchemaType::Type(Type::Object))
-        .description(Some("Keys and values, for people and tools."))
+        .description(Some("Arbitrary key-value metadata."))
         .additional_properties(Some(ObjectBuilder::new().schema_type(SchemaType::Type(Type::String))));
     LeaseSecret: text("The secret of a lease: 128 random bits.")
         .pattern(Some("^[0-9a-f]{32}$")).format(Some(SchemaFormat::KnownFormat(KnownFormat::Password)));

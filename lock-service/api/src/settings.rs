@@ -48,15 +48,15 @@ settings! {
     ttl_default_ms,
     /// The longest wait in a queue, in milliseconds. A longer wait is shortened to this time.
     wait_max_ms,
-    /// How many expired leases and waits one log entry can end.
+    /// How many expired leases and waits one log entry can remove.
     expiry_cap,
     /// How many events are stored.
     events_max,
-    /// How long an ended lease is remembered, in milliseconds.
+    /// How long the tombstone of an expired or revoked lease is retained, in milliseconds.
     tombstone_ttl_ms,
-    /// How many live and ended leases are remembered.
+    /// How many live leases and tombstones are retained.
     tombstones_max,
-    /// How many completed requests each lease remembers.
+    /// How many completed requests each lease retains to deduplicate retries.
     decided_max,
     /// How many leases can be live at once.
     leases_max,
@@ -83,7 +83,7 @@ settings! {
 pub struct SettingsResponse {
     /// The current settings.
     pub settings: Settings,
-    /// The current model version.
+    /// The current model version: the version of the replicated state machine, which determines the available features.
     pub model_version: u32,
     /// Position of this response.
     pub position: Position,
@@ -94,11 +94,11 @@ pub struct SettingsResponse {
 pub struct Quota {
     /// Live leases.
     pub leases_max: u64,
-    /// Live leases, plus ended leases that are still remembered.
+    /// Live leases, plus tombstones of expired or revoked leases.
     pub tombstones_max: u64,
-    /// Places in the queues of locks. A request that waits for three locks has three places.
+    /// Entries in lock queues. A request that waits for three locks has three entries.
     pub queue_places_max: u64,
-    /// Places in queues, plus locks that are held or blocked. This limit applies since model version 4.
+    /// Queue entries, plus locks that are held or blocked. This limit applies since model version 4.
     #[serde(default)]
     pub locks_max: u64,
 }
@@ -111,13 +111,13 @@ pub struct ChangeQuotaRequest {
     /// Live leases.
     #[serde(default, deserialize_with = "optional")]
     pub leases_max: Option<u64>,
-    /// Live leases, plus ended leases that are still remembered.
+    /// Live leases, plus tombstones of expired or revoked leases.
     #[serde(default, deserialize_with = "optional")]
     pub tombstones_max: Option<u64>,
-    /// Places in the queues of locks.
+    /// Entries in lock queues.
     #[serde(default, deserialize_with = "optional")]
     pub queue_places_max: Option<u64>,
-    /// Places in queues, plus locks that are held or blocked. This limit needs model version 4.
+    /// Queue entries, plus locks that are held or blocked. This limit needs model version 4.
     #[serde(default, deserialize_with = "optional")]
     pub locks_max: Option<u64>,
 }
@@ -129,12 +129,12 @@ pub struct QuotaUsage {
     pub name: Principal,
     /// Live leases.
     pub leases: u64,
-    /// Ended leases that are still remembered.
+    /// Tombstones of expired or revoked leases.
     pub tombstones: u64,
-    /// Places in the queues of locks.
+    /// Entries in lock queues.
     pub queue_places: u64,
     /// Locks that the access token's leases hold, plus locks that are blocked because of these leases, plus the
-    /// histories that they have begun.
+    /// histories that they have created.
     #[serde(default)]
     pub locks: u64,
 }

@@ -31,13 +31,14 @@ open_enum! {
         Read = "read",
         /// Acquire and release locks.
         Lock = "lock",
-        /// End the leases and locks of other clients. If valid for all locks: also change the cluster and take backups.
+        /// Revoke other clients' leases and force-release their locks. If valid for all locks: also change the cluster
+        /// and take backups.
         Admin = "admin",
     }
 }
 
-/// A program that gets signed tokens (JWTs) from its platform, such as a pod or a pipeline. Its tokens must have exactly
-/// these claims.
+/// An application that gets signed tokens (JWTs) from its platform, such as a pod or a pipeline. Its tokens must have
+/// exactly these claims.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
@@ -154,7 +155,7 @@ pub struct TokensChangedResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenView {
-    /// Stands for its user in logs and quotas.
+    /// Identifies its user in logs and quotas.
     pub name: Principal,
     /// What the access token allows.
     pub role: TokenRole,
@@ -166,16 +167,16 @@ pub struct TokenView {
     pub expires_unix_ms: Option<u64>,
     /// The workload whose own tokens are accepted. Absent if the access token is a secret.
     pub workload: Option<Workload>,
-    /// For a workload: how many of its issuer's keys the answering node has.
+    /// For a workload: how many of its issuer's keys the responding node has.
     pub key_count: Option<u64>,
-    /// For a workload: why the answering node could not fetch the issuer's keys at its last try.
+    /// For a workload: why the responding node could not fetch the issuer's keys on its last attempt.
     pub key_problem: Option<String>,
 }
 
 /// 200 response of `GET /v1/tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokensResponse {
-    /// Whether the answering node requires access tokens, because the cluster has some or its own settings say so.
+    /// Whether the responding node requires access tokens, because the cluster has some or its own settings say so.
     pub required: bool,
     /// The access tokens of the cluster, ordered by name. Access tokens in the files of nodes are not listed.
     pub tokens: Vec<TokenView>,

@@ -47,9 +47,9 @@ pub(crate) enum Command {
     Lock(Box<LockArguments>),
     Sidecar(Box<SidecarArguments>),
     Acquire(Box<AcquireArguments>),
-    /// Keep a lock from `acquire` for another TTL, and print its fencing token
+    /// Renew a lock from `acquire` for another TTL, and print its fencing token
     #[command(
-        after_help = "Exit status: 0 still held, 70 lost, 69 cluster unreachable. Go on only after 0."
+        after_help = "Exit status: 0 still held, 70 lost, 69 cluster unreachable. Continue only after 0."
     )]
     Renew(HoldArguments),
     /// Release a lock from `acquire`
@@ -60,20 +60,21 @@ pub(crate) enum Command {
         #[command(flatten)]
         hold: HoldArguments,
 
-        /// The result to record, after `acquire --record`. The words of CI systems work too, such as success and failure
+        /// The result to record, after `acquire --record`. CI status names are also accepted, such as success and
+        /// failure
         #[arg(long, ignore_case = true)]
         result: Option<ResultWord>,
     },
     History(HistoryArguments),
     Forget(ForgetArguments),
-    /// Stop expecting a job, so that it is no longer overdue
+    /// Turn off a job's overdue alert
     ///
-    /// Its history and its runs stay. It is expected again when it next starts with a schedule.
+    /// The job's history and runs are kept. The alert is turned on again when the job next starts with a schedule.
     Retire {
         /// Name of the job's lock
         name: LockName,
     },
-    /// Show the state of the cluster and its members
+    /// Show the health of the cluster and its members
     Status {
         /// Also show each member's version and certificates, and where settings differ
         #[arg(long)]
@@ -108,7 +109,7 @@ pub(crate) enum Command {
     },
     /// Check whether a fencing token is still the newest of its lock
     #[command(after_help = "\
-Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger than any issued fencing token.")]
+Exit status: 0 current (at the time of the check), 1 superseded (final), 3 larger than any issued fencing token.")]
     FenceCheck {
         /// Name of the lock
         name: LockName,
@@ -142,17 +143,17 @@ Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger th
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Grant locks again after a restore, before the waiting time is over
+    /// Grant locks again after a restore, before the restore hold expires
     ///
     /// A restored cluster grants nothing at first, because locks that were granted after the backup may still be held.
-    /// Ending the wait early is only safe if all holders of these locks have stopped.
+    /// Ending the restore hold early is only safe if all holders of these locks have stopped.
     EndRestoreHold {
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     Login(LoginArguments),
-    /// Forget a cluster that `login` stored
+    /// Delete the endpoints and credentials that `login` saved
     Logout {
         /// Name of the cluster [default: the current one]
         name: Option<String>,

@@ -83,7 +83,7 @@ impl From<Error> for Failure {
         let advice = match &error {
             error if error.is_rejected_certificate() => " Check --ca.",
             Error::Unavailable { .. } => " Check --endpoints, and `palisade status`.",
-            Error::Unknown { .. } => " It may have taken effect: check before you repeat it.",
+            Error::Unknown { .. } => " It may have taken effect: check before you retry.",
             Error::Refused { problem } => match problem.code {
                 _ if problem.is_expired_token() => " Get a new token.",
                 ErrorCode::Unauthenticated => {

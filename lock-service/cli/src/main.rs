@@ -76,7 +76,8 @@ fn run(arguments: Arguments) -> Outcome {
         Command::Man(arguments) => return manual::run(Arguments::command(), arguments, output),
         Command::Logout { name } => return login::logout(name.as_deref()),
         Command::Bench(_) if !has_given_endpoints() && arguments.connection.cluster.is_none() => {
-            let message = "name the cluster to put load on, with --endpoints or PALISADE_ENDPOINTS";
+            let message =
+                "specify the cluster to benchmark, with --endpoints or PALISADE_ENDPOINTS";
             return Err(Failure::usage(message));
         }
         _ => {}
@@ -221,8 +222,8 @@ fn add_tip(error: &mut clap::Error) {
     } else if invalid.starts_with("--result") {
         "nothing was changed, so the lock is still held. `palisade release` alone frees it"
     } else if unlocks {
-        "a lock is released when its command ends, or by `palisade release --file FILE` after `acquire`; \
-         `palisade force-release` ends a holder's lease"
+        "a lock is released when its command exits, or by `palisade release --file FILE` after `acquire`; \
+         `palisade force-release` revokes a holder's lease"
     } else {
         return;
     };

@@ -62,7 +62,7 @@ func (f *FakeCluster) Free(name string) {
 func (f *FakeCluster) Lose(name string) {
 	f.t.Helper()
 	if !f.table.takeAway(name) {
-		f.t.Errorf("palisadetest: Lose: the program does not hold %s", name)
+		f.t.Errorf("palisadetest: Lose: the application does not hold %s", name)
 	}
 }
 

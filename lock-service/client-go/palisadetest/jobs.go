@@ -107,7 +107,7 @@ func (t *table) finish(body request) object {
 			return object{"token": hold.Token, "result": hold.Result}
 		}
 	}
-	return object{"code": "lease_ended", "detail": "the lease has ended"}
+	return object{"code": "lease_ended", "detail": "the lease is no longer live"}
 }
 
 func (t *table) history(name, run string) object {

@@ -176,7 +176,7 @@ func (t transport) acquire(r *http.Request, body request, job *job) (object, err
 	if body.WaitMS == 0 {
 		code = "lock_held"
 	}
-	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by somebody else, or within a minimum hold"}, nil
+	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by another client, or within a minimum hold"}, nil
 }
 
 func (t transport) renew(body request) object {
@@ -217,7 +217,7 @@ func (t transport) view(name string) object {
 }
 
 func notImitated(what string) object {
-	detail := "the FakeCluster does not imitate " + what + "; use a real node: palisadetest.NewTestNode"
+	detail := "the FakeCluster does not simulate " + what + "; use a real node: palisadetest.NewTestNode"
 	return object{"code": "not_imitated", "detail": detail}
 }
 

@@ -292,7 +292,7 @@ class Both:
 
     def test_gateway_error_has_an_unknown_outcome(self):
         nodes = Nodes(self, 1, lambda _, path, __: (502, b"<html>") if path == "/v1/acquire" else (200, LEASE))
-        with self.assertRaisesRegex(palisade.Unavailable, "may have had its effect") as failed:
+        with self.assertRaisesRegex(palisade.Unavailable, "may have been applied") as failed:
             self.call(self.client(nodes.urls, timeout=2).lock("a").acquire)
         self.assertTrue(failed.exception.maybe_applied)
 

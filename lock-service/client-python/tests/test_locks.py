@@ -117,7 +117,7 @@ class Locks(unittest.TestCase):
                 revoke(node, lease)
                 eventually("the loss is reported", lambda: reported)
                 self.assertFalse(lock.held)
-                with self.assertRaisesRegex(palisade.LockLost, "the cluster ended its lease"):
+                with self.assertRaisesRegex(palisade.LockLost, "its lease expired or was revoked"):
                     _ = lock.token
         with self.assertRaises(ZeroDivisionError):
             with self.client.lock(self.name) as lock:
@@ -132,8 +132,8 @@ class Locks(unittest.TestCase):
         own.processes[0].send_signal(signal.SIGSTOP)
         eventually("the loss is reported", lambda: reported)
         # On a busy machine, the renewal gives up too late for the report to have its reason.
-        eventually("the renewal has failed", lambda: "no answer" in lock._lease._failure)
-        self.assertRegex(str(reported[0]), "no node confirmed a renewal in time($|.*no answer)")
+        eventually("the renewal has failed", lambda: "no response" in lock._lease._failure)
+        self.assertRegex(str(reported[0]), "no node confirmed a renewal in time($|.*no response)")
         with self.assertRaises(palisade.LockLost):
             lock.release()
 
@@ -191,17 +191,17 @@ class Locks(unittest.TestCase):
         for wrong in ("", "ftp://a", "http://a/b", "http://u:p@a", "http://a:99999"):
             with self.subTest(wrong), self.assertRaises(ValueError):
                 palisade.Client(wrong)
-        with self.assertRaisesRegex(ValueError, "take 2.7 s or more"):
+        with self.assertRaisesRegex(ValueError, "use 2.7 s or more"):
             self.client.lock(self.name, ttl=2)
         for wrong_name in (["a", "b"], 15):
-            with self.assertRaisesRegex(TypeError, "no lock's name"):
+            with self.assertRaisesRegex(TypeError, "not a lock name"):
                 self.client.lock("a", wrong_name)  # type: ignore[arg-type]
         with self.assertRaisesRegex(ValueError, "either shared or has permits"):
             self.client.lock(self.name, shared=True, limit=2)
         with self.assertRaisesRegex(ValueError, "no access token"):
             palisade.Client("http://a", token="a\nb")
         lock = self.client.lock(self.name)
-        with lock, self.assertRaisesRegex(RuntimeError, "for one use"):
+        with lock, self.assertRaisesRegex(RuntimeError, "single-use"):
             lock.acquire()
 
     def test_lock_names_a_time_that_is_not_a_number(self) -> None:
@@ -227,7 +227,7 @@ class Locks(unittest.TestCase):
 
         with self.client.lock(self.name, ttl=SHORT_TTL) as lock:
             for call in (lock.acquire, lock.__enter__):
-                with self.assertRaisesRegex(RuntimeError, "for one use"):
+                with self.assertRaisesRegex(RuntimeError, "single-use"):
                     call()
             other = threading.Thread(target=use_as_if_it_were_free, args=(lock,))
             other.start()
@@ -253,7 +253,7 @@ class Locks(unittest.TestCase):
         with self.assertLogs("palisade", "WARNING") as logs:
             self.client.lock(self.name, ttl=SHORT_TTL).acquire()
             eventually("it is logged", lambda: logs.records)
-        self.assertIn(f"{self.name} was forgotten without a release", logs.output[0])
+        self.assertIn(f"{self.name} was leaked without a release", logs.output[0])
         time.sleep(SHORT_TTL + 2)
         self.assertTrue(view(self.name)["holders"])
 
@@ -403,7 +403,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
                 await lock.release()
 
         async with self.client.lock(self.name) as lock:
-            with self.assertRaisesRegex(RuntimeError, "for one use"):
+            with self.assertRaisesRegex(RuntimeError, "single-use"):
                 await lock.acquire()
             with self.assertRaisesRegex(RuntimeError, "another thread or task holds this lock"):
                 await asyncio.ensure_future(use_as_if_it_were_free())

@@ -47,7 +47,7 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         with self.lock(
             value="the header has several lines",
         ).acquire() as second:
-            with self.assertRaisesRegex(RuntimeError, "for one use"), second:
+            with self.assertRaisesRegex(RuntimeError, "single-use"), second:
                 self.fail("it is not reentrant")
             self.assertTrue(second.held)
         async with await self.async_lock().acquire() as third:
@@ -83,7 +83,7 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(RuntimeError, "not reentrant"), lock:
             self.fail("it is not reentrant")
         self.assertRaisesRegex(RuntimeError, "not reentrant", enter)
-        await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "for one use", enter)
+        await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "single-use", enter)
         lock.check()
         lock.release()
 

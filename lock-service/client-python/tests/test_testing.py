@@ -204,7 +204,7 @@ class Agreement:
         eventually("nobody has it", lambda: not self.cluster.is_held(self.name))
 
     def test_loss_reaches_the_program_and_then_the_observer(self):
-        with self.assertRaisesRegex(palisade.LockLost, "the cluster ended its lease"):
+        with self.assertRaisesRegex(palisade.LockLost, "its lease expired or was revoked"):
             with self.client.lock(
                 self.name, ttl=SHORT_TTL, lost=lambda _: self.seen.append(mock.Mock(kind="told"))
             ) as lock:

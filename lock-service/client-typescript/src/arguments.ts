@@ -53,7 +53,7 @@ export function checkOneOf(names: unknown, hasMode: boolean): string[] | undefin
   if (!hasOneOf(names)) return undefined;
   const { oneOf, ...others } = names;
   const [other] = Object.keys(others);
-  if (other !== undefined) throw new TypeError(`\`${other}\` belongs in the options, not beside \`oneOf\``);
+  if (other !== undefined) throw new TypeError(`\`${other}\` belongs in the options, not next to \`oneOf\``);
   if (!Array.isArray(oneOf) || !oneOf.every((name) => typeof name === "string")) {
     throw new TypeError("`oneOf` must be a list of names");
   }

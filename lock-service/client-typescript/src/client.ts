@@ -314,7 +314,7 @@ export class Client {
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
     const smallest = smallestTtl(checkDuration("stopTime", stopTime));
     if (checkDuration("ttl", ttl) < smallest) {
-      throw new RangeError(`a ttl of ${ttl} ms is too short to stop in ${stopTime} ms: take ${smallest} ms or more`);
+      throw new RangeError(`a ttl of ${ttl} ms is too short to stop in ${stopTime} ms: use ${smallest} ms or more`);
     }
     const hasPermits = permits !== undefined || limit !== undefined;
     if (shared && hasPermits) {

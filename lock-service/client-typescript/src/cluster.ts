@@ -61,7 +61,7 @@ const RETRIES_PER_SECOND = 10;
  */
 const TOKEN_RETRY_TIME = 30_000;
 /** The explanation for HTTP status 421. A node that answers with this status has not executed the request. */
-const PEER_PORT_HINT = "nodes use this port for each other; clients use another one, by default from 7101 on";
+const PEER_PORT_HINT = "this is a peer port; clients use another one, by default from 7101 on";
 /** Temporary rejections that apply to the whole cluster. */
 const REJECTION_CODES = ["quota_exceeded", "limit_reached", "disk_full"];
 /** These refusals come from the log, so they also tell the outcome of earlier attempts. `forbidden` does not. */

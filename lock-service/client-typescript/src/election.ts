@@ -35,7 +35,7 @@ export async function reportLeaders(
       if (signal.aborted) return;
       if (!(error instanceof PalisadeError)) throw error;
       if (error instanceof RefusedError && error.code !== "position_gone") {
-        warn(`cannot tell who leads ${name}: ${error.message}`);
+        warn(`cannot determine the leader of ${name}: ${error.message}`);
         return;
       }
       await sleep(Math.random() * 1000);

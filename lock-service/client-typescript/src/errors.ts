@@ -27,7 +27,7 @@ export class RefusedError extends PalisadeError {
     readonly problem: Problem,
     override readonly maybeApplied = false,
   ) {
-    super(`${problem.detail ?? problem.title ?? "the request was refused"} (${problem.code})`);
+    super(`${problem.detail ?? problem.title ?? "the request was rejected"} (${problem.code})`);
     this.code = problem.code;
   }
 
@@ -57,7 +57,7 @@ export class UnavailableError extends PalisadeError {
     reason: string,
     override readonly maybeApplied: boolean,
   ) {
-    const effect = maybeApplied ? "; the request may have had its effect" : "";
+    const effect = maybeApplied ? "; the request may have been applied" : "";
     super(`no node could serve the request in time (${reason})${effect}`);
     this.reason = reason;
   }

@@ -62,7 +62,7 @@ export async function checkEnded<T>(returned: T): Promise<Awaited<T>> {
     parts.filter(types.isPromise).map((each) => Promise.race([each, Promise.resolve(pending)])),
   );
   const what = results.includes(pending) ? "a pending promise" : [...parts, ...results].map(unendedWork).find(Boolean);
-  if (what) throw new TypeError(`the work has returned ${what}; it must await its end`);
+  if (what) throw new TypeError(`the work has returned ${what}; it must await its completion`);
   return value;
 }
 

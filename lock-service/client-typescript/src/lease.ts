@@ -156,7 +156,7 @@ export class Lease implements ScheduledLease {
       throw new UnavailableError(`the lock was granted, but could not be renewed${this.failure}`, true);
     this.holdUntil = now() + this.options.maximumHold;
     this.renewer.schedule(this);
-    this.cluster.noteHeld(this.secret, this.endGrant.bind(this, "the cluster ended its lease"));
+    this.cluster.noteHeld(this.secret, this.endGrant.bind(this, "its lease expired or was revoked"));
   }
 
   /** Calls `listener` once, after the locks were released or the program was told of their loss. */
@@ -193,7 +193,7 @@ export class Lease implements ScheduledLease {
     if (result.problem) {
       const error = new RefusedError(result.problem);
       this.noteFailure(error.message, retryAt);
-      if (this.granted && isLeaseGone(error)) this.endGrant(`the cluster ended its lease${this.failure}`);
+      if (this.granted && isLeaseGone(error)) this.endGrant(`its lease expired or was revoked${this.failure}`);
     } else if (!isLater(result.renewal["position"], this.position)) {
       this.noteFailure("the reply is older than the last one", retryAt);
     } else if (this.isGrantIn(result.renewal["holds"])) {
@@ -271,7 +271,7 @@ export class Lease implements ScheduledLease {
   reportForgotten(): void {
     if (this.isOver) return;
     const names = this.names.join(", ");
-    warn(`the lock ${names} was forgotten without a release, and stays taken until this process ends`);
+    warn(`the lock ${names} was leaked without a release, and stays held until this process exits`);
   }
 
   private stopRenewals(): void {

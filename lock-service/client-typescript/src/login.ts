@@ -83,7 +83,7 @@ function readClusters(): ClustersFile {
     return { file, clusters: found, current: optionalString(current) };
   } catch {
     // Drop the original error, because its message could quote the access token.
-    throw new TypeError(`${file} is damaged: remove it, and run \`palisade login\` again`);
+    throw new TypeError(`${file} is corrupt: remove it, and run \`palisade login\` again`);
   }
 }
 

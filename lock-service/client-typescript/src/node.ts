@@ -138,7 +138,7 @@ export class Node {
     if (request.question && !request.question.isAnsweredBy(reply)) {
       response.discard(); // The true answer may still arrive on this connection.
       const isFromPalisade = "position" in reply || "code" in reply || "granted" in reply;
-      if (isFromPalisade) throw new NoAnswer("no answer (the reply belongs to another request)", true);
+      if (isFromPalisade) throw new NoAnswer("no response (the reply belongs to another request)", true);
     }
     return { status: response.status, reply };
   }
@@ -192,7 +192,7 @@ export class Node {
     try {
       return parseObject(await readText(response.body));
     } catch (error) {
-      throw new NoAnswer(`no answer (${describeError(attempt.abortReason ?? error)})`, true);
+      throw new NoAnswer(`no response (${describeError(attempt.abortReason ?? error)})`, true);
     } finally {
       this.endAttempt(attempt);
     }
@@ -209,7 +209,7 @@ export class Node {
         attempt.allow(maxSilence);
       }
     } catch (error) {
-      throw new NoAnswer(`no answer (${describeError(attempt.abortReason ?? error)})`, true);
+      throw new NoAnswer(`no response (${describeError(attempt.abortReason ?? error)})`, true);
     } finally {
       this.endAttempt(attempt);
     }
@@ -235,7 +235,7 @@ export class Node {
       const began = now();
       void this.request({ ...HEALTH_CHECK, limit: this.healthCheckTimeout.value })
         .catch(() => {
-          for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node gives no sign of life"));
+          for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node is unresponsive"));
         })
         .then(() => {
           this.healthCheckTimeout.record(now() - began);
@@ -274,7 +274,7 @@ class Attempt {
     const timer = setTimeout(() => {
       // Let Node.js read pending data first. If the event loop was blocked, the answer may have arrived already.
       setImmediate(() => {
-        if (this.timer === timer) this.abort(new Error("it took too long"));
+        if (this.timer === timer) this.abort(new Error("timed out"));
       });
     }, milliseconds);
     this.timer = this.isBackground ? timer.unref() : timer;
@@ -328,7 +328,7 @@ function toNoAnswer(error: unknown, isConnected: boolean): NoAnswer {
       true,
     );
   }
-  if (isConnected) return new NoAnswer(`no answer (${reason})`, true);
+  if (isConnected) return new NoAnswer(`no response (${reason})`, true);
   return new NoAnswer(`cannot connect (${reason})`, false, error instanceof TunnelRefused && error.status === 407);
 }
 
@@ -336,7 +336,7 @@ function describeError(error: unknown): string {
   const { message, code } = error as NodeJS.ErrnoException;
   if (message.includes("wrong version number")) return "the node serves http, not https";
   if (/alert (.*certificate|unknown ca)/.test(message))
-    return "it wants another client certificate: set `certificate` and `key`";
+    return "it requires a valid client certificate: set `certificate` and `key`";
   // If several addresses failed, Node.js reports an `AggregateError` without a message.
   return message || (code ?? "unknown error");
 }

@@ -14,7 +14,7 @@ import { TlsAgent, type OpeningOptions } from "./sockets.js";
 /** How many milliseconds a proxy may take to open a tunnel. The request that wanted it has given up by then. */
 const TUNNEL_TIMEOUT = 2000;
 
-export const PROXY_PASSWORD_HINT = "the proxy wants another user or password (HTTP 407); set them in `proxy`";
+export const PROXY_PASSWORD_HINT = "the proxy requires a valid user and password (HTTP 407); set them in `proxy`";
 
 export interface HttpProxy {
   readonly host: string;
@@ -72,7 +72,7 @@ export class TunnelAgent extends TlsAgent {
         fail(new TunnelRefused(statusCode));
       }
     });
-    request.on("timeout", () => request.destroy(new Error("it took too long")));
+    request.on("timeout", () => request.destroy(new Error("timed out")));
     request.on("error", (error) => {
       fail(new Error(`the proxy failed: ${error.message}`));
     });

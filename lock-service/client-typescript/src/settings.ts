@@ -25,7 +25,9 @@ export function parseEndpoints(endpoints: string | readonly string[]): Endpoint[
   const text = [endpoints].flat().join();
   // Check before splitting, because a password can contain a separator. The error must show no part of it.
   if (/[@?]/.test(text)) {
-    throw new TypeError("an endpoint has no user, password or query; expected http://HOST:PORT or https://HOST:PORT");
+    throw new TypeError(
+      "an endpoint must not have a user, password or query; expected http://HOST:PORT or https://HOST:PORT",
+    );
   }
   const found = text.split(/[\s,;"']+/).filter((each) => each !== "");
   if (found.length === 0) throw new TypeError("no nodes: name at least one as http://HOST:PORT");
@@ -87,7 +89,7 @@ function decodeCertificates(content: Buffer, name: string): string {
     const isDer = content[0] === 0x30 && !content.includes("-----BEGIN");
     return isDer ? new X509Certificate(content).toString() : parseCertificates(asciiOf(content));
   } catch {
-    throw new TypeError(`${name} has no certificate, or a damaged one; expected PEM`);
+    throw new TypeError(`${name} has no certificate, or a corrupt one; expected PEM`);
   }
 }
 
@@ -130,7 +132,7 @@ export function readClientCertificate(
   const content = readSecretFile("certificate", certificateFile);
   const cert = decodeCertificates(content, "`certificate`");
   const key = parseKey(asciiOf(keyFile === undefined ? content : readSecretFile("key", keyFile)));
-  if (!new X509Certificate(cert).checkPrivateKey(key)) throw new TypeError("`key` does not fit `certificate`");
+  if (!new X509Certificate(cert).checkPrivateKey(key)) throw new TypeError("`key` does not match `certificate`");
   return { cert, key: key.export({ format: "pem", type: "pkcs8" }).toString() };
 }
 
@@ -197,7 +199,7 @@ function readTokenFile(file: string | URL): string {
 function checkToken(text: string): string {
   const token = withoutQuotes(text);
   if (!/^(?!bearer )[ -~]+$/i.test(token)) {
-    throw new TypeError("this is no access token: it is empty, or has characters that none has");
+    throw new TypeError("this is not an access token: it is empty, or has invalid characters");
   }
   return token;
 }

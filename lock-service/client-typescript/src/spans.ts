@@ -13,7 +13,7 @@ let loading: Promise<Api | undefined> | undefined;
 /** Returns the OpenTelemetry API if the program has it. */
 export function loadOpenTelemetry(): Promise<Api | undefined> {
   loading ??= requireOrImport().catch((error: unknown) => {
-    log("there are no spans: %s", error);
+    log("tracing is disabled: %s", error);
     return undefined;
   });
   return loading;

@@ -94,7 +94,7 @@ export class HttpTransport implements Transport {
         // A request that has ended counts as destroyed. Its socket may serve another request by now.
         if (!request.destroyed) {
           if (request.socket) reset(request.socket);
-          else opening?.destroy(new Error("it was given up"));
+          else opening?.destroy(new Error("it was abandoned"));
         }
         // With an error as argument, a socket that is on its way back to the pool would emit it to nobody.
         request.destroy();

@@ -26,7 +26,7 @@ export class ValueSender {
 
   private async sendNow(value: string | null, beginBy: number): Promise<void> {
     const lease = this.lease();
-    if (now() > beginBy) throw new UnavailableError("earlier calls of `setValue` did not end in time", false);
+    if (now() > beginBy) throw new UnavailableError("earlier calls of `setValue` did not finish in time", false);
     try {
       for (const [lock, token] of this.tokens) {
         lease.remainingMs();

@@ -88,5 +88,5 @@ void test("a warning names a forgotten lock", async (t) => {
     setInterval(() => globalThis.gc(), 100);`;
   const options = ["--expose-gc", "--input-type=module", "--eval", program];
   const printed = execFileSync(process.execPath, options, { encoding: "utf8", timeout: TEST_TIMEOUT, stdio: "pipe" });
-  assert.match(printed, /forgotten was forgotten without a release/);
+  assert.match(printed, /forgotten was leaked without a release/);
 });

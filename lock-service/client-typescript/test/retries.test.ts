@@ -99,7 +99,7 @@ void test("wrong arguments are refused before anything is sent", async (t) => {
     () => new Client("http://user:secret@a"),
     (error: Error) => !error.message.includes("secret"),
   );
-  assert.throws(() => new Client("a", { token: "a\nb" }), /no access token/);
+  assert.throws(() => new Client("a", { token: "a\nb" }), /not an access token/);
   assert.throws(
     () => new Client("a", { tokenFile: "secret" }),
     ({ message }: Error) => message.includes("ENOENT") && !message.includes("secret"),
@@ -108,7 +108,7 @@ void test("wrong arguments are refused before anything is sent", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, () => undefined);
   const client = new Client(`"${nodes.urls[0]?.toUpperCase() ?? ""}/" , `);
   const wrong: [LockOptions, RegExp][] = [
-    [{ ttl: 2000 }, /take 2665 ms or more/],
+    [{ ttl: 2000 }, /use 2665 ms or more/],
     [{ ttl: Infinity }, /ttl/],
     [{ timeout: -1 }, /`timeout` must be a number of milliseconds/],
     [{ shared: true, limit: 2 }, /either shared or has permits/],

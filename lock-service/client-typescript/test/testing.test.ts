@@ -281,7 +281,7 @@ onBoth("lose aborts the signal, and frees all locks of the request", async (clus
   if (losing) await Promise.all([losing, once(lock.signal, "abort")]);
   assert.throws(() => lock.token, LockLostError);
   assert.deepEqual([await cluster.isHeld("lost"), await cluster.isHeld("too")], [false, false]);
-  await assert.rejects(lock.release(), /the cluster ended its lease/);
+  await assert.rejects(lock.release(), /its lease expired or was revoked/);
 });
 
 onBoth("lead runs again after lose", async (cluster, client) => {

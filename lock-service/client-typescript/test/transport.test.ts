@@ -151,8 +151,8 @@ void test("a timeout under TLS is reported as a timeout, not as the reset that f
   const silent = https.createServer({ cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) });
   const client = new Client(`https://${await listen(t, silent)}`, { ca: NODE.certificate, timeout: 1000 });
   const read = (): Promise<string> => client.holders("a").then(() => "", String);
-  const error = await eventually("it has had a connection", async () => /no answer .*/.exec(await read()));
-  assert.match(error[0], /it took too long/);
+  const error = await eventually("it has had a connection", async () => /no response .*/.exec(await read()));
+  assert.match(error[0], /timed out/);
 });
 
 void test("a request that is given up is repeated through an https agent, which cannot reset", async (t) => {

@@ -67,7 +67,7 @@ async fn refusal(client: &Client) -> Step {
         // The cluster has refused the request. It had no effect, and never will.
         Err(Error::Refused { problem }) => println!("refused: {}", problem.code),
         // No node could serve the request in time. It had no effect.
-        Err(Error::Unavailable { failures }) => println!("nobody answers: {failures:?}"),
+        Err(Error::Unavailable { failures }) => println!("cluster unreachable: {failures:?}"),
         // Perhaps the request was granted. If so, the lock becomes free after the TTL.
         Err(Error::Unknown { request_id, .. }) => println!("what became of {request_id:?}?"),
         Err(other) => return Err(other.into()),
@@ -91,7 +91,7 @@ async fn elections(client: &Client) -> Step {
     let election = client.election("billing/leader".parse()?);
     let candidate = election.candidate("one".parse()?);
     let leadership = candidate.value("10.0.0.1:80".parse()?).campaign().await?;
-    println!("leads under token {}", leadership.token()?);
+    println!("leader with token {}", leadership.token()?);
     if let Some(leader) = election.leader().await?.leader {
         println!("its value: {:?}", leader.value);
     }

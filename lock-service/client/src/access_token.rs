@@ -16,17 +16,15 @@ const TOKEN_LIKE_LENGTH: usize = 20;
 /// Why a text is no access token. A message shows no character of the text, except the code of an invisible one.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidToken {
-    #[error("it is longer than {MAX_TOKEN_BYTES} bytes, so it is no access token")]
+    #[error("it is longer than {MAX_TOKEN_BYTES} bytes, so it is not an access token")]
     TooLong,
-    #[error("this is no access token: {0}")]
+    #[error("this is not an access token: {0}")]
     NotText(NotText),
     #[error("the access token has the invisible character U+{:04X}; copy it again", u32::from(*.0))]
     InvisibleCharacter(char),
     #[error("write the access token without the word Bearer")]
     WithBearer,
-    #[error(
-        "this is no access token: it has line breaks or other characters that no access token has"
-    )]
+    #[error("this is not an access token: it has line breaks or other invalid characters")]
     ForeignCharacters,
 }
 

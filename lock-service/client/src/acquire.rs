@@ -577,7 +577,7 @@ async fn pause_before_new_wait(
         }
         return Err(error);
     }
-    tracing::info!(%error, "the wait ended early; asking again");
+    tracing::info!(%error, "the wait returned early; retrying");
     let pause = SHORTEST_NEW_WAIT.mul_f64(rand::random::<f64>());
     tokio::time::sleep(pause).await;
     Ok(whole_milliseconds(left.saturating_sub(pause)))

@@ -101,7 +101,8 @@ impl Client {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let task = async move {
                 if let Err(error) = request.await {
-                    tracing::warn!(%error, "cannot {what}; locks and waiting requests end when their lease expires");
+                    tracing::warn!(%error, "cannot {what}; locks and waiting requests are removed when their lease \
+                        expires");
                 }
             };
             self.background.spawn_on(task, &runtime);

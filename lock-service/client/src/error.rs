@@ -24,7 +24,7 @@ impl fmt::Display for AttemptFailure {
         if self.endpoint.is_peer_port() {
             write!(
                 f,
-                "; nodes use this port for each other, clients use {DEFAULT_HTTP_PORT} by default"
+                "; this is a peer port, clients use {DEFAULT_HTTP_PORT} by default"
             )
         } else {
             Ok(())
@@ -76,7 +76,7 @@ impl fmt::Display for Loss {
                 let mut failure = last_failure.iter();
                 failure.try_for_each(|failure| write!(f, " ({failure})"))
             }
-            Self::LeaseEnded(problem) => write!(f, "the cluster ended the lease ({problem})"),
+            Self::LeaseEnded(problem) => write!(f, "the lease expired or was revoked ({problem})"),
             Self::HeldTooLong => f.write_str("it was held for longer than its maximum hold"),
             Self::NotHeld => f.write_str("the lease no longer holds the lock"),
         }
@@ -129,7 +129,7 @@ pub enum Error {
     },
     /// The answer was lost, and no repeat was answered in time. The request may have taken effect, or may still take
     /// effect. If it acquired locks, they become free after the lease's TTL.
-    #[error("the outcome is unknown: no answer in time ({})", join_failures(.failures))]
+    #[error("the outcome is unknown: no response in time ({})", join_failures(.failures))]
     Unknown {
         /// The request's lease. The client already cancels a failed `acquire`, and revokes the lease of a failed
         /// `open`. So do not repeat these two with their ids: the late cancel would end the new grant.
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(
             Error::Unavailable { failures }.to_string(),
             "no node could serve the request in time (http://a:7101: gone; http://[::1]:7203: gone; \
-             nodes use this port for each other, clients use 7101 by default)"
+             this is a peer port, clients use 7101 by default)"
         );
     }
 }

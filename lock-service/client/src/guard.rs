@@ -370,7 +370,7 @@ impl LockGuard {
                 .inspect(|_| end_lease())
         };
         let client = &self.keep_alive.client;
-        client.clean_up_and_wait("give back a lock", cancel).await
+        client.clean_up_and_wait("release a lock", cancel).await
     }
 
     /// Stops the renewals but does not release the lock, which becomes free after its TTL. Call this if something may

@@ -111,7 +111,7 @@ impl RenewalCall {
                     RenewalResult::Renewed(Renewed { response, sent })
                 }
                 (None, _) => {
-                    RenewalResult::Failed("the answer belongs to another request".to_owned())
+                    RenewalResult::Failed("the response belongs to another request".to_owned())
                 }
             },
         );

@@ -287,7 +287,7 @@ impl<'a> Call<'a> {
             Err(error) => {
                 // It may be the answer of another route.
                 self.transport.discard_connections();
-                Failure::of_node(format!("the answer cannot be read ({error})"), true)
+                Failure::of_node(format!("the response cannot be read ({error})"), true)
             }
         };
         self.handle_failure(self.last_endpoint, answer.sent, failure)
@@ -298,7 +298,7 @@ impl<'a> Call<'a> {
     /// Gives up the connections, because the one that has delivered this answer may stay out of step.
     fn reject_foreign_answer(&self) -> Failure {
         self.transport.discard_connections();
-        Failure::of_node("the answer belongs to another request".to_owned(), true)
+        Failure::of_node("the response belongs to another request".to_owned(), true)
     }
 
     /// Records that the last endpoint works, and begins the rounds anew.

@@ -173,7 +173,7 @@ impl Reply {
             if body.len() + piece.len() > MAX_ANSWER_BYTES {
                 return Err(NoReply {
                     may_have_arrived: true,
-                    reason: format!("the answer is longer than {MAX_ANSWER_BYTES} bytes"),
+                    reason: format!("the response is longer than {MAX_ANSWER_BYTES} bytes"),
                 });
             }
             body.extend_from_slice(&piece);
@@ -481,7 +481,7 @@ impl Transport {
             reply = exchange => reply,
             () = self.wait_until_silent(endpoint) => Err(NoReply {
                 may_have_arrived: true,
-                reason: "the node failed a health check".to_owned(),
+                reason: "the node is unresponsive".to_owned(),
             }),
         }
     }
@@ -498,7 +498,7 @@ impl Transport {
                 .discard_connections_to(&self.endpoints[endpoint]);
             NoReply {
                 may_have_arrived: true,
-                reason: format!("no answer within {} ms", limit.as_millis()),
+                reason: format!("no response within {} ms", limit.as_millis()),
             }
         })?
     }

@@ -134,11 +134,11 @@ struct Connection {
 enum Interruption {
     #[error(transparent)]
     Broken(LinesCodecError),
-    #[error("the node ended the stream")]
+    #[error("the node closed the stream")]
     Ended,
     #[error("nothing received for {} s", MAX_SILENCE.as_secs())]
     SilentStream,
-    #[error("no sign of life")]
+    #[error("unresponsive")]
     SilentNode,
 }
 

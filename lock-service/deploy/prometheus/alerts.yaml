@@ -67,8 +67,8 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: No node answers. Holders are about to lose their locks.
-          description: Start the nodes; a majority is enough. If the nodes run, check whether Prometheus can log in.
+          summary: No node is reachable. Holders are about to lose their locks.
+          description: Start the nodes; a majority is enough. If they are running, check whether Prometheus can authenticate.
 
       # Nodes before 0.5.0 export no verdict.
       - alert: PalisadeNoQuorum
@@ -82,9 +82,9 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: The cluster has no majority that works. Nobody can acquire, renew or release a lock.
+          summary: The cluster has lost quorum. Nobody can acquire, renew or release a lock.
           description: >-
-            Start the other nodes, or fix the network between them. If they are lost for good, see "The last node" in
+            Start the other nodes, or fix the network between them. If they are permanently lost, see "The last node" in
             docs/operating/backup.md.
 
       - alert: PalisadeNoGrants
@@ -97,7 +97,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: The cluster has a majority, but it commits nothing, or refuses all new locks.
+          summary: The cluster has a quorum, but commits nothing or rejects all new locks.
           description: "`palisade status` names the cause."
 
       - alert: PalisadeRenewalsRefused
@@ -106,7 +106,7 @@ groups:
           or on (cluster, namespace, service) palisade:held{alertname="PalisadeRenewalsRefused"}
         labels: {severity: critical}
         annotations:
-          summary: The cluster is so overloaded that it refuses to renew leases.
+          summary: The cluster is so overloaded that it rejects lease renewals.
           description: Find the clients causing the load.
 
       - alert: PalisadeRestoreHold
@@ -137,7 +137,7 @@ groups:
           or on (cluster, namespace, service) palisade:held{alertname="PalisadeNodeDiverged"}
         labels: {severity: critical}
         annotations:
-          summary: A node has stopped, because its data contradicts the cluster's. A lock may have had two holders.
+          summary: A node has stopped, because its data has diverged from the cluster's. A lock may have had two holders.
           description: "`palisade status` names the node. Keep its data directory, and see its log."
 
       # A clone that exits at each start is visible only for a part of the time. Only the node that rejects it exports its
@@ -160,7 +160,7 @@ groups:
           or on (cluster, namespace, service) palisade:held{alertname="PalisadeDiskRolledBack"}
         labels: {severity: warning}
         annotations:
-          summary: A node had lost changes that it had stored. It has got them again.
+          summary: A node lost log entries that it had persisted. The leader has replicated them again.
           description: The leader's log names the node. Never restore a node's disk from a snapshot.
 
       - alert: PalisadeFencingTokensAhead
@@ -285,7 +285,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Nobody has made a backup of the cluster for more than 26 hours.
+          summary: The cluster has not been backed up for more than 26 hours.
           description: >-
             Run `backup-palisade` by hand where cron should run it; it says what is wrong. docs/operating/backup.md has the
             lines for cron.
@@ -300,8 +300,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.instance }} accepts other access tokens than most nodes. Clients are refused there, or let in
-            that should not be.
+            {{ $labels.instance }} has different access tokens from most nodes. It can reject valid clients, or accept
+            unauthorized ones.
           description: Copy the file of `--auth-file` to the node, and run `systemctl reload palisaded` there.
 
       # Compares the clock that measures leases with Prometheus's own.
@@ -323,8 +323,8 @@ groups:
           or on (cluster, namespace, service, instance) palisade:held{alertname="PalisadeLogNotRead"}
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} drops log lines, also those of the audit log."
-          description: Check the program that reads the node's standard error, and its disk.
+          summary: "{{ $labels.instance }} is dropping log lines, including audit records."
+          description: Check the process that reads the node's standard error, and its disk.
 
       # Clients retry, so a burst every few minutes needs no action.
       - alert: PalisadeOverloaded
@@ -336,7 +336,7 @@ groups:
         annotations:
           summary: The cluster keeps rejecting requests because of its limits.
           description: >-
-            Use fewer clients or faster disks, or raise `--max-in-flight-proposals` and `--max-in-flight-bytes`.
+            Use fewer clients or faster disks, or increase `--max-in-flight-proposals` and `--max-in-flight-bytes`.
 
       # One access token is refused at 75% of the table.
       - alert: PalisadeMemoryNearlyFull
@@ -374,7 +374,7 @@ groups:
           summary: The job {{ $labels.lock }} is overdue.
           description: >-
             `palisade history` with the job's name shows its attempts. If the job is no longer needed, `palisade retire`
-            ends this alert.
+            turns off this alert.
 
       - alert: PalisadeJobsNotWatched
         expr: >
@@ -384,7 +384,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Prometheus gets the jobs' due dates from no node, so it cannot see an overdue job.
+          summary: Prometheus cannot scrape job schedules from any node, so it cannot detect overdue jobs.
           description: >-
             Add or repair the scrape job `palisade-schedules` of prometheus.yml. Its access token must read all locks,
-            and at most 10,000 jobs may have a due date.
+            and at most 10,000 jobs may have a due time.

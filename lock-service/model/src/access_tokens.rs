@@ -112,7 +112,7 @@ pub enum TokenRefusal {
     #[error("the access token has {given} prefixes; at most {max} are allowed")]
     TooManyPrefixes { given: u64, max: u64 },
     #[error(
-        "{max} old access tokens of `{name}` are still valid; rotate it without an overlap, which ends them"
+        "{max} old access tokens of `{name}` are still valid; rotate it without an overlap, which revokes them"
     )]
     TooManyOld { name: Principal, max: u64 },
     #[error("the overlap is {given_ms} ms; at most {max_ms} ms are allowed")]
@@ -122,7 +122,7 @@ pub enum TokenRefusal {
     )]
     OtherKind { name: Principal },
     #[error(
-        "one access token with the role `admin` on all locks must be a secret that never expires; add such a one first"
+        "one access token with the role `admin` on all locks must be a secret that never expires; add one first"
     )]
     NoLastingAdministrator,
     #[error(

@@ -42,13 +42,13 @@ pub enum Limit {
     LeasesOfPrincipal,
     #[display("leases and recently finished requests for one access token (quota tombstones_max)")]
     TombstonesOfPrincipal,
-    #[display("places in queues for one access token (quota queue_places_max)")]
+    #[display("queue entries for one access token (quota queue_places_max)")]
     QueuePlacesOfPrincipal,
     #[display("locks for one access token (quota locks_max)")]
     LocksOfPrincipal,
     #[display("waiting requests for a list of this length")]
     QueueForOneOf,
-    #[display("histories of locks (locks_max)")]
+    #[display("lock histories (locks_max)")]
     Histories,
 }
 
@@ -138,14 +138,14 @@ pub enum Refusal {
     )]
     GrantEnded { token: Token },
     /// The request waited until its deadline. Remembered.
-    #[error("the request waited until its deadline")]
+    #[error("the request timed out in the queue")]
     WaitTimedOut,
     /// The request was cancelled, perhaps before it arrived. Remembered.
     #[error("the request was cancelled")]
     Cancelled,
-    #[error("the lease has ended: {how}")]
+    #[error("the lease is no longer live: {how}")]
     LeaseEnded { how: LeaseEnd },
-    #[error("the lease does not exist, or ended long ago")]
+    #[error("the lease does not exist, or expired or was revoked long ago")]
     LeaseNotFound,
     #[error("the lease holds no lock with fencing token {token}; nothing was changed")]
     TokenStale {
@@ -200,9 +200,9 @@ pub enum Refusal {
     /// The run has succeeded, or the request allows no further attempt. Remembered.
     #[error("{0}")]
     RunOver(RunOver),
-    #[error("the history of the lock has no hold of this lease with fencing token {token}")]
+    #[error("the lock's history has no hold of this lease with fencing token {token}")]
     HoldNotRecorded { token: Token },
-    #[error("the other result is already recorded for this hold")]
+    #[error("a different result is already recorded for this hold")]
     ResultDiffers,
     #[error("a job holds the lock {lock}, or waits for it")]
     HistoryInUse { lock: LockName },

@@ -34,7 +34,7 @@ pub enum ModelVersion {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("model version {0} is not known to this build; use one that knows it")]
+#[error("model version {0} is not supported by this build; use a newer one")]
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {

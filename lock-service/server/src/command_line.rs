@@ -59,8 +59,8 @@ enum Command {
     Init(Box<ServeArgs>),
     /// Run a cluster on this machine, for development
     Dev(DevArgs),
-    /// Show and check a stopped node's data directory, without changing it. Exit status: 0 if it is sound, 1 if it
-    /// is damaged, 2 if it cannot be checked
+    /// Show and check a stopped node's data directory, without changing it. Exit status: 0 if it is intact, 1 if it is
+    /// corrupt, 2 if it cannot be checked
     #[command(alias = "inspect")]
     Verify(VerifyArgs),
     /// Write a backup from the data directory of a stopped node, if the cluster has permanently lost its majority.
@@ -68,8 +68,8 @@ enum Command {
     Backup(BackUpArgs),
     /// Create the first node of a new cluster from a backup; `serve` then runs it, and other nodes can join
     Restore(RestoreArgs),
-    /// Write certificates, settings and an administrator's access token for a secured cluster: a folder for each node,
-    /// and a folder for you
+    /// Write certificates, settings and an administrator's access token for a secured cluster: a directory for each
+    /// node, and a directory for you
     Setup(SetupArgs),
     /// Check the settings of a node before its start: files, permissions, certificates, ports, addresses and clocks.
     /// Exit status: 0 if it can start, 1 if not. Takes the options of `serve`
@@ -91,10 +91,10 @@ enum Command {
     /// Make or renew the certificates for Kubernetes; for `make-secrets`
     #[command(hide = true)]
     KubernetesCertificates(KubernetesArgs),
-    /// Write the manual pages into a folder; for packages
+    /// Write the manual pages into a directory; for packages
     #[command(hide = true)]
     Man {
-        /// An existing folder
+        /// An existing directory
         folder: PathBuf,
     },
 }

@@ -28,7 +28,7 @@ pub struct Limits {
 /// No message quotes the answer, which could repeat the secrets of the request.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    #[error("no answer in {0:?}")]
+    #[error("no response in {0:?}")]
     TimedOut(Duration),
     /// The server's certificate is missing or not trusted.
     #[error("{0}")]
@@ -110,7 +110,7 @@ impl HttpClient {
                         .source()
                         .is_some_and(|cause| cause.is::<LengthLimitError>()) =>
                 {
-                    let why = format!("the answer is longer than {max_bytes} bytes");
+                    let why = format!("the response is longer than {max_bytes} bytes");
                     return Err(RequestError::Failed(why));
                 }
                 Err(error) => return Err(RequestError::from_root_cause(&error)),

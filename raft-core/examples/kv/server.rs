@@ -46,7 +46,7 @@ enum Cli {
 
 #[derive(Args)]
 struct Settings {
-    /// This node's name, for people
+    /// Human-readable name of this node
     #[arg(long)]
     name: String,
     /// The directory for this node's log and snapshots
@@ -61,13 +61,13 @@ struct Settings {
     /// Where to listen for the other nodes [default: --peer]
     #[arg(long)]
     listen_peer: Option<String>,
-    /// At the first start: begin a cluster of these peers. Give every node the same list
+    /// At the first start: bootstrap a cluster of these peers. Give every node the same list
     #[arg(long, value_delimiter = ',', conflicts_with = "join")]
     initial_peers: Option<Vec<String>>,
     /// At the first start: join the cluster of these peers
     #[arg(long, value_delimiter = ',')]
     join: Option<Vec<String>>,
-    /// At the first start: begin a cluster of only this node
+    /// At the first start: bootstrap a cluster of only this node
     #[arg(long, conflicts_with_all = ["initial_peers", "join"])]
     alone: bool,
     /// The directory with ca.crt, NAME.crt and NAME.key, for mutual TLS between the nodes
@@ -115,7 +115,7 @@ async fn serve(settings: Settings, routes: Routes) -> Result<()> {
     // Answer the open requests. Then `stop` hands the leadership over and closes the log.
     stopping.cancel();
     if tokio::time::timeout(TIME_LIMIT, server).await.is_err() {
-        tracing::warn!("some clients get no answer");
+        tracing::warn!("some clients get no response");
     }
     let stopped = node.stop().await.context("cannot close the log");
     outcome.and(stopped)

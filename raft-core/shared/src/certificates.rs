@@ -17,7 +17,7 @@ pub enum InvalidCertificates {
     #[error("holds no PEM certificate")]
     Missing,
     /// At least one certificate cannot be read.
-    #[error("is damaged: a part of it is not PEM, or has no end")]
+    #[error("is corrupt: a part of it is not PEM, or is truncated")]
     Damaged,
 }
 

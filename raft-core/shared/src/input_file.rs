@@ -56,10 +56,7 @@ impl Read for InputFile {
                 read => return read,
             }
         }
-        timed_out(format!(
-            "it has not ended after {} s",
-            READ_TIMEOUT.as_secs()
-        ))
+        timed_out(format!("no end of file after {} s", READ_TIMEOUT.as_secs()))
     }
 }
 
@@ -76,6 +73,6 @@ mod tests {
         let mut file = InputFile::open(Path::new(&path)).unwrap();
         file.deadline = Instant::now() + Duration::from_millis(10);
         let error = file.read(&mut [0]).unwrap_err();
-        assert!(error.to_string().contains("has not ended"), "{error}");
+        assert!(error.to_string().contains("no end of file"), "{error}");
     }
 }

@@ -227,7 +227,7 @@ impl BootstrapState {
             Start::Existing => {
                 tracing::warn!(
                     "the data directory is new or was erased, or its disk is not mounted; this node asks the members \
-                     that it remembers in {} to add it as a new member",
+                     recorded in {} to add it as a new member",
                     self.permission.folder().display()
                 );
                 self.join().await
@@ -293,7 +293,7 @@ impl BootstrapState {
             } else if !silent.is_empty() {
                 self.wait_for(&silent).await;
             } else if peers[0] != *own_address {
-                self.wait_for(&format!("{} to begin the cluster", peers[0]))
+                self.wait_for(&format!("{} to bootstrap the cluster", peers[0]))
                     .await;
             } else if empty_since.elapsed() < invitation_time {
                 all_empty_since = Some(empty_since);
@@ -456,7 +456,7 @@ impl BootstrapState {
             .collect();
         let begun = raft.initialize(members).await;
         begun.map_err(|error| stopped(&error))?;
-        tracing::info!(cluster = %agreed.cluster, "the cluster has begun");
+        tracing::info!(cluster = %agreed.cluster, "the cluster is bootstrapped");
         Ok(())
     }
 
@@ -530,7 +530,7 @@ impl BootstrapState {
         let agreed = self.agreed.borrow().clone();
         let is_invited = self.inviter.lock().is_some();
         if agreed.is_none() && (is_invited || self.permission.refusal(now()).is_some()) {
-            let why = "it has no data either, and begins no new cluster";
+            let why = "it has no data either, and will not bootstrap a new cluster";
             return Reply::Failed(why.to_owned());
         }
         if agreed.is_none() && initial_peers != self.initial_peers() {

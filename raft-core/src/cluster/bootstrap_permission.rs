@@ -148,11 +148,11 @@ impl BootstrapPermission {
         let timestamp = format_rfc3339_seconds(now + DAY).to_string();
         let tomorrow = timestamp.split('T').next().unwrap_or_default();
         Some(format!(
-            "the data directory {} is empty, and this node begins no new cluster, which would forget all that the \
-             old one has promised: {reason}. If its disk is not mounted, mount it and restart the node. If the data \
-             of all nodes is lost, restore a backup on one node; the others then join it. Only for a first start, set \
-             `bootstrap_until` to {tomorrow} on all nodes, or remove that setting and delete the folder in which \
-             each node records its cluster, here {}",
+            "the data directory {} is empty, and this node will not bootstrap a new cluster, which would lose \
+             everything that the old one committed: {reason}. If its disk is not mounted, mount it and restart the \
+             node. If the data of all nodes is lost, restore a backup on one node; the others then join it. Only for \
+             a first start, set `bootstrap_until` to {tomorrow} on all nodes, or remove that setting and delete the \
+             directory in which each node records its cluster, here {}",
             self.config.data_directory.display(),
             self.folder().display(),
         ))
@@ -173,13 +173,13 @@ impl BootstrapPermission {
             return;
         };
         let why = format!(
-            "this node cannot write a note into {}: {error}",
+            "this node cannot record its cluster in {}: {error}",
             folder.display()
         );
         match (&self.config.start, self.config.bootstrap_until) {
             (Start::InitialPeers(_), None) => tracing::warn!(
-                "set `bootstrap_until` to a date that will soon have passed: if the disks of all nodes were \
-                 missing, they would begin a new cluster, because {why}"
+                "set `bootstrap_until` to a time in the near future: if the disks of all nodes were \
+                 missing, they would bootstrap a new cluster, because {why}"
             ),
             (Start::InitialPeers(_), Some(_)) => tracing::info!(
                 "keep the setting `bootstrap_until`: only this setting prevents a new cluster if the disks of all \

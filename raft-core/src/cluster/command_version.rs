@@ -108,7 +108,7 @@ impl MembershipCoordinator {
                 }
             );
             if has_old_member || Instant::now() >= deadline {
-                tracing::info!(%error, version, "the new cluster begins with an older version of commands");
+                tracing::info!(%error, version, "the new cluster starts with an older command version");
                 return;
             }
             sleep(NEW_CLUSTER_PAUSE).await;
@@ -167,7 +167,7 @@ impl MembershipCoordinator {
 
     /// Commits the entry that raises the version, but only in `term`: another leader may have added members.
     async fn commit_version(&self, version: u32, term: u64) -> bool {
-        tracing::info!(version, "raising the version of commands");
+        tracing::info!(version, "increasing the command version");
         let (done, outcome) = oneshot::channel();
         let callback = Callback {
             traced: Vec::new(),

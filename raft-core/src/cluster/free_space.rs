@@ -48,7 +48,7 @@ pub(crate) async fn watch_free_space(
                 free_bytes,
                 floor_bytes,
                 "below the free-space floor: as the leader, this node rejects new work unless \
-                 another voter can lead; free space, or raise the size of the disk"
+                 another voter can take over; free space, or increase the size of the disk"
             ),
             (true, false) => tracing::info!(free_bytes, "above the free-space floor again"),
             _ => {}
@@ -65,10 +65,12 @@ async fn transfer_to_voter_with_space(coordinator: &MembershipCoordinator) {
         let deadline = Instant::now() + coordinator.timing().handover_timeout;
         match coordinator.transfer(Some(voter), deadline).await {
             Ok(leader) => {
-                tracing::warn!(%leader, "handed the leadership over, because this disk is nearly full");
+                tracing::warn!(%leader, "transferred leadership, because this disk is nearly full");
                 return;
             }
-            Err(error) => tracing::debug!(%voter, %error, "this voter cannot lead now"),
+            Err(error) => {
+                tracing::debug!(%voter, %error, "this voter cannot become the leader now")
+            }
         }
     }
 }

@@ -49,7 +49,7 @@ impl MembershipCoordinator {
         // The leader or the membership may have changed meanwhile.
         let term = self.leading_term()?;
         self.leader_view().successor(Some(successor))?;
-        tracing::info!(%successor, "handing the leadership over");
+        tracing::info!(%successor, "transferring leadership");
         self.liveness.record_handover(successor);
         self.raft
             .trigger()
@@ -112,8 +112,8 @@ impl MembershipCoordinator {
         };
         let transferred = timeout_at(deadline, transfer).await;
         match transferred.unwrap_or(Err(MembershipError::Unknown)) {
-            Ok(()) => tracing::info!("handed the leadership over after the removal"),
-            Err(error) => tracing::warn!(%error, "leaves without handing the leadership over"),
+            Ok(()) => tracing::info!("transferred leadership after the removal"),
+            Err(error) => tracing::warn!(%error, "leaving without transferring leadership"),
         }
         // While the disk hangs, openraft's queue can be full. This node then stops without stepping down.
         let trigger = self.raft.trigger();
@@ -128,13 +128,13 @@ impl MembershipCoordinator {
         let deadline = Instant::now() + self.timing().handover_timeout;
         match self.transfer(None, deadline).await {
             Ok(leader) => {
-                tracing::info!(%leader, "handed the leadership over before the stop");
+                tracing::info!(%leader, "transferred leadership before shutdown");
                 // At the deadline, the stop only delays the next commit.
                 let _ = timeout_at(deadline, self.wait_until_others_follow(leader)).await;
             }
             // This node is not the leader, or nobody can take over.
             Err(MembershipError::NoLeader | MembershipError::NoSuccessor) => {}
-            Err(error) => tracing::warn!(%error, "stops without handing the leadership over"),
+            Err(error) => tracing::warn!(%error, "stopping without transferring leadership"),
         }
     }
 

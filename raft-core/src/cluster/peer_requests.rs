@@ -142,7 +142,7 @@ impl PeerRequests {
             }
             Request::Question(question) => Ok(match self.questions.answer(question).await {
                 Some(answer) => Reply::Answer(answer),
-                None => Reply::Failed("the program has no answer".to_owned()),
+                None => Reply::Failed("the application returned no response".to_owned()),
             }),
             _ => Ok(Reply::Failed("unexpected request type".to_owned())),
         };
@@ -275,7 +275,7 @@ impl Connection {
                 return Ok(Reply::SnapshotInstalled { vote });
             }
             _ => {
-                let why = "a snapshot's part came without its beginning";
+                let why = "a snapshot chunk arrived without the first chunk";
                 return Err(io::Error::other(why));
             }
         };

@@ -57,7 +57,7 @@ impl Questions {
         match link.call(&Request::Question(question), limit).await {
             Ok(Reply::Answer(answer)) => Some(answer),
             reply => {
-                tracing::debug!(%member, ?reply, "a question got no answer");
+                tracing::debug!(%member, ?reply, "a peer query got no response");
                 None
             }
         }

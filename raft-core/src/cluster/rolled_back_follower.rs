@@ -44,7 +44,7 @@ pub(crate) async fn watch_for_rollbacks(
              term begins, in which it gets them again"
         );
         if let Err(error) = run_again(&coordinator, loss.term).await {
-            tracing::debug!(%error, "cannot begin a new term");
+            tracing::debug!(%error, "cannot start a new term");
         }
     }
 }

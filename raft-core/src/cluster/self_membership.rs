@@ -258,7 +258,8 @@ impl SelfMembership {
                     return Ok(JOINING_CHECK_INTERVAL);
                 }
                 Err(error) => {
-                    self.problems.warn(&format!("waiting for a vote: {error}"));
+                    self.problems
+                        .warn(&format!("waiting for promotion to voter: {error}"));
                     return Ok(CHECK_INTERVAL);
                 }
             }

@@ -55,16 +55,14 @@ impl Announcements {
                 && std::mem::take(&mut self.is_majority_lost)
             {
                 let after_seconds = since.elapsed().as_secs();
-                tracing::info!(after_seconds, "this node is part of a majority again");
+                tracing::info!(after_seconds, "this node has regained quorum");
             }
             return;
         }
         let since = self.without_majority_since.get_or_insert_with(Instant::now);
         if !self.is_majority_lost && since.elapsed() >= MAX_TIME_WITHOUT_MAJORITY {
             self.is_majority_lost = true;
-            tracing::warn!(
-                "this node is not part of a majority: it can neither read nor change anything"
-            );
+            tracing::warn!("this node has no quorum: it cannot serve reads or writes");
         }
     }
 }

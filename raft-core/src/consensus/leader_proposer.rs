@@ -200,7 +200,7 @@ impl Proposer {
                     let failure = MachineFailure::AfterElection(error.to_string());
                     self.failure.get_or_init(|| failure);
                     if let Err(error) = self.raft.shutdown().await {
-                        tracing::warn!(%error, "raft did not end cleanly");
+                        tracing::warn!(%error, "raft did not shut down cleanly");
                     }
                     return false;
                 }

@@ -163,7 +163,7 @@ impl LivenessTask {
                 if let Some(sickness) = sickness {
                     tracing::warn!(
                         term,
-                        "this node gives up the leadership, because it {sickness}"
+                        "this node steps down as leader, because it {sickness}"
                     );
                 }
                 self.silence.begin(term, silence);

@@ -12,7 +12,7 @@ use crate::types::FIRST_COMMAND_VERSION;
 
 static PROGRAM_CHECKSUM: LazyLock<u32> = LazyLock::new(|| {
     checksum_program().unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read this program's file, so its builds cannot be told apart");
+        tracing::warn!(%error, "cannot read this process's executable, so its builds cannot be told apart");
         0
     })
 });

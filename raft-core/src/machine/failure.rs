@@ -52,7 +52,7 @@ pub enum MachineFailure {
     AfterElection(String),
     /// The cluster uses a newer [`COMMAND_VERSION`](crate::StateMachine::COMMAND_VERSION) than this build has.
     #[error(
-        "the cluster uses commands of version {needed}, and this build understands only version {understood}; run a \
+        "the cluster uses commands of version {needed}, and this build supports only version {understood}; run a \
          newer build"
     )]
     OldBuild {
@@ -76,8 +76,8 @@ pub enum MachineFailure {
     /// [`COMMAND_VERSION`](crate::StateMachine::COMMAND_VERSION). The text says how.
     #[error(
         "two builds of the state machine disagree, although they have the same `COMMAND_VERSION`: {0}. Keep the data. \
-         If the new build changes the type or the encoding of the state, raise its `COMMAND_VERSION`. If it changes \
-         what an old command does, go back to the old build, and add a new command instead"
+         If the new build changes the type or the encoding of the state, increase its `COMMAND_VERSION`. If it \
+         changes what an old command does, go back to the old build, and add a new command instead"
     )]
     BuildsDisagree(String),
 }

@@ -163,8 +163,8 @@ mod tests {
             (own, p_521, "the curve P-521"),
             (key, key, no_certificate),
             ("", key, no_certificate),
-            (&no_base64, key, "the certificate is damaged"),
-            (&as_certificate(cut), key, "the certificate is damaged"),
+            (&no_base64, key, "the certificate is corrupt"),
+            (&as_certificate(cut), key, "the certificate is corrupt"),
         ] {
             let error = read(chain.as_bytes(), key.as_bytes()).unwrap_err();
             assert!(error.contains(expected), "expected `{expected}`: {error}");

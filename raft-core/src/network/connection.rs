@@ -49,9 +49,9 @@ pub(crate) enum CallError {
     #[error("cannot reach the peer: {0}")]
     NotSent(io::Error),
     /// The request may have reached the peer.
-    #[error("the connection was lost before the answer")]
+    #[error("the connection was lost before the response")]
     Lost,
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
 }
 
@@ -418,7 +418,7 @@ impl Connection {
                 ended = reader => ended,
                 ended = write_frames(write, queue, expects_more) => ended,
             };
-            tracing::debug!(peer = %node, ?ended, "a peer connection ended");
+            tracing::debug!(peer = %node, ?ended, "a peer connection closed");
             waiting.lock().waiting = None;
         });
         Self {

@@ -55,11 +55,9 @@ pub(super) async fn read<T: DeserializeOwned>(
     let length = input.read_u32().await? as usize;
     if !(HEADER_BYTES..=limit).contains(&length) {
         return Err(corrupt_data(match &(length as u32).to_be_bytes() {
-            b"HTTP" => {
-                "the peer speaks HTTP: its address for clients is configured where that for peers \
-                 belongs"
-                    .to_owned()
-            }
+            b"HTTP" => "the peer speaks HTTP: its client address is configured as its peer \
+                 address"
+                .to_owned(),
             _ => format!("a peer announced a frame of {length} bytes; the limit is {limit}"),
         }));
     }

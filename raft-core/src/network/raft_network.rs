@@ -98,7 +98,7 @@ fn rpc_error(error: CallError) -> RPCError<C> {
 
 fn unexpected_reply(reply: Reply) -> RPCError<C> {
     match reply {
-        Reply::Failed(why) => network_error(format!("the peer answered: {why}")).into(),
+        Reply::Failed(why) => network_error(format!("the peer responded: {why}")).into(),
         other => network_error(format!("the peer sent an unexpected reply type: {other:?}")).into(),
     }
 }
@@ -121,7 +121,7 @@ impl Network {
         if let Err(CallError::TimedOut(limit)) = reply
             && self.factory.unanswered.should_log(&self.target.to_string())
         {
-            tracing::warn!(peer = %self.target, waited_ms = limit.as_millis(), "no answer to a request for a vote");
+            tracing::warn!(peer = %self.target, waited_ms = limit.as_millis(), "no response to a vote request");
         }
         match reply.map_err(rpc_error)? {
             Reply::Vote(response) => Ok(response),
@@ -170,7 +170,7 @@ impl RaftNetworkV2<C> for Network {
                 let (is_silent, limit) = (silence.is_silent(term), links.reply_timeout(follower));
                 async move {
                     let sent = if is_silent {
-                        let why = io::Error::other("this node gives up the leadership");
+                        let why = io::Error::other("this node steps down as leader");
                         Err(CallError::NotSent(why))
                     } else {
                         let request = Request::Append { session, request };
@@ -213,7 +213,9 @@ impl RaftNetworkV2<C> for Network {
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let SnapshotData::Whole(file) = snapshot.snapshot else {
-            return Err(network_error("only a snapshot of this node's folder can be sent").into());
+            return Err(
+                network_error("only a snapshot of this node's directory can be sent").into(),
+            );
         };
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let _sending = self.factory.transfers.begin_transfer(last);
@@ -287,7 +289,7 @@ async fn send_snapshot(
         });
         let bytes = chunk.await.map_err(network_error)?;
         if bytes.is_empty() {
-            return Err(network_error("the snapshot file ended early").into());
+            return Err(network_error("the snapshot file is truncated").into());
         }
         offset += bytes.len() as u64;
         progress.add(bytes.len());

@@ -162,7 +162,7 @@ impl UnverifiedConnections {
                     return Some(caller);
                 }
                 if let Err(error) = serve_bootstrap_questions(caller, bootstrap).await {
-                    tracing::debug!(%error, "a peer connection ended");
+                    tracing::debug!(%error, "a peer connection closed");
                 }
                 None
             }));
@@ -215,7 +215,7 @@ pub(crate) async fn serve_peers<F: Future<Output = io::Result<()>> + Send + 'sta
         let served = serve(member);
         members.spawn(async {
             if let Err(error) = served.await {
-                tracing::debug!(%error, "a peer connection ended");
+                tracing::debug!(%error, "a peer connection closed");
             }
         });
     }
@@ -452,7 +452,7 @@ fn refusal(hello: &Hello, node: NodeId, cluster: Option<ClusterId>) -> Option<St
     }
     if hello.version != VERSION {
         return Some(format!(
-            "peer protocol version {} is not known here; this node speaks version {VERSION}",
+            "peer protocol version {} is not supported; this node speaks version {VERSION}",
             hello.version
         ));
     }

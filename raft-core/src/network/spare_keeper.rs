@@ -122,9 +122,9 @@ impl SpareKeeper {
             // Sending fails only if this node has stopped.
             Ok(caller) if caller.from == member => drop(self.users.send(caller).await),
             Ok(caller) => {
-                tracing::warn!(%member, "the user of a spare connection called itself {}", caller.from)
+                tracing::warn!(%member, "the user of a spare connection identified itself as {}", caller.from)
             }
-            Err(error) => tracing::debug!(%member, %error, "a spare connection ended"),
+            Err(error) => tracing::debug!(%member, %error, "a spare connection closed"),
         }
     }
 }

@@ -191,7 +191,7 @@ fn check_own_certificate(
         Err(error) if is_wrong_host(&error) => {
             // This is only a warning, because peers connect to the address in the membership, which may be different.
             tracing::warn!(
-                "peers that dial this node at {own_address} will refuse its certificate, which is \
+                "peers that dial this node at {own_address} will reject its certificate, which is \
                  valid for another host: {}",
                 explain_tls_error(&error)
             );
@@ -244,7 +244,8 @@ fn explain_tls_error(error: &rustls::Error) -> String {
                 date(*time)
             ),
             C::NotValidYetContext { time, not_before } => format!(
-                "the certificate is not valid yet: it begins on {}, and this machine's clock says {}. Check the clocks",
+                "the certificate is not valid yet: it is valid from {}, and this machine's clock says {}. Check the \
+                 clocks",
                 date(*not_before),
                 date(*time)
             ),
@@ -274,7 +275,7 @@ fn explain_tls_error(error: &rustls::Error) -> String {
         }
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateExpired => {
-                "the peer refuses this node's certificate, which is not valid at the date of the peer's clock. If that \
+                "the peer rejects this node's certificate, which is not valid according to the peer's clock. If that \
                  clock is wrong, set it; otherwise renew the certificate"
                     .to_owned()
             }
@@ -284,10 +285,10 @@ fn explain_tls_error(error: &rustls::Error) -> String {
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::AccessDenied => {
-                format!("the peer refuses this node's certificate ({alert:?}); its log says why")
+                format!("the peer rejects this node's certificate ({alert:?}); its log says why")
             }
             other => {
-                format!("the peer ended the TLS handshake ({other:?}); its log says why")
+                format!("the peer aborted the TLS handshake ({other:?}); its log says why")
             }
         },
         rustls::Error::InvalidMessage(_) => {

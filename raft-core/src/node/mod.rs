@@ -674,7 +674,7 @@ impl RaftNode {
         Box::pin(async {
             self.resign().await;
             if let Err(error) = self.raft.shutdown().await {
-                tracing::warn!(%error, "raft did not end cleanly");
+                tracing::warn!(%error, "raft did not shut down cleanly");
             }
             self.stops.token().cancel();
             // These tasks hold the listener and the data directory.

@@ -26,7 +26,7 @@ pub(super) async fn watch_main_loop<F: Future>(
                 let seconds = (CHECK_INTERVAL * unanswered).as_secs();
                 failure.get_or_init(|| {
                     format!(
-                        "Raft's main loop has not answered for {seconds} s, although the disk works"
+                        "Raft's main loop has not responded for {seconds} s, although the disk is healthy"
                     )
                 });
                 return;

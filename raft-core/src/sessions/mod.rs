@@ -86,13 +86,13 @@ pub enum SessionError {
     Propose(#[from] ProposeError),
     /// The cluster does not know the session. This try was not applied, but an earlier try may have been.
     #[error(
-        "the session has expired, was closed, or was never opened; this try was not applied, but an earlier one may \
-         have been"
+        "the session has expired, was closed, or was never opened; this attempt was not applied, but an earlier one \
+         may have been"
     )]
     Expired,
     /// The session has applied a later command. This try was not applied, but an earlier try may have been.
     #[error(
-        "the session is at sequence {newest} already; this try was not applied, but an earlier one may have been"
+        "the session is at sequence {newest} already; this attempt was not applied, but an earlier one may have been"
     )]
     Superseded {
         /// The sequence of the session's newest command.

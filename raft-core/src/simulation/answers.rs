@@ -37,7 +37,7 @@ impl Answers {
             && !reference
                 .is_sorted_by(|before, after| before.1 < after.1 || before.0.0 == after.0.0)
         {
-            wrong("stamps do not rise along the log".to_owned());
+            wrong("timestamps do not increase along the log".to_owned());
         }
         let mut indexes = BTreeMap::new();
         for ((index, _), _, command) in reference {
@@ -50,7 +50,7 @@ impl Answers {
             let known = self.acknowledged.contains_key(command) || self.unknown.contains(command);
             if !known {
                 wrong(format!(
-                    "command {command} was applied, but nobody proposed it or it was refused"
+                    "command {command} was applied, but nobody proposed it or it was rejected"
                 ));
             }
         }

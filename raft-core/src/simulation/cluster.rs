@@ -188,7 +188,7 @@ impl Cluster {
         if let Ok(applied) = &result
             && applied.response != command
         {
-            let wrong = format!("command {command} was answered as {applied:?}");
+            let wrong = format!("command {command} got the response {applied:?}");
             self.world.violation(wrong);
         }
         self.answers.lock().add(command, &result);
@@ -275,7 +275,7 @@ impl Cluster {
     pub fn summary(&self) -> String {
         let (answers, state) = (self.answers.lock(), self.world.state());
         format!(
-            "{} acknowledged, {} unknown, {} refused; {} leaders, {} crashes, {} snapshots restored; {} lines of trace",
+            "{} acknowledged, {} unknown, {} rejected; {} leaders, {} crashes, {} snapshots restored; {} lines of trace",
             answers.acknowledged.len(),
             answers.unknown.len(),
             answers.refused.len(),

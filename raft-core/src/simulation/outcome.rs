@@ -63,7 +63,7 @@ impl fmt::Display for Failure {
         }
         write!(
             f,
-            "to repeat it, add before `.run()`: .seeds([{seed}]).scenarios([Scenario::{scenario:?}])"
+            "to reproduce it, add before `.run()`: .seeds([{seed}]).scenarios([Scenario::{scenario:?}])"
         )
     }
 }

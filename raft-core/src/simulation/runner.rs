@@ -51,7 +51,7 @@ pub(super) fn simulate(
     builds: Builds,
     scenario: impl AsyncFnOnce(&Cluster) + 'static,
 ) -> Result<String, Violation> {
-    let what = "creating a folder for the nodes";
+    let what = "creating a directory for the nodes";
     let folder = check(Cause::Cluster, what, tempfile::tempdir)?;
     random::set_seed(seed);
     let tracing = world.clone();

@@ -66,7 +66,7 @@ where
         let (mut old, mut new) = (Pair::new(self)?, Pair::new(machines)?);
         let upgrading = |wrong| {
             let what =
-                "a node that is upgraded does not end like one that has always run the new build";
+                "a node that is upgraded diverges from one that has always run the new build";
             explain(wrong, what, UPGRADE_ADVICE)
         };
         let going_back = |wrong| {
@@ -142,7 +142,7 @@ fn check_comparison<Old: StateMachine, New: StateMachine>(
         && let Some(Some(how)) = difference_for_comparison(old, new)?
     {
         let message =
-            format!("both builds have the same version, but {how}. Raise `COMMAND_VERSION`");
+            format!("both builds have the same version, but {how}. Increase `COMMAND_VERSION`");
         return Err(Violation::new(Cause::Upgrade, message));
     }
     Ok(())

@@ -27,7 +27,7 @@ pub enum Cause {
     #[display("the invariant does not hold")]
     Invariant,
     /// Your judge failed or panicked.
-    #[display("the judge objects")]
+    #[display("the `judge` check failed")]
     Judge,
     /// The responses or states of two nodes differ, and the difference did not show again when the log was replayed.
     #[display("nodes differ")]
@@ -36,7 +36,7 @@ pub enum Cause {
     #[display("a function of the test panicked")]
     TestFunction,
     /// The run did not end within its [time limit](super::Simulation::time_limit).
-    #[display("the run does not end")]
+    #[display("the run does not terminate")]
     TimeLimit,
     /// The library broke a guarantee of its own, or could not use its temporary folder.
     #[display("the cluster failed")]

@@ -52,16 +52,16 @@ pub struct MemberHealth {
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sickness {
     /// See [`Health::log_hangs`] and [`Health::snapshot_hangs`].
-    #[display("has a disk that hangs")]
+    #[display("has a stalled disk")]
     DiskHangs,
     /// See [`MemberHealth::drops_large_packets`].
     #[display("has a network link that drops large packets")]
     DropsLargePackets,
     /// See [`Health::commits_nothing`].
-    #[display("leads, but commits nothing")]
+    #[display("is the leader, but commits nothing")]
     CommitsNothing,
     /// See [`MemberHealth::is_behind`].
-    #[display("does not store the newest entries")]
+    #[display("lags behind the leader's log")]
     Behind,
     /// See [`Health::is_stuck`].
     #[display("does not apply committed entries")]

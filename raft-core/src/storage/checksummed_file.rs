@@ -112,13 +112,13 @@ pub(crate) fn verify<H: DeserializeOwned>(
     read_exact(file, &mut trailer, body_start + body_bytes)?;
     let (length, checksum) = trailer.split_at(8);
     if length != body_bytes.to_le_bytes() {
-        return Err(corrupt_data("it is truncated or damaged"));
+        return Err(corrupt_data("it is truncated or corrupt"));
     }
     let mut summed = ChecksumWriter::new(io::sink());
     let bytes = body_start + body_bytes + length.len() as u64;
     io::copy(&mut read_from(file, 0).take(bytes), &mut summed)?;
     if checksum != summed.checksum.finalize().to_le_bytes() {
-        return Err(corrupt_data("its checksum is wrong"));
+        return Err(corrupt_data("its checksum does not match"));
     }
     // Decode the header last. Otherwise, a damaged version byte would look like the format of another build.
     codec::decode(what, &header)

@@ -19,7 +19,7 @@ pub(crate) fn unknown_version(
     io::Error::new(
         io::ErrorKind::Unsupported,
         format!(
-            "{what}: format version {found} is not known to this build, which reads version \
+            "{what}: format version {found} is not supported by this build, which reads version \
              {known}; run the build that wrote it, or a newer one"
         ),
     )

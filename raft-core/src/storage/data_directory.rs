@@ -163,7 +163,7 @@ impl Identity {
             _ => with_context(format!("its {IDENTITY} cannot be read"), error),
         })?;
         let invalid = |why: &dyn std::fmt::Display| {
-            with_remedy(corrupt_data(format!("its {IDENTITY} is damaged: {why}")))
+            with_remedy(corrupt_data(format!("its {IDENTITY} is corrupt: {why}")))
         };
         let mut value: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
@@ -178,7 +178,9 @@ impl Identity {
         // The checksum is computed from the fields that this build knows. So the check also fails if a newer build has
         // added a field. This is intended, because this build would lose that field.
         if stored != Some(checksum(&serde_json::to_value(&identity)?).into()) {
-            return Err(invalid(&"its checksum is wrong (was it edited by hand?)"));
+            return Err(invalid(
+                &"its checksum does not match (was it edited by hand?)",
+            ));
         }
         Ok(identity)
     }
@@ -233,7 +235,7 @@ fn check_has_no_other_files(path: &Path) -> Result<(), StartError> {
         let found = name.display();
         if name == LOG || name == SNAPSHOTS {
             let incomplete = with_remedy(corrupt_data(format!(
-                "it contains {found} but no {IDENTITY}: it is damaged or incomplete. Restore the \
+                "it contains {found} but no {IDENTITY}: it is corrupt or incomplete. Restore the \
                  whole directory"
             )));
             return Err(in_directory(path)(incomplete));
@@ -254,7 +256,7 @@ fn check_log_exists(path: &Path, identity: &Identity) -> Result<(), StartError> 
         return Ok(());
     }
     let missing = with_remedy(corrupt_data(format!(
-        "its log is missing: there was a folder {LOG}/. Restore the whole directory"
+        "its log is missing: there was a directory {LOG}/. Restore the whole directory"
     )));
     Err(in_directory(path)(missing))
 }

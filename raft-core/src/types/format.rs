@@ -104,7 +104,7 @@ impl HasFormat for Membership {
     }
 
     fn from_format((voters, members): Self::Format) -> Result<Self, &'static str> {
-        Self::new(voters, members).map_err(|_| "a voter is no member")
+        Self::new(voters, members).map_err(|_| "a voter is not a member")
     }
 }
 

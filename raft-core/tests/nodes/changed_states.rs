@@ -241,7 +241,7 @@ async fn node_that_has_diverged_serves_only_with_a_corrected_build() {
     assert!(why.contains("Suspect the state machine first"), "{why}");
     assert_diverged(places[2].try_start::<Sum<2, COUNTS>>().await);
     let problems = places[2].problems::<Sum<2, COUNTS>>().await;
-    assert!(problems.contains("contradicts"), "{problems}");
+    assert!(problems.contains("has diverged"), "{problems}");
 
     let others = start_all::<Sum<2, STILL_COUNTS>>(&places[..2]).await;
     others[0].read_barrier(deadline()).await.unwrap();

@@ -46,7 +46,7 @@ impl Build for New {
     }
 }
 
-const TOO_OLD: &str = "uses commands of version 2, and this build understands only version 1";
+const TOO_OLD: &str = "uses commands of version 2, and this build supports only version 1";
 
 /// Proposes a new command. Repeats it while a member answers too slowly, as it may on a busy machine.
 async fn propose_new(node: &Node<List<New>>, number: u64) -> Result<usize, ProposeError> {
@@ -83,7 +83,7 @@ async fn propose_refuses_a_new_command_until_all_are_upgraded() {
     for place in &places {
         if let Some(node) = new.first() {
             let refused = propose_new(node, 5).await.unwrap_err();
-            assert!(refused.to_string().contains("understands only version 1"));
+            assert!(refused.to_string().contains("supports only version 1"));
             node.propose(&New::Push(2), deadline()).await.unwrap();
         }
         numbers(&old[0]).await;
@@ -208,7 +208,7 @@ async fn join_refuses_an_old_build_and_hands_on_the_version() {
 
     let place = Place::new("n1", Start::Join(vec![first.address()]));
     let reason = place.failure::<List<Old>>().await;
-    assert!(reason.contains("understands only version 1"), "{reason}");
+    assert!(reason.contains("supports only version 1"), "{reason}");
     assert_eq!(node.membership().members.len(), 1);
 
     let joined = place.start::<List<New>>().await;

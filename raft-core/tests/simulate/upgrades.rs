@@ -222,7 +222,7 @@ fn upgrade_from_finds_a_new_command_with_an_old_version() {
 #[test]
 fn upgrade_from_finds_a_state_that_depends_on_the_time_of_the_upgrade() {
     for quirk in [Quirk::CountsOldCommands, Quirk::ChangesOldCommand] {
-        let text = "does not end like one that has always run the new build: the results of";
+        let text = "diverges from one that has always run the new build: the results of";
         let failure = expect(upgrade_to::<New>(quirk), Cause::Upgrade, text);
         assert!(failure.last_steps[0].contains("Add("));
     }
@@ -247,7 +247,7 @@ fn upgrade_from_finds_snapshots_that_the_other_build_cannot_read() {
 #[test]
 fn upgrade_from_finds_a_new_state_with_an_old_version() {
     let simulation = upgrade_to::<Old>(Quirk::ComparesNewField);
-    expect(simulation, Cause::Upgrade, "Raise `COMMAND_VERSION`");
+    expect(simulation, Cause::Upgrade, "Increase `COMMAND_VERSION`");
 }
 
 #[test]

@@ -77,7 +77,7 @@ async fn upgrade_under_load_loses_no_write() {
             let why = nodes[0].http.post("/counters/n", &add).await.expect(503);
             why.as_str()
                 .unwrap()
-                .contains("member c understands only version 1")
+                .contains("member c supports only version 1")
         })
         .await;
         restart_as(&mut nodes[2], "kv-2").await;

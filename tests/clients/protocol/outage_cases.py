@@ -34,7 +34,7 @@ REQUEST_TIMEOUT_MS = 500
 # Longer than any client tries one call with that timeout.
 OUTAGE_MS = 3_000
 HOUR_MS = 3_600_000
-UNKNOWN_OUTCOME = "may have had its effect|outcome is unknown"
+UNKNOWN_OUTCOME = "may have been applied|outcome is unknown"
 
 
 def begin_job(user: User, timeout_ms: int, ttl_ms: int = RENEWED_TTL_MS) -> None:

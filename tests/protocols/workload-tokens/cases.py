@@ -250,7 +250,7 @@ def all_algorithms_work_with_keys_as_issuers_write_them(lab: Lab) -> None:
     for algorithm in algorithms:
         token, another = lab.issuer.issue(algorithm), lab.issuer.issue(algorithm)
         lab.wait_for_answer(token, 200)
-        lab.wait_for_answer(f"{token.rpartition('.')[0]}.{another.rpartition('.')[2]}", 401, "signature is wrong")
+        lab.wait_for_answer(f"{token.rpartition('.')[0]}.{another.rpartition('.')[2]}", 401, "signature is invalid")
     lab.wait_for_answer(lab.issuer.issue("RS256", header={"kid": "encrypts"}), 401, "its `use`")
 
 

@@ -38,7 +38,7 @@ async fn assert_is_replaced(cluster: &Cluster, unhealthy: usize) {
     let client = cluster.among(others(unhealthy)).with_timeout(millis(500));
     let replaced = async { tokio::join!(client.take("job", 1), cluster.leader_after(unhealthy)) };
     within(TIME_TO_REPLACE, "the leader is replaced", replaced).await;
-    assert!(cluster.log(unhealthy).contains("gives up the leadership"));
+    assert!(cluster.log(unhealthy).contains("steps down as leader"));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn leader_whose_disk_hangs_is_replaced_and_named() {
         let held = cluster.at(unhealthy).granted(&Acquire::new("held")).await;
         cluster.set_disk(unhealthy, Disk::Hangs);
         assert_is_replaced(cluster, unhealthy).await;
-        assert!(cluster.log(unhealthy).contains("the disk hangs"));
+        assert!(cluster.log(unhealthy).contains("the disk is stalled"));
         until_unhealthy(&cluster.at(first), unhealthy, "disk_hangs").await;
         let unready = cluster.at(unhealthy).get(path::READYZ).await.expect(503);
         assert!(unready["detail"].to_string().contains("disk"), "{unready}");

@@ -17,7 +17,7 @@ fn leader_transfers_its_leadership_before_it_stops() {
             let client = cluster.at(others(leader)[0]);
             let before = term(&client).await;
             cluster.stop(leader).await;
-            assert!(cluster.log(leader).contains("handed the leadership over"));
+            assert!(cluster.log(leader).contains("transferred leadership"));
             within(millis(100), "a read", client.assert_holds(&held)).await;
             assert_eq!(term(&client).await, before + 1, "there was one election");
             cluster.restart([leader]).await;
@@ -35,9 +35,7 @@ async fn assert_late_handover_changes_nothing(cluster: &Cluster, successor: usiz
     // The messages are still on their way when the follower is paused.
     let far = cluster.disturb_from(old, Disturbance::Delays(millis(50)));
     tokio::join!(at_old.post(path::TRANSFER, &transfer), async {
-        cluster
-            .until_logged(old, "handing the leadership over")
-            .await;
+        cluster.until_logged(old, "transferring leadership").await;
         cluster.pause([late]).await;
     });
     drop(far);
@@ -87,8 +85,8 @@ fn leader_that_nobody_has_answered_says_that_it_has_no_majority() {
             cluster.disturb_from(old, Disturbance::HoldsBack)
         };
         let ((), _cut) = tokio::join!(cluster.stop(old), cut);
-        cluster.until_logged(new, "is not part of a majority").await;
-        assert!(!cluster.log(new).contains("a majority answers"));
+        cluster.until_logged(new, "has no quorum").await;
+        assert!(!cluster.log(new).contains("a quorum acknowledges"));
         assert_eq!(cluster.at(new).metric("raft_is_leader").await, Some(0.0));
     });
 }

@@ -166,7 +166,7 @@ fn full_share_of_histories_refuses_only_new_ones() {
             if let Some(refusal) = join_all(batch).await.into_iter().flatten().next() {
                 let detail = &refusal.expect_problem(429, "quota_exceeded")["detail"];
                 assert!(
-                    detail.as_str().unwrap().contains("no job begins"),
+                    detail.as_str().unwrap().contains("no job can start"),
                     "{detail}"
                 );
                 break;

@@ -24,7 +24,7 @@ fn restored_cluster_grants_nothing_while_old_locks_can_last() {
         cluster.run(NODES).await;
         for node in NODES {
             for advice in [
-                "begins no new cluster",
+                "will not bootstrap a new cluster",
                 ".cluster",
                 "mount it",
                 "restore a backup",

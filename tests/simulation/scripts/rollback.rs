@@ -7,7 +7,7 @@ use lock_service::simulated::Soundness;
 use crate::scripted::*;
 
 const ADVICE: [&str; 2] = [
-    "this node's data contradicts the cluster's",
+    "this node's data has diverged from the cluster's",
     "Disk snapshots",
 ];
 

@@ -173,10 +173,10 @@ fn very_slow_disk_is_named_and_only_a_slow_majority_needs_a_setting() {
 
         slow_disks(cluster, [second], seconds(2));
         cluster
-            .until_logged(slow, "Raise election_timeout_ms")
+            .until_logged(slow, "Increase election_timeout_ms")
             .await;
         client
-            .until_finding("timing", "raise election_timeout_ms to 3")
+            .until_finding("timing", "increase election_timeout_ms to 3")
             .await;
     });
 }

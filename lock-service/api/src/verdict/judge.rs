@@ -27,7 +27,7 @@ impl Verdict {
         // A restart is how a node gets more memory, so a full lock table keeps no member from stopping.
         let is_up = findings.is_empty();
         let refusal = facts.refusal.as_ref();
-        findings.extend(refusal.map(|why| outage("locks", format!("refused: {why}"))));
+        findings.extend(refusal.map(|why| outage("locks", format!("rejected: {why}"))));
         let can_grant = findings.is_empty();
         findings.extend(judge.find_clones());
         findings.extend(judge.find_troubled_members());
@@ -96,8 +96,8 @@ impl Judge<'_> {
             .any(|it| it.reachable && Some(it.node_id) == leader);
         let lost = |count: usize, verb: &str| {
             let text = format!(
-                "lost: {count} of {all} voters {verb}, {majority} are needed to grant or renew locks. If the others \
-                 are lost for good, see \"The last node\" in docs/operating/backup.md"
+                "lost: {count} of {all} voters {verb} (quorum is {majority}), so no lock is granted or renewed. If \
+                 the others are permanently lost, see \"The last node\" in docs/operating/backup.md"
             );
             outage("quorum", text)
         };
@@ -109,17 +109,17 @@ impl Judge<'_> {
         };
         let mut outages = Vec::new();
         if answering < majority {
-            outages.push(lost(answering, "answer"));
+            outages.push(lost(answering, "are reachable"));
         } else if replicating.len() < majority && cluster.commits != Some(true) {
-            outages.push(lost(self.working.len(), "work"));
+            outages.push(lost(self.working.len(), "are healthy"));
         } else if !has_leader {
             outages.push(outage(
                 "election",
-                "running: no lock is granted or renewed until it ends",
+                "in progress: no lock is granted or renewed until a leader is elected",
             ));
         }
         if cluster.commits == Some(false) {
-            let text = "NO: a test found that the cluster commits nothing, so no lock is granted or renewed";
+            let text = "NO: a test write showed that the cluster commits nothing, so no lock is granted or renewed";
             outages.push(outage("commits", text));
         } else if cluster.commits.is_none() && self.members.iter().any(has_stalled) {
             outages.push(outage(
@@ -131,7 +131,7 @@ impl Judge<'_> {
         if outages.is_empty() && !replicating.is_empty() && !has_space {
             outages.push(outage(
                 "locks",
-                "refused: no voter that works has enough disk space",
+                "rejected: no healthy voter has enough disk space",
             ));
         }
         outages
@@ -184,8 +184,8 @@ impl Judge<'_> {
             .max()
         {
             let text = format!(
-                "the network or the disks are too slow for the election timeout of {}: raise election_timeout_ms to \
-                 {needed_ms} on all nodes, until they are fast again",
+                "the network or the disks are too slow for the election timeout of {}: increase election_timeout_ms \
+                 to {needed_ms} on all nodes, until they are fast again",
                 names(&slow, ", ")
             );
             found.push(warning("timing", text, &slow));
@@ -193,7 +193,7 @@ impl Judge<'_> {
         let full = select(&self.members, |member| member.low_on_space);
         if !full.is_empty() {
             let text = format!(
-                "nearly full: {}. When no voter has space, new locks are refused",
+                "nearly full: {}. When no voter has space, new locks are rejected",
                 names(&full, ", ")
             );
             found.push(warning("disk", text, &full));
@@ -228,7 +228,7 @@ impl Judge<'_> {
         dates.retain(|(_, date)| date.abs_diff(middle) > CLOCK_TOLERANCE_MS);
         if all - dates.len() < majority_of(all) {
             let text = format!(
-                "{} is {} ahead of {}. Check the date on all nodes",
+                "{} is {} ahead of {}. Check the clocks on all nodes",
                 last.name,
                 roughly(latest - earliest),
                 first.name
@@ -237,7 +237,8 @@ impl Judge<'_> {
         }
         let describe = |(member, date): (&MemberView, u64)| {
             let text = format!(
-                "{} is {} {} most nodes. Set its clock: fencing tokens, jobs and certificates depend on the date",
+                "{} is {} {} most nodes. Set its clock: fencing tokens, jobs and certificates depend on wall-clock \
+                 time",
                 member.name,
                 roughly(date.abs_diff(middle)),
                 if date > middle { "ahead of" } else { "behind" }
@@ -252,7 +253,7 @@ impl Judge<'_> {
             .map(|wanted| self.select_by_facts(|it| it.requires_token == Some(wanted)));
         (!open.is_empty() && !closed.is_empty()).then(|| {
             let text = format!(
-                "open: anyone is admitted at {}, but not at {}. Give all nodes the same auth_file",
+                "open: authentication is disabled on {}, but enabled on {}. Give all nodes the same auth_file",
                 names(&open, " and "),
                 names(&closed, " and ")
             );
@@ -266,7 +267,7 @@ impl Judge<'_> {
         causes.into_iter().map(|(issuer, cause)| {
             let members = self.select_by_facts(|it| it.failing_issuers.contains_key(issuer));
             let text = format!(
-                "{} cannot fetch the keys of {issuer}: {cause}. Tokens that are signed with a new key are refused",
+                "{} cannot fetch the keys of {issuer}: {cause}. Tokens that are signed with a new key are rejected",
                 names(&members, " and ")
             );
             warning("issuer", text, &members)
@@ -343,7 +344,7 @@ impl Judge<'_> {
 
     fn find_other_warnings(&self) -> impl Iterator<Item = Finding> {
         let joint = self.cluster.joint.then(|| {
-            "changing; if this does not end, the change was interrupted: run `palisade members finish-change`".to_owned()
+            "changing; if this does not finish, the change was interrupted: run `palisade members finish-change`".to_owned()
         });
         let restored = self.cluster.held_back_ms.map(|ms| {
             format!(
@@ -353,21 +354,21 @@ impl Judge<'_> {
             )
         });
         let overloaded = (!self.select_by_facts(|it| it.is_overloaded).is_empty()).then(|| {
-            "too high: too many requests are in flight, so some new locks are refused".to_owned()
+            "too high: too many requests are in flight, so some new locks are rejected".to_owned()
         });
         let quotas = &self.facts.used_up_quotas;
         let quota = (!quotas.is_empty()).then(|| {
             format!(
-                "used up: an access token is refused because of its {}. `palisade quota` shows what each one uses",
+                "exhausted: an access token has reached its {}. `palisade quota` shows what each one uses",
                 quotas.join(" and ")
             )
         });
         let histories = self.facts.are_histories_full.then(|| {
-            "full: new jobs are refused. `palisade forget --prefix PREFIX --older-than AGE` makes room".to_owned()
+            "full: new jobs are rejected. `palisade forget --prefix PREFIX --older-than AGE` makes room".to_owned()
         });
         let upgrade = self.facts.unfinished_upgrade.map(|(used, known)| {
             format!(
-                "not finished: the cluster uses model version {used}, and a node knows {known}. When all nodes are \
+                "not finished: the cluster uses model version {used}, and a node supports {known}. When all nodes are \
                  upgraded, run `palisade members finish-upgrade`"
             )
         });
@@ -431,7 +432,7 @@ impl Judge<'_> {
         }
         if member.sickness == Some(MemberSickness::DiskHangs) && !is_up {
             return MayStop::Yes(format!(
-                "the cluster grants no locks now, and {name} has a disk that hangs"
+                "the cluster grants no locks now, and {name} has a stalled disk"
             ));
         }
         let left = select(&self.working, |voter| voter.node_id != member.node_id);
@@ -439,7 +440,7 @@ impl Judge<'_> {
             return MayStop::No(obstacle);
         }
         let enough = format!(
-            "without {name}, {} of {all} voters work, and {majority} must",
+            "without {name}, {} of {all} voters are healthy (quorum is {majority})",
             left.len()
         );
         self.judge_ttl(member, enough)
@@ -460,14 +461,14 @@ impl Judge<'_> {
         } else if all == 2 {
             "a cluster of two voters needs both; add a third".to_owned()
         } else if self.cluster.joint {
-            "the voters are changing; if this does not end, run `palisade members finish-change`"
+            "the voters are changing; if this does not finish, run `palisade members finish-change`"
                 .to_owned()
         } else if left.len() < majority {
             let troubles = select(&self.voters, |voter| voter.node_id != member.node_id)
                 .into_iter()
                 .filter_map(|it| describe_trouble(it, self.facts));
             format!(
-                "{majority} of {all} voters must work, and without {name} only {} would: {}",
+                "quorum is {majority} of {all} voters, and without {name} only {} would be healthy: {}",
                 left.len(),
                 Vec::from_iter(troubles).join("; ")
             )
@@ -491,14 +492,16 @@ impl Judge<'_> {
             return MayStop::Yes(enough);
         };
         let slow = format!(
-            "the other voters are so slow that the default TTL may not survive the stop of {}. It takes a TTL of at least {}",
+            "the other voters are so slow that leases with the default TTL may expire if {} stops. They need a TTL of \
+             at least {}",
             member.name,
             rounded_up(needed_ms)
         );
         match self.facts.shortest_ttl_ms {
-            Some(ttl_ms) if ttl_ms < needed_ms => {
-                MayStop::No(format!("{slow}, and a lease has {}", rounded_up(ttl_ms)))
-            }
+            Some(ttl_ms) if ttl_ms < needed_ms => MayStop::No(format!(
+                "{slow}, and a lease has a TTL of {}",
+                rounded_up(ttl_ms)
+            )),
             _ => MayStop::Yes(format!("{enough}. But {slow}, which all leases have now")),
         }
     }
@@ -568,19 +571,19 @@ fn count_reached(from: &MemberView, voters: &[&MemberView]) -> usize {
 fn describe_trouble(member: &MemberView, facts: &NodeFacts) -> Option<String> {
     let trouble = match &member.sickness {
         _ if member.diverged => {
-            "has stopped, because its data contradicts the cluster's: changes may be lost. See its log"
+            "has stopped, because its data has diverged from the cluster's: changes may be lost. See its log"
         }
-        _ if !member.reachable => "does not answer",
+        _ if !member.reachable => "is unreachable",
         None => return None,
-        Some(MemberSickness::DiskHangs) => "has a disk that hangs: a write does not end",
+        Some(MemberSickness::DiskHangs) => "has a stalled disk: a write does not complete",
         Some(MemberSickness::DropsLargePackets) => {
             "has a network link that drops large packets: check its MTU"
         }
         Some(MemberSickness::CommitsNothing) => {
-            "leads, but commits nothing: check whether the network drops large packets"
+            "is the leader, but commits nothing: check whether the network drops large packets"
         }
         Some(MemberSickness::Behind) => {
-            "has not stored the newest entries: unless it is catching up, check its disk and network"
+            "lags behind the leader's log: unless it is catching up, check its disk and network"
         }
         Some(MemberSickness::Stuck) => "does not apply committed entries: see its log",
         Some(MemberSickness::DataLost) => {
@@ -596,7 +599,7 @@ fn describe_trouble(member: &MemberView, facts: &NodeFacts) -> Option<String> {
         Some(MemberSickness::CannotRestart) => {
             &describe_restart_obstacle(facts.restart_obstacle(member.node_id).unwrap_or("files"))
         }
-        Some(other) => return Some(format!("{} is sick: {other}", member.name)),
+        Some(other) => return Some(format!("{} is unhealthy: {other}", member.name)),
     };
     Some(format!("{} {trouble}", member.name))
 }

@@ -13,20 +13,22 @@ use utoipa::ToSchema;
 pub use self::facts::{MemberFacts, NodeFacts};
 use crate::NodeId;
 
-/// How the cluster is, as the leader sees it. If no leader answers, the asked node judges by itself.
+/// The cluster's health status, as the leader sees it. If no leader is reachable, the responding node computes it
+/// itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// The node that has judged. Absent before 0.5.0.
+    /// The node that computed the health status. Absent before 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_by: Option<NodeId>,
-    /// Whether a new lock can be granted. The wait after a restore does not count.
+    /// Whether a new lock can be granted. A restore hold is ignored.
     pub can_grant: bool,
-    /// How many more voters may fail, whichever they are, so that the others still elect a leader and commit.
+    /// Failure tolerance: how many more voters can fail, whichever they are, while the others still elect a leader and
+    /// commit.
     pub may_fail: u32,
     /// The number of voters.
     pub voters: u32,
-    /// The number of voters that answer and have no sickness.
+    /// The number of reachable, healthy voters.
     pub working_voters: u32,
     /// What is wrong, and what to do. Those that stop grants come first.
     pub findings: Vec<Finding>,
@@ -40,7 +42,7 @@ pub struct Verdict {
 pub struct Finding {
     /// One word, such as `quorum`, `sick` or `disk`. More may be added.
     pub topic: String,
-    /// For people. It continues `topic`.
+    /// A human-readable description, to be shown after `topic`.
     pub text: String,
     /// Whether no new lock is granted because of it.
     pub stops_grants: bool,
@@ -48,16 +50,16 @@ pub struct Finding {
     pub members: Vec<NodeId>,
 }
 
-/// Whether the cluster would go on without a member, and leases with the default TTL would survive.
+/// Whether the cluster would stay available without a member, and leases with the default TTL would survive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct StopVerdict {
     /// The member.
     pub node_id: NodeId,
-    /// The answer. Nothing is reserved, so ask again before the next member stops.
+    /// Whether it is safe to stop the member. Nothing is reserved, so check again before the next member stops.
     pub may_stop: bool,
-    /// For people.
+    /// A human-readable explanation.
     pub reason: String,
-    /// Whether the answer is yes, or waiting cannot change it.
+    /// Whether the result is final: the member may stop, or waiting cannot change the result.
     pub is_final: bool,
 }

@@ -9,7 +9,7 @@ use lock_api::MemberView;
 use lock_client::{Client, ClientBuilder, Endpoint, Error, StoredClusters, read_token, token_in};
 
 /// The help heading for the options that all commands share. It makes a command's own options appear first.
-pub(crate) const COMMON: &str = "Options of all commands";
+pub(crate) const COMMON: &str = "Global options";
 const GATEWAY: &str = "Proxies and gateways";
 
 /// One value of `--endpoints`. The alias is needed because clap would treat a plain `Vec` as several values.
@@ -39,7 +39,7 @@ pub(crate) struct ConnectionArguments {
     #[arg(long, env = "PALISADE_TOKEN_FILE", global = true, help_heading = COMMON, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
 
-    /// PEM file of the CAs to trust for https [default: the machine's]
+    /// PEM file of the CAs to trust for https [default: the system trust store]
     #[arg(long, env = "PALISADE_CA", global = true, help_heading = COMMON, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 
@@ -50,11 +50,11 @@ pub(crate) struct ConnectionArguments {
 /// What stands between this program and the nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct GatewayArguments {
-    /// Send all requests through this proxy: http://[USER:PASSWORD@]HOST:PORT [default: none, whatever HTTP_PROXY says]
+    /// Send all requests through this proxy: http://[USER:PASSWORD@]HOST:PORT [default: none, HTTP_PROXY is ignored]
     #[arg(long, env = "PALISADE_PROXY", hide_env_values = true, global = true, help_heading = GATEWAY, value_name = "URL")]
     pub(crate) proxy: Option<String>,
 
-    /// PEM file of the certificate, if a gateway asks clients for one
+    /// PEM file of the client certificate, if a gateway requires mutual TLS
     #[arg(long, env = "PALISADE_CLIENT_CERT", global = true, help_heading = GATEWAY, value_name = "FILE")]
     pub(crate) client_cert: Option<PathBuf>,
 
@@ -183,7 +183,7 @@ impl Connection {
         }
         builder.build().map_err(|error| {
             if error.lacks_ca_certificates() {
-                anyhow!("{error}. Name the cluster's CA with --ca or PALISADE_CA")
+                anyhow!("{error}. Specify the cluster's CA with --ca or PALISADE_CA")
             } else {
                 error.into()
             }

@@ -14,7 +14,7 @@ use crate::exit::{Failure, Outcome, say, write_to_stderr};
 /// The limit for the line that is read. It is longer than any access token.
 const MAX_LINE_BYTES: u64 = 1024 * 1024;
 
-/// Store how to reach a cluster, so that other commands need no options
+/// Save a cluster's endpoints and credentials, so that other commands need no options
 ///
 /// Reads the access token from standard input, or asks for it, unless --token-file or PALISADE_TOKEN gives it. Checks
 /// the access token, and stores it with the addresses and the CAs of --ca in ~/.config/palisade/clusters.json, which

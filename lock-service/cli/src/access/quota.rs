@@ -12,19 +12,19 @@ use crate::output::Output;
 /// A quota covers what an access token uses on all nodes together. Clusters without access tokens have no quotas.
 #[derive(Debug, Args)]
 pub(crate) struct QuotaArguments {
-    /// Each access token can have this many live leases
+    /// Maximum number of live leases per access token
     #[arg(long, value_name = "N")]
     pub(crate) leases_max: Option<u64>,
 
-    /// Each access token can have this many leases and recently finished requests
+    /// Maximum number of leases and recently finished requests per access token
     #[arg(long, value_name = "N")]
     pub(crate) tombstones_max: Option<u64>,
 
-    /// Each access token can have this many places in the queues of locks
+    /// Maximum number of queue entries per access token
     #[arg(long, value_name = "N")]
     pub(crate) queue_places_max: Option<u64>,
 
-    /// For each access token, the sum of its locks and its places in queues can be this large
+    /// Maximum number of locks plus queue entries per access token
     #[arg(long, value_name = "N")]
     pub(crate) locks_max: Option<u64>,
 }

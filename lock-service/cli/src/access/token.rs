@@ -34,9 +34,10 @@ const MAX_KEY_FILE_BYTES: u64 = 256 << 10;
 /// A change takes effect on all nodes at once. The cluster stores only hashes, so an access token is shown only once.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make an access token and print it, or accept a workload's own tokens
+    /// Create an access token and print it, or accept a workload's own tokens
     ///
-    /// The first access token of a cluster must be an administrator's. From then on, every request needs an access token.
+    /// The first access token of a cluster must be an administrator's. From then on, every request needs an access
+    /// token.
     #[command(after_help = "\
 Examples:
   palisade token add billing --prefixes billing/ --expires 90d --out billing.token
@@ -71,15 +72,15 @@ Examples:
     },
     /// List the access tokens by name
     List,
-    /// Make a new access token in place of an old one, and print it
+    /// Replace an access token's secret, and print the new one
     ///
-    /// The new access token has the same name, role and prefixes. Leases, quotas and places in queues are kept.
+    /// The new access token has the same name, role and prefixes. Leases, quotas and queue positions are kept.
     #[command(after_help = "Example: palisade token rotate billing --out billing.token")]
     Rotate {
         /// Name of the access token
         name: Principal,
 
-        /// How long the old access token stays valid. 0 ends it at once, for example if somebody has stolen it
+        /// How long the old access token stays valid. 0 revokes it immediately, for example if it has leaked
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse)]
         overlap: Duration,
 
@@ -96,7 +97,7 @@ Examples:
         #[arg(long, value_name = "FILE", conflicts_with_all = ["overlap", "out", "expires"])]
         keys: Vec<PathBuf>,
     },
-    /// Remove an access token, and stop what uses it
+    /// Revoke an access token. Clients that use it lose their locks
     Remove {
         /// Name of the access token
         name: Principal,
@@ -178,7 +179,7 @@ impl NewToken {
         };
         file.persist(path).map_err(|error| {
             let message = format_args!(
-                "the token was made, but its file cannot be written: {error}. Rotate it"
+                "the token was created, but its file cannot be written: {error}. Rotate it"
             );
             Failure::new(exit::UNAVAILABLE, message)
         })?;
@@ -223,8 +224,8 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
             );
             if !client.tokens().await?.required && workload.is_none() && expires.is_none() {
                 say(
-                    "this cluster serves everybody. From its first access token on, every request needs one, and \
-                     programs without one lose their locks.",
+                    "authentication is disabled on this cluster. The first access token enables it: every request \
+                     then needs one, and clients without one lose their locks.",
                 );
                 confirm(yes, "Require access tokens?")?;
             }
@@ -293,7 +294,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
                 return Err(no_such_token(&name));
             }
             say(format_args!(
-                "requests with the token of `{name}` will fail, and its programs lose their locks."
+                "requests with the token of `{name}` will fail, and its clients lose their locks."
             ));
             confirm(yes, "Remove it?")?;
             let request = RemoveTokenRequest { name };
@@ -374,7 +375,7 @@ fn warn_of_missing_keys(tokens: &[TokenView]) {
     });
     for (issuer, problem, count) in problems.unique() {
         let effect = match count {
-            Some(1..) => "It uses the keys that it has",
+            Some(1..) => "It uses its cached keys",
             _ => {
                 "It accepts none of its tokens until it can. If the nodes cannot reach this issuer, give them its keys \
                  with `palisade token rotate NAME --keys FILE`"
@@ -396,7 +397,8 @@ fn no_such_token(name: &Principal) -> Failure {
 fn warn_of_unconfirmed_members(changed: &TokensChangedResponse) {
     if !changed.unconfirmed.is_empty() {
         say(format_args!(
-            "{} did not confirm the change. Until they are connected to the cluster again, they can answer reads as before",
+            "{} did not confirm the change. Until they are connected to the cluster again, they can still authorize \
+             reads with the old access tokens",
             changed.unconfirmed.join(", ")
         ));
     }

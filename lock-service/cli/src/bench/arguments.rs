@@ -10,13 +10,13 @@ use crate::duration;
 
 /// Measure the cluster's throughput and latency under load
 ///
-/// Each client has its own connection. The clients are spread over the nodes in --endpoints. They only use locks
-/// whose names begin with --prefix, and give them back at the end. The load slows other users of the cluster down.
+/// Each client has its own connection. The clients are spread over the nodes in --endpoints. They only use locks whose
+/// names begin with --prefix, and release them at the end. The load slows other users of the cluster down.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example: palisade bench --clients 1,16,64 --plot bench.svg --endpoints http://a:7101,http://b:7101
 
-Ctrl-C ends the measurement, shows what it has found, and exits with status 130.")]
+Ctrl-C stops the benchmark, prints the results so far, and exits with status 130.")]
 pub(crate) struct BenchArguments {
     /// Workload
     #[arg(value_enum, default_value_t = BenchMode::Uncontended)]
@@ -42,7 +42,7 @@ pub(crate) struct BenchArguments {
     pub(crate) warm_up: Duration,
 
     /// Total operations per second, at regular intervals. The latency of a delayed operation includes the delay
-    /// [default: each client starts the next operation when the last one has ended; `watch`: 10 per second]
+    /// [default: each client starts the next operation when the last one has completed; `watch`: 10 per second]
     #[arg(long, value_name = "N", value_parser = parse_rate)]
     pub(crate) rate: Option<f64>,
 

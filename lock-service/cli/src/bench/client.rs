@@ -170,7 +170,7 @@ impl LockClient {
         let reply = match timeout(limit, connection.call(&bytes)).await {
             Ok(reply) => reply?,
             Err(_) => {
-                let message = format!("no answer within {} s", limit.as_secs());
+                let message = format!("no response within {} s", limit.as_secs());
                 return Err(io::Error::new(io::ErrorKind::TimedOut, message));
             }
         };

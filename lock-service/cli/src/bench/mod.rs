@@ -210,7 +210,7 @@ fn raise_file_limit(needed: u64) -> anyhow::Result<()> {
         || setrlimit(Resource::Nofile, limit).is_err()
     {
         bail!(
-            "so many clients need {needed} open files, more than the system allows; raise the limit (ulimit -n), \
+            "so many clients need {needed} open files, more than the system allows; increase the limit (ulimit -n), \
              or use fewer --clients"
         );
     }
@@ -221,7 +221,7 @@ impl Run {
     fn new(clients: u32, arguments: &BenchArguments, measured: &Measured) -> Self {
         if measured.not_cleaned_up > 0 {
             exit::say(format_args!(
-                "{} clients could not give back their locks, which end with their leases",
+                "{} clients could not release their locks, which expire with their leases",
                 measured.not_cleaned_up
             ));
         }
@@ -259,8 +259,8 @@ impl Run {
         }
         if self.clients_busy > BUSY_CPU_SHARE {
             exit::say(format_args!(
-                "{clients} clients used {:.0}% of a CPU core: the cluster may be faster than this program. Run it \
-                 on several machines at once",
+                "{clients} clients used {:.0}% of a CPU core: the cluster may be faster than this load generator. Run \
+                 it on several machines at once",
                 self.clients_busy * 100.0
             ));
         }

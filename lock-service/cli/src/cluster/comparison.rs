@@ -27,7 +27,7 @@ fn check(comparison: &CompareResponse) -> Result<(), Failure> {
     let members = &comparison.members;
     let mut hashes = members.iter().filter_map(|member| member.hash.as_ref());
     if !hashes.all_equal() || members.iter().any(|member| member.diverged) {
-        let message = "the members have different lock tables. Those that are wrong stop, and their logs say what to do";
+        let message = "the members have different lock tables. The diverged members stop, and their logs say what to do";
         return Err(Failure::new(DIFFERENT, message));
     }
     let silent = members
@@ -38,6 +38,6 @@ fn check(comparison: &CompareResponse) -> Result<(), Failure> {
     if silent.is_empty() {
         return Ok(());
     }
-    let message = format_args!("no hash has come from {silent}. Check `palisade status`");
+    let message = format_args!("no hash was received from {silent}. Check `palisade status`");
     Err(Failure::new(exit::UNAVAILABLE, message))
 }

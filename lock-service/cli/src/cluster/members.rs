@@ -27,17 +27,17 @@ pub(crate) enum MembersCommand {
     /// Show the members, like `members` alone
     #[command(hide = true)]
     List,
-    /// Say whether a member may be stopped now
+    /// Check whether it is safe to stop a member now
     ///
-    /// Tests that the cluster commits, and that a majority of the voters works without this member. The exit status
-    /// is 0 for yes, 75 for no, and 69 if no node answers. Stop only one member after each yes.
+    /// Tests that the cluster commits, and that a quorum of voters is healthy without this member. The exit status is 0
+    /// for yes, 75 for no, and 69 if no node is reachable. Stop only one member after each yes.
     #[command(
         after_help = "Example: palisade members may-stop a --wait 2m && systemctl restart palisaded"
     )]
     MayStop {
         /// Name or id of the member
         member: String,
-        /// How long to keep asking while the answer is not yes
+        /// How long to wait until it is safe to stop the member
         #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse)]
         wait: Duration,
     },
@@ -75,10 +75,10 @@ pub(crate) enum MembersCommand {
         /// Its new name
         #[arg(long)]
         name: Option<String>,
-        /// Its new address for peers, as HOST:PORT
+        /// Its new peer address, as HOST:PORT
         #[arg(long)]
         peer: Option<String>,
-        /// Its new address for clients, as HOST:PORT
+        /// Its new client address, as HOST:PORT
         #[arg(long)]
         http: Option<String>,
         #[command(flatten)]
@@ -94,12 +94,12 @@ pub(crate) enum MembersCommand {
         #[command(flatten)]
         condition: Condition,
     },
-    /// Enable new features after all members have been upgraded. This cannot be undone
+    /// Enable new features after all members have been upgraded, by increasing the model version. This cannot be undone
     #[command(
-        after_help = "Exit status: 0 finished, 75 some members still need the upgrade, 69 a member does not answer."
+        after_help = "Exit status: 0 finished, 75 some members still need the upgrade, 69 a member is unreachable."
     )]
     FinishUpgrade,
-    /// Check that all members have the same lock table. Exits with 1 if they differ, and 69 if one does not answer
+    /// Check that all members have the same lock table. Exits with 1 if they differ, and 69 if one is unreachable
     Compare,
     /// Make a node take a snapshot
     #[command(hide = true)]
@@ -174,7 +174,10 @@ async fn change(
             let request = TransferRequest { to_node_id };
             let answer = client.transfer_leadership(&request).await?;
             return output.show(&answer, |answer| {
-                format!("{} ({}) leads\n", answer.leader.name, answer.leader.node_id)
+                format!(
+                    "{} ({}) is the leader\n",
+                    answer.leader.name, answer.leader.node_id
+                )
             });
         }
         MembersCommand::Promote { member, condition } => {
@@ -273,8 +276,8 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
         return shown;
     }
     let message = format!(
-        "the upgrade is not finished, because these members do not know model version {newest}: {}. Upgrade or remove \
-         them, and run this command again. `palisade status --details` shows each member's version",
+        "the upgrade is not finished, because these members do not support model version {newest}: {}. Upgrade or \
+         remove them, and run this command again. `palisade status --details` shows each member's version",
         old.join(", ")
     );
     Err(Failure::new(exit::NOT_ACQUIRED, message))
@@ -299,8 +302,8 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     };
     let left = voters - 1;
     exit::say(format_args!(
-        "{} works, and is one of {voters} voters. {left} voters remain, of which {} work; {} must. The removed node can \
-         only return as a new one, without its data.",
+        "{} is healthy, and is one of {voters} voters. {left} voters remain, of which {} are healthy (quorum is {}). \
+         The removed node can only return as a new one, without its data.",
         member.name,
         healthy - u32::from(member.is_working()),
         majority_of(left as usize),

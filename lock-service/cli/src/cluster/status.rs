@@ -29,9 +29,10 @@ pub(crate) async fn run(
 ) -> Outcome {
     let answer = health::check(client, connection).await;
     let cluster = answer.map_err(|error| match error {
-        Error::Unavailable { .. } => {
-            Failure::with_advice(&error, " Check --endpoints, and whether the nodes run.")
-        }
+        Error::Unavailable { .. } => Failure::with_advice(
+            &error,
+            " Check --endpoints, and whether the nodes are running.",
+        ),
         error => error.into(),
     })?;
     let clocks = wrong_clocks::find_wrong_clocks(&cluster, connection).await;
@@ -77,7 +78,7 @@ fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> 
     let leader = match &cluster.leader {
         Some(leader) => {
             let note = if find_leader(cluster).is_some_and(|leader| !leader.reachable) {
-                ", the last known leader; it does not answer"
+                ", the last known leader; it is unreachable"
             } else if !has_quorum(&verdict) {
                 ", the last known leader; it has no quorum"
             } else {
@@ -203,7 +204,7 @@ pub(crate) mod tests {
     #[test]
     fn describe_reports_a_lost_quorum() {
         let (leads, gone) = ("leader   a (00000000000a)\n", "the last known leader");
-        let lost = "quorum   lost: 1 of 3 voters answer";
+        let lost = "quorum   lost: 1 of 3 voters are reachable";
         for (answering, said, not_said) in [
             ([true; 3], vec![leads], "quorum"),
             (

@@ -64,7 +64,7 @@ pub(crate) fn replace_findings(
         {
             findings.retain(|finding| !is_about_it(finding));
             text.push_str(&format!(
-                "clock    {} is {} {} {}, and connections between it and other nodes fail: by its date, their certificates \
+                "clock    {} is {} {} {}, and connections between it and other nodes fail: by its clock, their certificates \
                  may not be valid. Set its clock\n",
                 member.name,
                 days.abs(),

@@ -6,14 +6,14 @@ use lock_client::{FencingToken, LeaseId, LockName};
 
 use crate::inspect::locks::parse_token;
 
-/// End a holder's lease, for example if the holder hangs
+/// Revoke a holder's lease, for example if the holder hangs
 ///
-/// Shows the holder first, and asks for confirmation on a terminal. The lease ends with all its locks.
-/// Without --now, nobody can get these locks until the holder must have stopped, which takes up to the rest of its TTL.
-/// If nobody holds the lock any more but it is still blocked, --now frees it. To end a request that waits for the lock,
-/// name its lease with --lease.
+/// Shows the holder first, and asks for confirmation on a terminal. The lease loses all its locks. Without --now,
+/// nobody can get these locks until the holder must have stopped, which takes up to the rest of its TTL. If nobody
+/// holds the lock any more but it is still blocked, --now frees it. To cancel a request that waits for the lock, name
+/// its lease with --lease.
 ///
-/// --prefix and --access-token-name end many leases. Without a terminal, they need --yes.
+/// --prefix and --access-token-name revoke many leases. Without a terminal, they need --yes.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: palisade force-release --prefix imports/")]
 pub(crate) struct ForceReleaseArguments {
@@ -21,19 +21,20 @@ pub(crate) struct ForceReleaseArguments {
     #[arg(required = true)]
     pub(crate) name: Option<LockName>,
 
-    /// End all leases that hold a lock whose name begins with this
+    /// Revoke all leases that hold a lock whose name begins with this
     #[arg(long, conflicts_with_all = ["name", "lease", "token"])]
     pub(crate) prefix: Option<LockName>,
 
-    /// End all leases of this access token that hold a lock. Give the name that `palisade quota` shows, not the secret
+    /// Revoke all leases of this access token that hold a lock. Give the name that `palisade quota` shows, not the
+    /// secret
     #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "lease", "token"])]
     pub(crate) access_token_name: Option<Principal>,
 
-    /// Id of the lease to end. Needed if several leases share the lock, or if the lease only waits for the lock
+    /// Id of the lease to revoke. Needed if several leases share the lock, or if the lease only waits for the lock
     #[arg(long, value_name = "ID")]
     pub(crate) lease: Option<LeaseId>,
 
-    /// Only end the lease if it holds the lock under this fencing token. Implies --yes
+    /// Only revoke the lease if it holds the lock under this fencing token. Implies --yes
     #[arg(long, value_parser = parse_token, hide = true)]
     pub(crate) token: Option<FencingToken>,
 

@@ -69,14 +69,14 @@ pub(crate) async fn run(
     }
     exit::say(describe_consequences(&leases, prefix, arguments.now));
     if !arguments.yes && !is_interactive() {
-        let message = "nothing was changed. Without a terminal, add --yes to end these leases";
+        let message = "nothing was changed. Without a terminal, add --yes to revoke these leases";
         return Err(Failure::usage(message));
     }
-    confirm(arguments.yes, "End these leases?")?;
+    confirm(arguments.yes, "Revoke these leases?")?;
     let report = end_leases(client, &leases, prefix, arguments.now).await;
     if !report.unlisted_locks.is_empty() {
         exit::say(format_args!(
-            "the ended leases also lost locks that they acquired at the last moment: {}",
+            "the revoked leases also lost locks that they acquired at the last moment: {}",
             list_names(report.unlisted_locks.iter())
         ));
     }
@@ -101,9 +101,9 @@ async fn list_leases(
                 (Some(wanted), Some(name)) => wanted.as_str() == name.as_str(),
                 (Some(_), None) => {
                     return Err(Failure::usage(
-                        "a node does not say which access token a lease belongs to; nothing was changed. It says so \
-                         only to an administrator's access token without prefixes, and only if it is newer than \
-                         0.3.0. Otherwise use --prefix alone",
+                        "a node does not report which access token a lease belongs to; nothing was changed. It \
+                         reports this only to an administrator's access token without prefixes, and only if it is \
+                         newer than 0.3.0. Otherwise use --prefix alone",
                     ));
                 }
             };
@@ -140,7 +140,7 @@ fn describe_consequences(leases: &[LeaseView], prefix: &str, now: bool) -> Strin
         .map(|hold| &hold.lock)
         .partition(|lock| lock.as_str().starts_with(prefix));
     let mut lines = vec![format!(
-        "This ends {} with {}: {}.",
+        "This revokes {} with {}: {}.",
         count(leases.len(), "lease"),
         count(inside.len(), "lock"),
         list_names(inside.iter())
@@ -265,15 +265,15 @@ impl Report {
             Some(ms) => format!(": blocked for at most {}", time(ms)),
         };
         let mut text = format!(
-            "ended {} with {}{when}\n",
+            "revoked {} with {}{when}\n",
             count(self.ended.len(), "lease"),
             count(locks.len(), "lock")
         );
         for (leases, what) in [
-            (&self.gone, "ended or released meanwhile"),
-            (&self.changed, "not ended, because the locks have changed"),
+            (&self.gone, "expired or released meanwhile"),
+            (&self.changed, "not revoked, because the locks have changed"),
             (&self.unknown, "outcome unknown"),
-            (&self.not_ended, "not ended, because of an error"),
+            (&self.not_ended, "not revoked, because of an error"),
         ] {
             if !leases.is_empty() {
                 text.push_str(&format!("{}: {what}\n", count(leases.len(), "lease")));
@@ -287,7 +287,7 @@ impl Report {
             let advice = " Run the command again to see which leases remain.";
             return Some(Failure::with_advice(error, advice));
         }
-        let message = "some leases have acquired or released locks since they were listed. Stop their programs, and run \
+        let message = "some leases have acquired or released locks since they were listed. Stop their clients, and run \
                        the command again";
         (!self.changed.is_empty()).then(|| Failure::new(exit::NOT_ACQUIRED, message))
     }

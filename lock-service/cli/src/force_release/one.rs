@@ -53,7 +53,7 @@ pub(crate) async fn run(
     }
     let lease = client.lease(holder.lease_id).await?.lease;
     exit::say(describe_consequences(&view, holder, &lease, now));
-    confirm(yes, "End the lease?")?;
+    confirm(yes, "Revoke the lease?")?;
     // The request names the lock, the fencing token and the lease, so it cannot affect a later holder.
     let request = ForceReleaseRequest {
         lock: name,
@@ -73,12 +73,12 @@ async fn end_waiter(
     output: Output,
 ) -> Outcome {
     exit::say(format_args!(
-        "{} waits for \"{}\" (lease {}). This ends the lease, with all that it holds and waits for.",
+        "{} waits for \"{}\" (lease {}). This revokes the lease, with all that it holds and waits for.",
         name_of(waiter.owner.as_ref()),
         view.lock,
         waiter.lease_id,
     ));
-    confirm(yes, "End the lease?")?;
+    confirm(yes, "Revoke the lease?")?;
     let ended = client.revoke_lease_by_id(waiter.lease_id, now).await?;
     output.show(&ended, describe_ended_lease)
 }
@@ -130,7 +130,7 @@ fn choose_holder(view: &LockView, lease: Option<LeaseId>) -> anyhow::Result<&Hol
             (None, Some(waiter)) => {
                 let why = view.first_waits_for.as_ref();
                 bail!(
-                    "nobody holds \"{lock}\", but {} is first in its queue{}. To end that request, add --lease {}",
+                    "nobody holds \"{lock}\", but {} is first in its queue{}. To cancel that request, add --lease {}",
                     name_of(waiter.owner.as_ref()),
                     why.map_or(String::new(), |why| format!(" and waits: {}", why.detail)),
                     waiter.lease_id
@@ -165,7 +165,7 @@ fn owner_of(holder: &HolderView) -> &str {
 }
 
 fn name_of(waiter: Option<&Owner>) -> &str {
-    waiter.map_or("somebody without a name", Owner::as_str)
+    waiter.map_or("an unnamed owner", Owner::as_str)
 }
 
 /// Describes the holder and what will happen. It names the whole TTL, because the holder may still renew its lease.
@@ -198,7 +198,7 @@ fn describe_consequences(
     };
     format!(
         "\"{}\" is held by {owner} (lease {}, token {}), for {} so far.\n\
-         This ends the lease, which holds {locks}. {effect}",
+         This revokes the lease, which holds {locks}. {effect}",
         view.lock,
         holder.lease_id,
         holder.token,
@@ -211,7 +211,7 @@ fn describe_ended_lease(answer: &RevokeLeaseResponse) -> String {
         0 => "free now".to_owned(),
         ms => format!("free in {} at the latest", time(ms)),
     };
-    let mut text = format!("lease {} has ended\n", answer.lease_id);
+    let mut text = format!("lease {} is revoked\n", answer.lease_id);
     for hold in &answer.released {
         text.push_str(&format!(
             "{} (fencing token {}): {when}\n",

@@ -122,8 +122,8 @@ pub(crate) async fn acquire(
             // The request was dropped and is being cancelled in the background.
             if !client.settle(CANCEL_TIMEOUT).await {
                 exit::say(format_args!(
-                    "the cluster did not confirm that this request left the queue of {name}; the request ends \
-                     by itself within {}",
+                    "the cluster did not confirm that this request left the queue of {name}; the request expires \
+                     within {}",
                     duration::show(wait + arguments.ttl)
                 ));
             }
@@ -179,7 +179,7 @@ async fn acquire_with_retries(
         };
         if through_outages && error.is_outage() {
             if !std::mem::replace(&mut has_told, true) {
-                exit::say(format_args!("{error}. Trying again until the wait is over"));
+                exit::say(format_args!("{error}. Retrying until the wait times out"));
             }
         } else if error.code() != Some(&ErrorCode::ModeMismatch) {
             return Err(error);
@@ -250,7 +250,7 @@ async fn holders_note(client: &Client, error: &Error) -> String {
             .holders;
         let value = holders.into_iter().find(|it| it.lease_id == lease)?.value?;
         let text: String = value.as_str().chars().take(NOTE_CHARACTERS).collect();
-        Some(format!(", who says {text:?}"))
+        Some(format!(", with the value {text:?}"))
     };
     let note = tokio::time::timeout(HOLDER_TIMEOUT, lookup).await;
     note.ok().flatten().unwrap_or_default()

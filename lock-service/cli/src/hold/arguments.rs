@@ -21,12 +21,12 @@ pub(crate) struct RequestArguments {
     #[arg(required_unless_present = "one_of")]
     pub(crate) name: Option<LockName>,
 
-    /// Another lock to take at the same time: all of them or none. Can be repeated
+    /// Another lock to acquire atomically: all of them or none. Can be repeated
     #[arg(long = "and", value_name = "NAME")]
     pub(crate) others: Vec<LockName>,
 
-    /// Instead of NAME: take the first of these locks that is free. Separate up to 1024 names with commas.
-    /// With `palisade lock`, PALISADE_LOCK tells the command which one it has
+    /// Instead of NAME: acquire the first of these locks that is free. Separate up to 1024 names with commas. With
+    /// `palisade lock`, PALISADE_LOCK tells the command which one it has
     #[arg(
         long,
         value_name = "NAMES",
@@ -39,7 +39,7 @@ pub(crate) struct RequestArguments {
     #[arg(long, short, conflicts_with_all = ["permits", "limit"])]
     pub(crate) shared: bool,
 
-    /// Take this many of the lock's permits
+    /// Acquire this many of the lock's permits
     #[arg(long, value_name = "N", requires = "limit", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
 
@@ -47,16 +47,18 @@ pub(crate) struct RequestArguments {
     #[arg(long, value_name = "M", requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: Option<u32>,
 
-    /// How long the lock outlives a crash
+    /// Time to live of the lease
     ///
-    /// How long the lock stays held after the last renewal. Palisade renews it within a third of this.
+    /// How long the lock stays held after the last renewal, for example if the holder crashes. Palisade renews it
+    /// within a third of this.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
 
     /// How long to wait
     ///
-    /// How long to wait for the lock, also while the cluster is down. Without this option, palisade waits 30s for
-    /// the lock, and 5s for the cluster. With --schedule or --once, it waits for up to a day.
+    /// How long to wait for the lock, also while the cluster is down. Without this option, palisade waits 30s for the
+    /// lock. It gives up after about 5s if the cluster is down, or about 22s if nodes accept connections but do not
+    /// respond. With --schedule or --once, it waits for up to a day.
     #[arg(
         long,
         short,
@@ -71,15 +73,15 @@ pub(crate) struct RequestArguments {
     #[arg(long = "try", short = 'n', visible_alias = "nonblock")]
     pub(crate) try_once: bool,
 
-    /// Be silent if there is nothing to do
+    /// Suppress messages about skipped runs
     ///
-    /// Print nothing if the run is done, or if --try finds the lock taken. Errors are still printed. With
-    /// --schedule, this holds only near the scheduled time, and not on a terminal.
+    /// Print nothing if the run has already succeeded, or if --try finds the lock held. Errors are still printed. With
+    /// --schedule, this applies only near the scheduled time, and not on a terminal.
     #[arg(long, short)]
     pub(crate) quiet: bool,
 
-    /// Keep the lock taken for at least this long, even if the command ends earlier. This keeps a short
-    /// cron job from running again on a machine whose clock is late
+    /// Hold the lock for at least this long, even if the command exits earlier. This keeps a short cron job from
+    /// running again on a machine whose clock is behind
     #[arg(
         long,
         value_name = "DURATION",
@@ -94,7 +96,7 @@ pub(crate) struct RequestArguments {
     #[arg(long, short = 'E', value_name = "STATUS", default_value_t = crate::exit::NOT_ACQUIRED)]
     pub(crate) conflict_exit_code: u8,
 
-    /// Name of the holder, for people [default: user@host:pid]
+    /// Human-readable name of the holder [default: user@host:pid]
     #[arg(long, value_name = "TEXT", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
 

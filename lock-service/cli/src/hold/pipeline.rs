@@ -23,15 +23,15 @@ use crate::{duration, private_file};
 
 const VARIABLE: &str = "PALISADE_HOLD";
 
-/// Acquire a lock and leave it held, for the later steps of a pipeline or for a person
+/// Acquire a lock and leave it held, for the later steps of a pipeline or for manual work
 ///
-/// Prints the hold, a secret that `renew` and `release` need. The lock is free again after --ttl, unless you renew it.
+/// Prints the hold, a secret handle that `renew` and `release` need. The lock expires after --ttl, unless you renew it.
 /// NOTHING STOPS YOUR WORK THEN: it can overlap with the next holder. If the work is one command, use `palisade lock`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example: palisade acquire deploy/prod --ttl 30m --reason 'release 7' --file deploy.hold
 
-Exit status: 0 acquired, 2 wrong arguments, 69 cluster unreachable, 75 lock not acquired in time.")]
+Exit status: 0 acquired, 2 invalid usage, 69 cluster unreachable, 75 lock not acquired in time.")]
 #[command(mut_arg("ttl", |ttl| ttl.default_value("15m").long_help(None).help("How long the lock stays held, from now and from each `palisade renew`")))]
 pub(crate) struct AcquireArguments {
     #[command(flatten)]
@@ -48,7 +48,8 @@ pub(crate) struct AcquireArguments {
 #[derive(Debug, Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct HoldArguments {
-    /// File that carries the hold, which only you can read [default: the variable PALISADE_HOLD carries it]
+    /// File that stores the hold (the lock's secret handle), which only you can read [default: the variable
+    /// PALISADE_HOLD]
     #[arg(long, env = "PALISADE_HOLD_FILE", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 }
@@ -175,7 +176,7 @@ async fn prepare_file(client: &Client, path: &Path) -> Result<NamedTempFile, Fai
                 let locks = found?.lease.holds.into_iter().map(|it| it.lock).join(", ");
                 let path = path.display();
                 let message = format!(
-                    "{path} carries a hold of {locks}. Release it first, or use another file"
+                    "{path} already contains a hold on {locks}. Release it first, or use another file"
                 );
                 return Err(Failure::new(exit::NOT_ACQUIRED, message));
             }
@@ -208,8 +209,8 @@ fn find_secret(hold: &HoldArguments) -> Result<LeaseSecret, Failure> {
         (Some(path), _) => read_secret(path),
         (None, Ok(text)) => parse_secret(&text).context(VARIABLE),
         (None, Err(_)) => Err(anyhow::anyhow!(
-            "name the hold of `palisade acquire`, with --file or {VARIABLE}. To end the hold of somebody else, use \
-             `palisade force-release`"
+            "specify the hold from `palisade acquire`, with --file or {VARIABLE}. To release another client's lock, \
+             use `palisade force-release`"
         )),
     };
     found.map_err(Failure::usage)
@@ -222,7 +223,7 @@ fn lost_if_ended(error: Error) -> Failure {
             let why: String = problem.detail.split(';').take(1).collect();
             Failure::new(
                 exit::LOST,
-                format_args!("LOCK LOST: {why}. Somebody else may have had the lock since"),
+                format_args!("LOCK LOST: {why}. Another client may have held the lock since"),
             )
         }
         _ => error.into(),

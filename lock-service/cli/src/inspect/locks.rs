@@ -24,7 +24,7 @@ pub(crate) async fn show_locks(client: &Client, prefix: &str, output: Output) ->
                 .await
                 .map_err(|error| match error.code() {
                     Some(ErrorCode::Forbidden) if prefix.is_empty() => {
-                        let advice = " List those that it reaches: `palisade locks PREFIX`.";
+                        let advice = " List the locks that it may read: `palisade locks PREFIX`.";
                         Failure::with_advice(&error, advice)
                     }
                     _ => error.into(),
@@ -183,7 +183,7 @@ pub(crate) async fn check_fencing_token(
     let answer = client.fence(lock, token).await?;
     let shown = output.show(&answer, |answer| {
         let meaning = match answer.verdict {
-            FenceVerdict::Current => "a hint: it was the newest a moment ago",
+            FenceVerdict::Current => "advisory: it was the newest at the time of the check",
             FenceVerdict::Superseded => "final: it will never be current again",
             _ => "larger than any issued fencing token",
         };

@@ -18,29 +18,32 @@ const ONCE: &str = "Run once";
 #[command(group = ArgGroup::new("run").args(["schedule", "once", "once_per"]).conflicts_with_all(NOT_ONE_LOCK))]
 #[command(group = ArgGroup::new("calendar").args(["schedule", "once_per"]))]
 pub(crate) struct OnceArguments {
-    /// Succeed once for each scheduled time
+    /// Skip the command if this scheduled run has already succeeded
     ///
-    /// Like --once, and the run is the latest time of this schedule. Copy it from the crontab: '0 22 * * 1-5', or @monthly.
-    /// Palisade starts nothing, but knows when the job is overdue. Waits until the next scheduled time.
+    /// Like --once, with the most recent time in this cron schedule as the run's name. Copy the schedule from the
+    /// crontab: '0 22 * * 1-5', or @monthly. Palisade does not start the job, but reports when it is overdue. Waits for
+    /// the lock until the next scheduled time.
     #[arg(long, value_name = "CRON", help_heading = ONCE, value_parser = Schedule::parse)]
     pub(crate) schedule: Option<Schedule>,
 
-    /// How long after its scheduled time a run must have succeeded [default: 1h or --maximum-hold, whichever is longer,
-    /// but it ends 5m before the next run, or halfway between frequent runs]
+    /// Report the job as overdue if a run has not succeeded this long after its scheduled time [default: the longer of
+    /// 1h and --maximum-hold, capped at 5m before the next run, or at half the interval for frequent jobs]
     ///
-    /// A running attempt may also use those 5m, and a time of 1h or more counts from its start.
+    /// While an attempt is running, the deadline can extend into those last 5m, and a duration of 1h or more is
+    /// measured from the attempt's start.
     #[arg(long, value_name = "DURATION", help_heading = ONCE, requires = "schedule", conflicts_with_all = ["once", "once_per"], value_parser = duration::parse)]
     pub(crate) overdue_after: Option<Duration>,
 
-    /// Succeed once for this name
+    /// Skip the command if this run has already succeeded
     ///
-    /// Run the command only if no holder has succeeded with this run. Otherwise exit with 0. Waits
-    /// for up to a day, unless --wait or --try is given. Implies --record.
+    /// The run's name, such as a date or a version, is an idempotency key for all machines that use the lock. If the
+    /// command is skipped, the exit status is 0. Waits for the lock for up to a day, unless --wait or --try is given.
+    /// Implies --record.
     #[arg(long, value_name = "RUN", help_heading = ONCE, value_parser = parse_new_run)]
     pub(crate) once: Option<RunName>,
 
-    /// Like --once, and the run is the current period by this machine's clock, such as today for 1d. Waits for up to
-    /// one period. Prefer --schedule
+    /// Like --once, with the current period on this machine's clock as the run's name, such as today for 1d. Waits for
+    /// the lock for up to one period. Prefer --schedule
     #[arg(long, value_name = "PERIOD", help_heading = ONCE, value_parser = Period::parse)]
     pub(crate) once_per: Option<Period>,
 
@@ -49,12 +52,12 @@ pub(crate) struct OnceArguments {
     #[arg(long, value_name = "ZONE", help_heading = ONCE, requires = "calendar", conflicts_with = "once", value_parser = parse_zone)]
     pub(crate) time_zone: Option<TimeZone>,
 
-    /// How many attempts the run may have, on all machines together [default: 3]
+    /// Maximum number of attempts per run, across all machines [default: 3]
     #[arg(long, value_name = "N", help_heading = ONCE, requires = "run", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
-    /// Also take over if the command has failed elsewhere, and not only if its holder has died
-    /// [default: true with --schedule in a pod of Kubernetes, which starts failed jobs again]
+    /// Also retry a run whose command failed, not only one whose holder crashed [default: true with --schedule in a
+    /// Kubernetes pod, because Kubernetes restarts failed jobs]
     #[arg(long, help_heading = ONCE, requires = "run", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL", hide_possible_values = true)]
     pub(crate) retry_failed: Option<bool>,
 }
@@ -68,7 +71,7 @@ pub(crate) fn parse_run(text: &str) -> anyhow::Result<RunName> {
 fn parse_new_run(text: &str) -> anyhow::Result<RunName> {
     anyhow::ensure!(
         !text.contains("$("),
-        "no shell has replaced `$(...)`, so the run would always have the same name. Start palisade with sh -c"
+        "no shell has expanded `$(...)`, so the run would always have the same name. Start palisade with sh -c"
     );
     parse_run(text)
 }

@@ -16,7 +16,7 @@ use crate::text::date;
 /// The exit status if the name is not known.
 const UNKNOWN: u8 = 1;
 
-/// Forget a run so that it can run again, or delete histories
+/// Delete a run's state so that it can run again, or delete job histories
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples: palisade forget reports/nightly --run 2026-12-28T03:00Z
@@ -31,11 +31,11 @@ pub(crate) struct ForgetArguments {
     #[arg(long, requires = "older_than")]
     pub(crate) prefix: Option<String>,
 
-    /// With --prefix: how long ago the last hold must have ended, such as 90d or 2y
+    /// With --prefix: minimum time since the lock was last held, such as 90d or 2y
     #[arg(long, value_name = "DURATION", requires = "prefix", value_parser = humantime::parse_duration)]
     pub(crate) older_than: Option<Duration>,
 
-    /// The run to forget. Its holds stay in the history
+    /// The run whose state to delete. Its attempts stay in the history
     #[arg(long, value_parser = parse_run)]
     pub(crate) run: Option<RunName>,
 
@@ -59,7 +59,7 @@ pub(crate) async fn run(client: &Client, arguments: ForgetArguments, output: Out
 fn unknown(what: &str) -> Failure {
     Failure::new(
         UNKNOWN,
-        format_args!("{what} is not known; nothing was changed"),
+        format_args!("{what} was not found; nothing was changed"),
     )
 }
 
@@ -81,13 +81,13 @@ async fn forget_one(
     }
     confirm(
         yes,
-        &format!("What is forgotten can run again. Forget {what}?"),
+        &format!("Deleted runs can be executed again. Delete {what}?"),
     )?;
     let forgotten = client.forget(&ForgetRequest { lock, run }).await?;
     if !forgotten.existed && history.run.is_none() && history.holds.is_empty() {
         return Err(unknown(&what));
     }
-    output.show(&forgotten, |_| format!("{what} is forgotten\n"))
+    output.show(&forgotten, |_| format!("{what} was deleted\n"))
 }
 
 #[derive(Default, Serialize)]
@@ -123,7 +123,8 @@ async fn forget_old(
     };
     let count = send_all(client, request(true)).await?.forgotten.len();
     if !yes {
-        let question = format!("What is forgotten can run again. Forget {count} histories {what}?");
+        let question =
+            format!("Deleted runs can be executed again. Delete {count} histories {what}?");
         if !is_interactive() {
             return Err(Failure::usage(format_args!(
                 "{question} Without a terminal, add --yes; nothing was changed"
@@ -134,7 +135,7 @@ async fn forget_old(
     let old = send_all(client, request(false)).await?;
     if let rest @ 1.. = count.saturating_sub(old.forgotten.len()) {
         say(format_args!(
-            "{rest} more were old. They are in use now, or were forgotten by a request whose answer was lost: \
+            "{rest} more were old. They are in use now, or were deleted by a request whose response was lost: \
              see the audit log"
         ));
     }
@@ -145,7 +146,7 @@ async fn forget_old(
                 format!("kept {kept} that are in use or have a schedule: see `palisade retire`\n")
             }
         };
-        format!("forgot {} histories {what}\n{kept}", old.forgotten.len())
+        format!("deleted {} histories {what}\n{kept}", old.forgotten.len())
     })
 }
 
@@ -155,7 +156,7 @@ async fn send_all(client: &Client, mut request: ForgetOldRequest) -> Result<OldH
         let page = client.forget_old(&request).await.inspect_err(|_| {
             if request.dry_run != Some(true) && !all.forgotten.is_empty() {
                 say(format_args!(
-                    "{} histories are forgotten so far. Repeat the command for the rest",
+                    "{} histories were deleted so far. Run the command again for the rest",
                     all.forgotten.len()
                 ));
             }
@@ -176,6 +177,8 @@ pub(crate) async fn retire(client: &Client, lock: LockName, output: Output) -> O
         return Err(unknown(&what));
     }
     output.show(&retired, |_| {
-        format!("{what} is retired: no alert watches it until it next starts with a schedule\n")
+        format!(
+            "{what} is retired: its overdue alert is off until it next starts with a schedule\n"
+        )
     })
 }

@@ -20,9 +20,9 @@ const NO: u8 = 1;
 /// How many overdue jobs the message names.
 const NAMED_JOBS: usize = 10;
 
-/// List the jobs, or show who held a lock when, and with which result
+/// List the jobs, or show a job's history: holders, times and results
 ///
-/// Only holds with --schedule, --once or --record are recorded. A lock keeps its last 100. Dates are in UTC.
+/// Only acquisitions with --schedule, --once or --record are recorded. A lock keeps its last 100. Times are in UTC.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example: palisade history >/dev/null || send-alert
@@ -53,7 +53,7 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
     let shown = output.show(&history, |history| {
         match (history.holds.as_slice(), &arguments.run) {
             ([], None) => {
-                "no hold is recorded. Use `palisade lock` with --schedule, --once or --record\n"
+                "no history is recorded. Use `palisade lock` with --schedule, --once or --record\n"
                     .to_owned()
             }
             ([], Some(run)) => match &history.run {
@@ -61,7 +61,7 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
                     "the run \"{run}\": {} in attempt {}, which is older than the history\n",
                     view.state, view.attempts
                 ),
-                None => format!("the run \"{run}\" is not known\n"),
+                None => format!("the run \"{run}\" was not found\n"),
             },
             (holds, run) => {
                 let table = output.table(
@@ -70,7 +70,7 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
                 );
                 match run.as_ref().filter(|_| history.run.is_none()) {
                     Some(run) => {
-                        format!("{table}the run \"{run}\" is forgotten, and can run again\n")
+                        format!("{table}the run \"{run}\" was deleted, and can run again\n")
                     }
                     None => table + &describe_due_date(&history.health),
                 }
@@ -86,7 +86,7 @@ pub(crate) async fn show(client: &Client, arguments: HistoryArguments, output: O
 fn describe_due_date(health: &JobHealth) -> String {
     match health.due_unix_ms.map(date) {
         Some(due) if health.hanging => {
-            format!("HANGING: a success was due by {due}, and the job still runs\n")
+            format!("HANGING: a success was due by {due}, and the job is still running\n")
         }
         Some(due) if health.overdue => format!("OVERDUE: a success was due by {due}\n"),
         Some(due) => format!("the next success is due by {due}\n"),

@@ -91,7 +91,7 @@ impl Schedule {
             alone[place] = field;
             ensure!(
                 parser.parse(&alone.join(" ")).is_ok(),
-                "{field:?} is no {name}, or list of rising ranges and steps"
+                "{field:?} is not a valid {name}, or a list of ascending ranges and steps"
             );
         }
         let cron = parser.parse(&text)?;

@@ -158,12 +158,12 @@ impl ScheduledStart {
                 )
         };
         let Some(other) = history.holds.iter().find(does_run) else {
-            return Some("No recent holder has done this run".to_owned());
+            return Some("This run is not in the recent history".to_owned());
         };
         let early_ms = self.dates.scheduled.saturating_sub(other.began_unix_ms);
         (early_ms > CLOCK_TOLERANCE_MS).then(|| {
             format!(
-                "It began {} before its time. Check the clock of that machine",
+                "It started {} before its scheduled time. Check the clock of that machine",
                 time(early_ms)
             )
         })
@@ -189,7 +189,7 @@ impl ScheduledStart {
             ""
         };
         (announced != own.scheduled).then(|| {
-            format!("The previous run has announced {} as the next: {cause}the schedules or time zones differ", run_name(announced))
+            format!("The previous run expected the next run at {}: {cause}the schedules or time zones differ", run_name(announced))
         })
     }
 }

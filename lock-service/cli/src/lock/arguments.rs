@@ -15,12 +15,12 @@ use crate::jobs::arguments::OnceArguments;
 
 /// Run a command while holding a lock
 ///
-/// The command gets PALISADE_LOCK, PALISADE_FENCING_TOKEN, PALISADE_LOCKS (JSON: all locks with their
-/// fencing tokens) and PALISADE_ENDPOINTS. If the lock is lost, the command and its descendants get SIGTERM and, after
-/// the grace period, SIGKILL, before the cluster can grant the lock to anybody else. When the command exits, palisade
-/// stops its remaining descendants before it releases the lock.
+/// The command gets PALISADE_LOCK, PALISADE_FENCING_TOKEN, PALISADE_LOCKS (JSON: all locks with their fencing tokens)
+/// and PALISADE_ENDPOINTS. If the lock is lost, the command and its descendants get SIGTERM and, after the grace
+/// period, SIGKILL, before the cluster can grant the lock to anybody else. When the command exits, palisade stops its
+/// remaining descendants before it releases the lock.
 ///
-/// With --schedule or --once, exit status 0 of the command is recorded as the run's success. If a holder dies before
+/// With --schedule or --once, exit status 0 of the command is recorded as the run's success. If a holder crashes before
 /// that, even just before, the next one runs the command again. The command also gets PALISADE_RUN, PALISADE_ATTEMPT,
 /// and PALISADE_PREVIOUS_ATTEMPT (unfinished, failed, or empty).
 #[derive(Debug, Args)]
@@ -30,18 +30,18 @@ use crate::jobs::arguments::OnceArguments;
 #[command(after_long_help = "\
 Example: palisade lock reports/nightly --ttl 30s -- ./make-report
 
-Exit status: that of the command (128+N if signal N ended it), or
-  2    wrong arguments          69   cluster unreachable
+Exit status: that of the command (128+N if signal N killed it), or
+  2    invalid usage            69   cluster unreachable
   70   lock lost while the command ran, or its output cut off after --linger
   75   lock not acquired in time (or --conflict-exit-code)
-  76   the run of --schedule or --once has failed, and is not tried again
+  76   the run of --schedule or --once has failed, and is not retried
   126  command cannot be run    127  command not found
 
 If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock \
 expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).
 
 Palisade cannot stop work that a server does for the command, as with ssh, docker run, systemd-run, or \
-sudo on a terminal. It can go on beside the next holder. Use ssh -tt or systemd-run --scope, or stop it \
+sudo on a terminal. Such work can run concurrently with the next holder. Use ssh -tt or systemd-run --scope, or stop it \
 with --on-lost, and let the work check its fencing token.")]
 pub(crate) struct LockArguments {
     #[command(flatten)]
@@ -56,11 +56,11 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
-    /// Shell command to start if the lock is lost, along with the SIGTERM. It should end within the grace period
+    /// Shell command to start if the lock is lost, along with the SIGTERM. It should exit within the grace period
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 
-    /// A fact about the holder, for people and tools. Can be repeated
+    /// Key-value metadata about the holder. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_entry)]
     metadata: Vec<(String, String)>,
 
@@ -72,7 +72,7 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "FILE")]
     pub(crate) value_file: Option<PathBuf>,
 
-    /// How long processes that outlive the command may go on under the lock, before palisade stops them
+    /// How long processes that outlive the command may keep running under the lock, before palisade stops them
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
     pub(crate) linger: Duration,
 

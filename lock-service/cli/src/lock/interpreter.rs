@@ -22,7 +22,7 @@ pub(super) fn find_problem(program: &OsStr) -> Option<String> {
     let line = line.split(|byte| *byte == b'\n').next()?;
     if line.ends_with(b"\r") {
         return Some(
-            "its lines end as on Windows (CRLF); convert it, for example with dos2unix".to_owned(),
+            "it has Windows line endings (CRLF); convert it, for example with dos2unix".to_owned(),
         );
     }
     let interpreter = line

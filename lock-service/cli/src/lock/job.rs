@@ -56,8 +56,9 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
     } else if let Some(period) = once.once_per {
         if once.time_zone.is_none() && period.is_moved_by_summer_time(&TimeZone::system(), now) {
             say(
-                "warning: periods are counted in UTC, and summer time moves this time of day into another one. If the job \
-                 starts by local time, it can be skipped when the clocks change. Use --schedule instead",
+                "warning: periods are counted in UTC, and daylight saving time moves this time of day into another \
+                 period. If the job starts by local time, it can be skipped when the clocks change. Use --schedule \
+                 instead",
             );
         }
         (
@@ -68,7 +69,8 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
     } else if let Some(run) = &once.once {
         if run.as_str().ends_with(['m', 'h', 'd']) && Period::parse(run.as_str()).is_ok() {
             say(format_args!(
-                "warning: --once {run} names one run, which never comes again. For a job that repeats, use --schedule"
+                "warning: --once {run} names a single run, so the command is skipped after its first success. For a \
+                 recurring job, use --schedule"
             ));
         }
         (run.clone(), Duration::MAX, None)
@@ -91,8 +93,9 @@ fn guess_zone(schedule: &Schedule, now: Timestamp) -> anyhow::Result<TimeZone> {
     };
     if schedule.run_at(now, &machine_zone())?.start > schedule.run_at(now, &zone)?.start {
         say(
-            "warning: the schedule counts in the zone of CRON_TZ or TZ, but this start fits the machine's zone better. \
-             Runs can be skipped. Give the scheduler's zone with --time-zone: for Debian's cron, that is the machine's",
+            "warning: the schedule is evaluated in the time zone of CRON_TZ or TZ, but this start fits the machine's \
+             zone better. Runs can be skipped. Give the scheduler's zone with --time-zone: for Debian's cron, that is \
+             the machine's",
         );
     }
     Ok(zone)
@@ -114,7 +117,7 @@ async fn find_dates(client: &Client, run: &Run, arguments: &LockArguments) -> Op
     ScheduledRun::time_of(run.name.as_str())?;
     let dates = estimate_dates(&run.name, &read_history(client, arguments).await?)?;
     say(format_args!(
-        "the run \"{}\" was missed, and the next one is assumed for {}. If that is wrong, run the job's line with \
+        "the run \"{}\" was missed, and the next one is assumed for {}. If that is wrong, run the job's command with \
          --schedule afterwards",
         run.name,
         date(dates.next_scheduled)
@@ -164,7 +167,7 @@ pub(super) async fn check_start(client: &Client, run: Option<&Run>, arguments: &
 fn why_no_twin(start: &ScheduledStart, history: Option<&HistoryResponse>) -> Option<String> {
     match history {
         Some(history) => start.why_no_twin(history, now()),
-        None => Some("The cluster did not tell who does this run".to_owned()),
+        None => Some("The cluster did not report who is executing this run".to_owned()),
     }
 }
 
@@ -230,7 +233,7 @@ pub(super) async fn explain_run_over(
     if is_done {
         let doubt = doubt.map(|doubt| format!(". {doubt}")).unwrap_or_default();
         say(format_args!(
-            "\"{lock}\": the run \"{run}\" is done{details}; nothing was run{doubt}"
+            "\"{lock}\": the run \"{run}\" has already succeeded{details}; nothing was run{doubt}"
         ));
         return Ok(ExitCode::SUCCESS);
     }
@@ -247,9 +250,8 @@ pub(super) async fn explain_run_over(
         &advice
     };
     let why = why.replace(" of the run", "");
-    let message = format!(
-        "\"{lock}\": the run \"{run}\" is not tried again, because {why}{details};{advice}"
-    );
+    let message =
+        format!("\"{lock}\": the run \"{run}\" is not retried, because {why}{details};{advice}");
     Err(Failure::new(exit::RUN_FAILED, message))
 }
 
@@ -266,7 +268,7 @@ pub(super) fn begin_attempt(held: &LockGuard) -> Vec<(&'static str, String)> {
             "did not finish"
         };
         say(format_args!(
-            "\"{lock}\": this is attempt {number} of the run \"{run}\". The one before it {what}"
+            "\"{lock}\": this is attempt {number} of the run \"{run}\". The previous attempt {what}"
         ));
     }
     let previous = attempt.previous.as_ref().map(RunState::to_string);
@@ -300,7 +302,7 @@ pub(super) async fn record_result(
     };
     let then = if has_run { ", so it can run again" } else { "" };
     say(format_args!(
-        "the command has ended, but its result {what}{then}: {error}. See `palisade history {name}`"
+        "the command has exited, but its result {what}{then}: {error}. See `palisade history {name}`"
     ));
     (has_run && result == JobResult::Succeeded).then_some(status)
 }

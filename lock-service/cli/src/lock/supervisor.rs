@@ -424,14 +424,14 @@ impl Supervisor {
             Stage::Killed(end) if end.is_reached() => {
                 self.stage = Stage::Stuck;
                 let why = if self.work.is_forbidden() {
-                    "still runs, because it belongs to another user"
+                    "is still running, because it belongs to another user"
                 } else {
                     "has survived SIGKILL, perhaps stuck in the kernel"
                 };
                 let then = if self.lost {
                     "The lock is not released and becomes free after its TTL"
                 } else {
-                    "Palisade keeps the lock until the process has ended"
+                    "Palisade keeps the lock until the process has exited"
                 };
                 say(format_args!("a process of the command {why}. {then}"));
             }
@@ -453,8 +453,8 @@ impl Supervisor {
             ""
         };
         say(format_args!(
-            "the command has exited but some of its processes still run; stopping {}.{warning} Let the command wait \
-             for them, or change --linger",
+            "the command has exited but some of its processes are still running; stopping {}.{warning} Let the \
+             command wait for them, or change --linger",
             leftovers::list(&processes)
         ));
     }
@@ -541,7 +541,9 @@ impl Supervisor {
             held.abandon();
         } else if self.hook.is_some() {
             held.abandon();
-            say("--on-lost still runs. The lock is not released and becomes free after its TTL");
+            say(
+                "--on-lost is still running. The lock is not released and becomes free after its TTL",
+            );
         } else if let Some((result, message)) = result {
             if let Some(status) = job::record_result(client, held, result, message.as_deref()).await
             {
@@ -554,7 +556,7 @@ impl Supervisor {
             give_back(client, held, LockGuard::release).await;
         }
         if lost && !self.lost {
-            say("LOCK LOST before the command ended");
+            say("LOCK LOST before the command exited");
         }
         // Bash ends a script at Ctrl-C only if its child dies of the signal. flock(1) does, whatever its command does.
         let is_script_interrupted = self.signals.sender(libc::SIGINT) == Sender::Terminal

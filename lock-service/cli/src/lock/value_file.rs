@@ -59,7 +59,7 @@ pub(super) async fn follow(path: &Path, held: &LockGuard, value: Option<LockValu
             Err(error) => Err(error),
         };
         if let (Err(error), false) = (&result, has_failed) {
-            say(format_args!("{error:#}. Trying again every second"));
+            say(format_args!("{error:#}. Retrying every second"));
         }
         has_failed = result.is_err();
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -11,13 +11,13 @@ use crate::duration;
 
 /// Take part in an election on behalf of an app, and report the leader over HTTP
 ///
-/// GET / returns {"name": ID}, like the Kubernetes leader-elector sidecar. GET /leader adds fencing token, value
-/// and age. GET /is-leader returns 200 or 503. GET /events streams changes. The leader's own sidecar answers without
-/// asking the cluster, until its local deadline. The other sidecars ask the cluster, and return 503 if the cluster does
-/// not answer.
+/// GET / returns {"name": ID}, like the Kubernetes leader-elector sidecar. GET /leader adds fencing token, value and
+/// age. GET /is-leader returns 200 or 503. GET /events streams changes. The leader's own sidecar responds without
+/// asking the cluster, until its local deadline. The other sidecars ask the cluster, and return 503 if the cluster is
+/// unreachable.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid ends, it
+On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid exits, it
 resigns and exits with status 70. With --strict-hooks, the status is also 70 if the last --on-lost failed.
 
 Commands run with `sh -c`. They get PALISADE_ELECTION, PALISADE_ID and PALISADE_FENCING_TOKEN.")]
@@ -38,8 +38,8 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "TEXT")]
     pub(crate) value: Option<LockValue>,
 
-    /// How long the leadership lasts after its last renewal. If a leader is killed, the next one follows
-    /// after at most this time
+    /// How long the leadership lasts after its last renewal. If a leader is killed, the next one is elected after at
+    /// most this time
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
 
@@ -48,21 +48,22 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration::parse)]
     pub(crate) stop_time: Duration,
 
-    /// Give up the leadership after this time, so that another candidate can lead
+    /// Resign after this time, so that another candidate can become the leader
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
-    /// Maximum age of an answer about another leader. 0 asks the cluster every time
+    /// How long to cache the identity of another leader. 0 queries the cluster every time
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse, hide = true)]
     pub(crate) max_age: Duration,
 
-    /// Shell command to start when this candidate is elected. If it fails, the candidate still leads, unless
-    /// --strict-hooks is set. What it leaves running ends with the leadership, except for daemons (setsid)
+    /// Shell command to start when this candidate is elected. If it fails, the candidate remains the leader, unless
+    /// --strict-hooks is set. Processes that it leaves running are stopped when the leadership ends, except for daemons
+    /// (setsid)
     #[arg(long, value_name = "CMD")]
     pub(crate) on_elected: Option<String>,
 
-    /// Shell command to start when this candidate loses or gives up the leadership, also if the sidecar is
-    /// killed or hangs. It starts after --on-elected has ended
+    /// Shell command to start when this candidate loses or gives up the leadership, also if the sidecar is killed or
+    /// hangs. It starts after --on-elected has exited
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 
@@ -72,8 +73,8 @@ pub(crate) struct SidecarArguments {
     #[arg(long)]
     pub(crate) strict_hooks: bool,
 
-    /// Shell command to start when anybody becomes the leader, or when nobody leads any more. It gets PALISADE_LEADER
-    /// (empty if nobody leads), PALISADE_LEADER_VALUE and the leader's PALISADE_FENCING_TOKEN
+    /// Shell command to start whenever the leader changes, or there is no longer a leader. It gets PALISADE_LEADER
+    /// (empty if there is no leader), PALISADE_LEADER_VALUE and the leader's PALISADE_FENCING_TOKEN
     #[arg(long, value_name = "CMD")]
     pub(crate) on_leader: Option<String>,
 
@@ -83,7 +84,7 @@ pub(crate) struct SidecarArguments {
     pub(crate) leader_file: Option<PathBuf>,
 
     /// The app's health check (http). While it fails, this candidate resigns and does not run for election. As in
-    /// Kubernetes, any status from 200 to 399 is good
+    /// Kubernetes, any status from 200 to 399 is healthy
     #[arg(long, value_name = "URL", conflicts_with = "pid")]
     pub(crate) health_url: Option<String>,
 
@@ -91,11 +92,11 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) health_interval: Option<Duration>,
 
-    /// How long the app may take to answer its health check [default: --health-interval if that is given, else 3s]
+    /// Timeout of the health check [default: --health-interval if that is given, else 3s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) health_timeout: Option<Duration>,
 
-    /// The app's process. When it ends, the sidecar resigns and exits
+    /// The app's process. When it exits, the sidecar resigns and exits
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Option<i32>,
 }

@@ -142,7 +142,12 @@ impl HttpCheck {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let late = |_| Err(format!("no answer within {}", duration::show(self.timeout)));
+            let late = |_| {
+                Err(format!(
+                    "no response within {}",
+                    duration::show(self.timeout)
+                ))
+            };
             let checked = tokio::time::timeout(self.timeout, self.check())
                 .await
                 .unwrap_or_else(late);

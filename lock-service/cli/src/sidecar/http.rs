@@ -88,7 +88,7 @@ async fn show_name(State(leader): Leader) -> Answer {
 async fn show_leader(State(leader): Leader) -> Answer {
     match leader.current_status().await {
         Status::Leader(leader) => (StatusCode::OK, Json(leader_json(&leader))),
-        Status::Nobody => error(StatusCode::NOT_FOUND, "nobody leads"),
+        Status::Nobody => error(StatusCode::NOT_FOUND, "no leader"),
         status => explain_unknown_leader(&status),
     }
 }
@@ -110,10 +110,11 @@ fn error(status: StatusCode, error: &str) -> Answer {
 fn explain_unknown_leader(status: &Status) -> Answer {
     let why = match status {
         Status::SameId => {
-            "the leader has the --id of this sidecar, but this sidecar does not lead. Either it is still running a hook, or that \
-             is its old lease, which ends after the TTL, or another sidecar has the same id: give every sidecar its own --id"
+            "the leader has the --id of this sidecar, but this sidecar is not the leader. Either it is still running \
+             a hook, or that is its old lease, which expires after the TTL, or another sidecar has the same id: give \
+             every sidecar its own --id"
         }
-        _ => "unknown leader: the cluster does not answer",
+        _ => "unknown leader: the cluster is unreachable",
     };
     error(StatusCode::SERVICE_UNAVAILABLE, why)
 }

@@ -209,7 +209,7 @@ impl LeaderTracker {
             match observation {
                 Ok(found) => {
                     if !had_succeeded {
-                        say("the cluster answers again");
+                        say("the cluster is reachable again");
                     }
                     let leader = found.leader.as_ref();
                     let has_namesake = leader.is_some_and(|leader| {
@@ -227,7 +227,9 @@ impl LeaderTracker {
                     // Leases do not expire during an outage, so start measuring the time again.
                     duplicate.since = None;
                     if had_succeeded {
-                        say(format_args!("cannot read who leads: {error}. Retrying."));
+                        say(format_args!(
+                            "cannot determine the leader: {error}. Retrying."
+                        ));
                     }
                 }
             }
@@ -246,7 +248,9 @@ impl LeaderTracker {
                     && !leader.is_self
                 {
                     let KnownLeader { name, token, .. } = leader;
-                    say(format_args!("\"{name}\" leads, fencing token {token}"));
+                    say(format_args!(
+                        "\"{name}\" is the leader, fencing token {token}"
+                    ));
                 }
                 self.published.send_replace(status);
             }

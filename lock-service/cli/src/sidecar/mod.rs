@@ -248,11 +248,11 @@ impl Sidecar {
                     }
                     if !self.leader.holds_lock() {
                         // The watchdog has noticed the deadline before this process did.
-                        say("LEADERSHIP LOST: its time is over");
+                        say("LEADERSHIP LOST: the local deadline has passed");
                         return Next::Campaign;
                     }
                     if self.leader.is_leader() {
-                        say("the watchdog has ended: resigning");
+                        say("the watchdog has exited: resigning");
                     } else {
                         say("--on-elected has not succeeded: resigning");
                     }
@@ -265,7 +265,7 @@ impl Sidecar {
                     return Next::Campaign;
                 }
                 () = &mut maximum_end => {
-                    say("this candidate has led for --maximum-hold: resigning");
+                    say("this candidate has been the leader for --maximum-hold: resigning");
                     return Next::Campaign;
                 }
             }
@@ -297,7 +297,7 @@ impl Sidecar {
         if in_time.is_err() {
             say(
                 "--on-lost or a process of --on-elected is still running after a whole TTL. Another candidate may \
-                 lead now, although this app may not have stopped. This candidate waits for their end",
+                 be the leader now, although this app may not have stopped. This candidate waits for them to exit",
             );
         }
         self.needs_clean_up = is_strict && in_time != Ok(true);
@@ -394,7 +394,7 @@ async fn wait_for_end(signals: &mut Signals, health: &Health) -> Outcome {
     tokio::select! {
         _ = signals.next() => Ok(ExitCode::SUCCESS),
         () = health.wait_for(HealthState::Ended) => {
-            Err(Failure::new(exit::LOST, "the app's process has ended"))
+            Err(Failure::new(exit::LOST, "the app's process has exited"))
         }
     }
 }

@@ -190,7 +190,9 @@ impl Term {
         if !self.wait_until(deadline + KILL_ALLOWANCE, |term| term.work.is_gone())? {
             self.kill()?;
         }
-        say("--on-elected was still running at the end of the leadership, and was told to end");
+        say(
+            "--on-elected was still running at the end of the leadership, and was signalled to exit",
+        );
         Ok(())
     }
 

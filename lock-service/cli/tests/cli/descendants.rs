@@ -177,7 +177,7 @@ fn sigterm_stops_all_steps_before_the_release() {
 fn end_of_command_stops_all_steps_before_the_release() {
     let mut job = Job::start_steps(&["--linger=0"]);
     std::fs::write(job.file("end"), "").unwrap();
-    job.assert_ends(0, &["still run"]);
+    job.assert_ends(0, &["are still running"]);
     job.assert_released_after_steps();
 }
 
@@ -248,7 +248,7 @@ fn lock_stops_the_steps_of_a_nested_lock() {
         Signal::SIGKILL,
         step_id(job.folder.path(), "outer").unwrap(),
     );
-    job.assert_ends(137, &["still run"]);
+    job.assert_ends(137, &["are still running"]);
     job.assert_released_after_steps();
 }
 

@@ -65,7 +65,11 @@ fn lock_fails_if_it_cuts_off_a_reader_but_not_for_background_processes() {
         let folder = folder.path().display();
         let script = format!("cd {folder}; {script}\nuntil [ -e ready ]; do sleep 0.01; done");
         let output = lock(&server, &["--linger", "0"], &["bash", "-c", &script]);
-        assert_ends(&output, status, &["still run; stopping ", "--linger"]);
+        assert_ends(
+            &output,
+            status,
+            &["are still running; stopping ", "--linger"],
+        );
     }
 }
 
@@ -95,7 +99,7 @@ fn wait_that_was_asked_for_lasts_through_outages_and_reloads() {
     until("it has given up a request", || count_leases() > 1);
     is_back.store(true, Ordering::SeqCst);
     let output = standby.wait_with_output();
-    assert_ends(&output, 0, &["until the wait is over"]);
+    assert_ends(&output, 0, &["until the wait times out"]);
     assert_eq!(stdout(&output), "active\n");
 }
 
@@ -320,7 +324,7 @@ fn lock_ends_the_group_before_the_release() {
     let file = folder.path().join("pid");
     let script = format!("sleep 1000 >/dev/null 2>&1 & echo $! > {}", file.display());
     let output = lock(&server, &["--linger=0"], &["sh", "-c", &script]);
-    assert_ends(&output, 0, &["still run"]);
+    assert_ends(&output, 0, &["are still running"]);
     let pid = std::fs::read_to_string(&file).unwrap();
     let is_alive = is_alive(pid.trim().parse().unwrap());
     assert!(!is_alive, "the lock was released over a living process");

@@ -415,7 +415,11 @@ fn members_are_shown_with_the_membership_version() {
 fn finish_upgrade_fails_and_names_the_old_members() {
     for (versions, status, words) in [
         ([9, 9, 9], 0, ""),
-        ([8, 9, 8], 75, "do not know model version 9: a, c. Upgrade"),
+        (
+            [8, 9, 8],
+            75,
+            "do not support model version 9: a, c. Upgrade",
+        ),
     ] {
         let mut cluster = cluster_of(&["a", "b", "c"]);
         for (number, version) in versions.into_iter().enumerate() {
@@ -556,7 +560,7 @@ fn sidecar_answers_from_a_recent_read_only_if_allowed() {
                 election_answer("two", request)
             }
         });
-        let answer = sidecar_logs(&server, options, "\"two\" leads, fencing token 7");
+        let answer = sidecar_logs(&server, options, "\"two\" is the leader, fencing token 7");
         let names_the_leader = answer.ends_with("{\"name\":\"two\"}");
         assert_eq!(names_the_leader, status == "200", "{answer}");
         assert!(answer.contains(status), "{answer}");

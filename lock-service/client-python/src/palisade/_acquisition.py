@@ -194,7 +194,7 @@ class Acquisition:
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""
         if self._options.is_stopped:
-            raise Stopped(f"{self._options.names}: the program has stopped waiting")
+            raise Stopped(f"{self._options.names}: the application has stopped waiting")
         if not self._lease.is_wanted:
             raise self._lease.loss_error("it is no longer wanted")
         if now() >= self._warn_at:
@@ -243,9 +243,11 @@ class Acquisition:
         if error.code == "run_failed":
             return RunFailed(problem)
         if error.code == "not_found" and self._options.job is not None:
-            return _with_detail(error, "the cluster's version does not know jobs: upgrade its nodes")
+            return _with_detail(error, "the cluster's version does not support jobs: upgrade its nodes")
         if problem.get("field") == "minimum_hold_ms" and "unknown field" in problem["detail"]:
-            advice = "the cluster's version does not know minimum_hold: upgrade its nodes, or take the lock without it"
+            advice = (
+                "the cluster's version does not support minimum_hold: upgrade its nodes, or take the lock without it"
+            )
             return _with_detail(error, advice)
         return error
 

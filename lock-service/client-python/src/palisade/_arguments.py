@@ -102,9 +102,9 @@ def check_decorated(function: object, others: object, is_async: bool) -> None:
         raise TypeError('with_lock decorates a function: write `@client.with_lock("NAME")`')
     name = getattr(function, "__name__", "work")
     if is_async and not inspect.iscoroutinefunction(function):
-        raise TypeError(f"{name} is no coroutine function: use `Client`")
+        raise TypeError(f"{name} is not a coroutine function: use `Client`")
     if not is_async and not is_blocking(function):
-        raise TypeError(f"{name} goes on after it has returned: use `with client.lock(...)` in it")
+        raise TypeError(f"{name} continues after it has returned: use `with client.lock(...)` in it")
 
 
 def is_blocking(function: object) -> bool:
@@ -133,7 +133,7 @@ def run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:
     if not run:
         raise ValueError("run is empty: give it a name, such as a date or a version")
     if max_attempts is True or not isinstance(max_attempts, int) or max_attempts < 1:
-        raise ValueError(f"max_attempts must be a whole number from 1 on, not {max_attempts!r}")
+        raise ValueError(f"max_attempts must be an integer of at least 1, not {max_attempts!r}")
     check_flags(retry_failed=retry_failed)
     return {"once": run, "max_attempts": max_attempts, "retry_failed": bool(retry_failed)}
 
@@ -153,7 +153,7 @@ def check_names(name: object, others: tuple[object, ...], one_of: Iterable[str] 
     if one_of is None:
         for each in (name, *others):
             if not isinstance(each.get("name") if isinstance(each, Mapping) else each, str):
-                raise TypeError(f"{each!r} is no lock's name; write lock('a', 'b', ttl=15)")
+                raise TypeError(f"{each!r} is not a lock name; write lock('a', 'b', ttl=15)")
         return [name, *others]
     if name is not None or others:
         raise TypeError("give either the names of locks, or one_of")

@@ -29,9 +29,7 @@ LONGEST_CONNECT = 1.0
 LONGEST_BODY = 2.0
 PROBE = "/healthz"
 LEADER_HEADER = "palisade-leader"
-PROXY_LOGIN = (
-    "the proxy answered 407: it needs a user and password, or others; set proxy=http://USER:PASSWORD@HOST:PORT"
-)
+PROXY_LOGIN = "the proxy returned 407: it requires a valid user and password; set proxy=http://USER:PASSWORD@HOST:PORT"
 TIMED_OUT = "timed out"
 CLOSED = "the connection was closed"
 NOT_HTTP = "the response is not HTTP; perhaps the node serves https"
@@ -109,7 +107,7 @@ class Attempt:
         if self.is_long:
             self.node.waited_at = now()
             if self.node.hung_at > self.began:
-                raise no_answer("the node gives no sign of life")
+                raise no_answer("the node is unresponsive")
             self.request.check_stop()
 
     def record_headers(self, header: Callable[[str], str | None]) -> None:
@@ -156,13 +154,13 @@ def stream_response(events: Any) -> Response:
 
 def no_answer(reason: str) -> NoAnswer:
     """The failure of a request that may have arrived."""
-    return NoAnswer(f"no answer ({reason})", True)
+    return NoAnswer(f"no response ({reason})", True)
 
 
 def append_piece(body: bytearray, piece: bytes) -> None:
     body += piece
     if len(body) > MAX_ANSWER:
-        raise no_answer("the answer is too long")
+        raise no_answer("the response is too long")
 
 
 def wait_for_result(results: Mailbox[T | Exception], seconds: float, check: Callable[[], object]) -> T:

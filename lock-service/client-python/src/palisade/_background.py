@@ -121,7 +121,7 @@ def call_safely(name: str, callback: Callable[[T], object], argument: T) -> None
     """Calls an application's callback, and logs its exception."""
     try:
         if inspect.iscoroutine(callback(argument)):
-            log.error("%s has returned a coroutine, which nobody runs: use asyncio.create_task", name)
+            log.error("%s has returned a coroutine, which is never awaited: use asyncio.create_task", name)
     except FAILURES:
         log.exception("%s has failed", name)
 

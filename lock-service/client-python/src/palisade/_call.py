@@ -50,7 +50,7 @@ DECISIONS = (
     "wait_timeout",
 )
 # The reason for HTTP status 421. The node has not executed the request.
-PEER_PORT = "nodes use this port for each other; clients use another one, by default from 7101 on"
+PEER_PORT = "this is a peer port; clients use another one, by default from 7101 on"
 
 
 class Call:
@@ -160,7 +160,7 @@ class Call:
         if is_closed or (error._is_permanent and not is_wait):
             raise error from None
         if is_wait and not self._has_warned and now() > self._called + self._nodes.timeout:
-            warn("no node has answered for %s s, still trying (%s)", self._nodes.timeout, _describe(failures))
+            warn("no node has responded for %s s, still trying (%s)", self._nodes.timeout, _describe(failures))
             self._has_warned = True
         self._pause = failure.pause
         if node not in self._asked:
@@ -241,7 +241,7 @@ def _failure_of_reply(status: int, reply: Json) -> NoAnswer:
 def _describe(failures: dict[Node, NoAnswer]) -> str:
     reasons = [f"{node.url}: {failure}" for node, failure in failures.items()]
     if any(node.url.endswith((":7201", ":7202", ":7203")) and str(it) != PEER_PORT for node, it in failures.items()):
-        reasons.append("nodes use the ports from 7201 on for each other; clients use those from 7101 on")
+        reasons.append("the ports from 7201 on are peer ports; clients use those from 7101 on")
     if any(node.url.endswith((":7301", ":7302", ":7303")) for node in failures):
-        reasons.append("the ports from 7301 on are for clients of Redis; this client uses those from 7101 on")
+        reasons.append("the ports from 7301 on are for Redis clients; this client uses those from 7101 on")
     return "; ".join(reasons) or "there was no time left to ask a node"

@@ -127,7 +127,7 @@ class Follower:
 
     def _pause_after(self, stream: Stream, error: Refused | Unavailable) -> float:
         if not isinstance(error, Unavailable) and error.code != "position_gone":
-            warn("cannot tell who leads %s: %s", self._name, error)
+            warn("cannot determine the leader of %s: %s", self._name, error)
             stream.is_over = True
             return 0.0
         stream.position = None

@@ -21,7 +21,7 @@ class Refused(PalisadeError):
 
     _default_code = "refused"
 
-    def __init__(self, problem: dict[str, Any] | str = "the cluster has refused the request") -> None:
+    def __init__(self, problem: dict[str, Any] | str = "the cluster has rejected the request") -> None:
         if isinstance(problem, str):
             problem = {"code": self._default_code, "detail": problem}
         super().__init__(problem)
@@ -56,7 +56,7 @@ class Unavailable(PalisadeError):
         self.maybe_applied = maybe_applied
 
     def __str__(self) -> str:
-        effect = "; the request may have had its effect" if self.maybe_applied else ""
+        effect = "; the request may have been applied" if self.maybe_applied else ""
         return f"no node could serve the request ({self.reason}){effect}"
 
 

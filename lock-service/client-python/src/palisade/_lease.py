@@ -113,7 +113,7 @@ class Lease:
         smallest = (0.75 + options.stop_time) / (1 - 0.01 - 1 / 3)
         if options.ttl < smallest:
             raise ValueError(
-                f"a ttl of {options.ttl} s is too short to stop in {options.stop_time} s: take {smallest:.1f} s or more"
+                f"a ttl of {options.ttl} s is too short to stop in {options.stop_time} s: use {smallest:.1f} s or more"
             )
         self.options, self._keeper, self._call_timeout = options, keeper, call_timeout
         self.reporter = Reporter(options.observer, options.locks)
@@ -283,7 +283,7 @@ class Lease:
                 self.is_wanted = False
             else:
                 # The program may want to hold the lock for as long as it runs.
-                message = "the lock %s was forgotten without a release, and stays taken until this process ends"
+                message = "the lock %s was leaked without a release, and stays held until this process exits"
                 warn(message, self.options.names)
                 self.lock_ref = lambda: True
         if not self.is_wanted:
@@ -358,7 +358,7 @@ class Lease:
         """Records an error that is about this lease alone."""
         self.record_failure(ticket, error, retry_at)
         if self._is_current(ticket) and ticket.granted is not None and error.code in LEASE_IS_GONE:
-            self.end_grant(f"the cluster ended its lease ({error})")
+            self.end_grant(f"its lease expired or was revoked ({error})")
 
     def record_failure(self, ticket: Ticket, error: Exception | str, retry_at: float) -> None:
         if self._is_current(ticket):
@@ -414,7 +414,7 @@ class Lease:
         failure = requests[-1].failure
         error.maybe_applied |= len(requests) > 1 or (failure is not None and failure.maybe_applied)
         if isinstance(error, Refused) and error.code in NOT_HELD:
-            self.end_grant(f"the cluster refused to change its value ({error})")
+            self.end_grant(f"the cluster rejected to change its value ({error})")
             try:
                 self.check()
             except LockLost as loss:
@@ -429,7 +429,9 @@ class Lease:
         Raises `Stopped` if the work may have returned early.
         """
         if self.options.is_stopped:
-            raise Stopped(f"{self.options.names}: the program has stopped, so the result of the work is not recorded")
+            raise Stopped(
+                f"{self.options.names}: the application has stopped, so the result of the work is not recorded"
+            )
         [(name, token)] = self.tokens.items()
         body = {"lock": name, "lease": self.secret, "token": token, "result": "succeeded"}
         if error is not None:
@@ -452,10 +454,10 @@ class Lease:
         code = error.code if isinstance(error, Refused) else None
         # After a lost answer, later holds may have pushed a recorded result out of the history.
         if code in NOT_HELD or (code == "hold_not_found" and not maybe_applied):
-            self._loss = f"the cluster refused the result of the work ({error})"
+            self._loss = f"the cluster rejected the result of the work ({error})"
             return self.loss_error(self._loss)
         reason = error.reason if isinstance(error, Unavailable) else error
-        return Unavailable(f"the work has ended, but its result is not confirmed: {reason}", maybe_applied)
+        return Unavailable(f"the work has finished, but its result is not confirmed: {reason}", maybe_applied)
 
     # The end.
 

@@ -128,7 +128,7 @@ class BaseLock:
     def _claim(self, caller: object) -> None:
         if not self._is_unused.acquire(blocking=False):
             self._rejected_callers.append(caller)
-            raise RuntimeError("a lock object is for one use: call client.lock(...) for each")
+            raise RuntimeError("a lock object is single-use: call client.lock(...) for each")
         self._owner = self._lease.caller = caller
         self._lease.lock_ref = weakref.ref(self)
 
@@ -148,7 +148,7 @@ class BaseLock:
             self._rejected_callers.append(caller)
             lease.has_failed_with = True
             raise RuntimeError(
-                "a lock object is for one use, and not reentrant: write `with client.lock(...):` without acquire()"
+                "a lock object is single-use, and not reentrant: write `with client.lock(...):` without acquire()"
             )
         lease.statement, self._acquired_at, self._owner = statement, None, caller
         return True

@@ -83,4 +83,4 @@ def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
             return file, clusters, current
     except (ValueError, TypeError, AttributeError, KeyError):
         pass  # Hide this error, because its message could quote the access token.
-    raise ValueError(f"{file} is damaged: remove it, and run `palisade login` again")
+    raise ValueError(f"{file} is corrupt: remove it, and run `palisade login` again")

@@ -67,7 +67,7 @@ class Reporter:
     def begin_wait(self, observations: Workers) -> None:
         self._observations = observations
         if self._observer and len(observations.waiting) >= MAX_BACKLOG:
-            warn("the observer is too slow, and hears nothing of this use of %s", ", ".join(self._names))
+            warn("the observer is too slow, so the events for this use of %s are dropped", ", ".join(self._names))
             self._observer = None
         span = start_span("palisade.wait", self._attributes(None))
         if span is None and self._observer is None:

@@ -51,7 +51,7 @@ def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
     text = ",".join(items)
     # Check before splitting, because a password can contain a separator. The error must show no part of it.
     if re.search(r"@|\?[^,;\s]", text):
-        raise ValueError(f"an endpoint has no user or password, and no query: {ENDPOINT_FORM}")
+        raise ValueError(f"an endpoint must not have a user, password or query: {ENDPOINT_FORM}")
     found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}]+", text) if url]
     if not found:
         raise ValueError("no endpoints: name at least one node as http://HOST:PORT")
@@ -125,7 +125,7 @@ def _read_file(file: Path) -> str:
 
 def _authorization(token: str, source: str) -> str:
     if not re.fullmatch("(?!bearer )[ -~]+", token, re.IGNORECASE):
-        raise ValueError(f"{source} has no access token: it is empty, or has characters that none has")
+        raise ValueError(f"{source} has no access token: it is empty, or has invalid characters")
     return Secret(f"Bearer {token}")
 
 
@@ -136,7 +136,7 @@ def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
     except (ValueError, ssl.SSLError):
-        raise ValueError(f"ca: {ca} has no certificate, or a damaged one; expected PEM") from None
+        raise ValueError(f"ca: {ca} has no certificate, or a corrupt one; expected PEM") from None
     # Python 3.13 and later set this flag. It rejects many CAs that were made with openssl's defaults.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Trust every certificate in the file, even the certificate of a node.
@@ -189,7 +189,7 @@ def load_client_certificate(
         try:
             context.load_cert_chain(both, password=refuse_password)
         except ssl.SSLError:
-            raise ValueError(f"key: {key_file} does not belong to {certificate_file}, or one is damaged") from None
+            raise ValueError(f"key: {key_file} does not belong to {certificate_file}, or one is corrupt") from None
 
 
 def _rewrite_pem(content: bytes, label: str) -> str:

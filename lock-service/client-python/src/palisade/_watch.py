@@ -57,7 +57,7 @@ class Stream:
     def add(self, piece: bytes) -> None:
         """Takes the next piece of the connection, or empty bytes at its end."""
         if not piece:
-            raise no_answer("the node ended the stream")
+            raise no_answer("the node closed the stream")
         self._unread += piece
         if len(self._unread) > MAX_ANSWER:
             raise no_answer("an event is too long")

@@ -28,7 +28,9 @@ class Work(Generic[T]):
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
         if not inspect.isawaitable(work):
-            raise TypeError("work must give a coroutine: use `async def`, as in `await lock.run(work())`, or `Client`")
+            raise TypeError(
+                "work must return a coroutine: use `async def`, as in `await lock.run(work())`, or `Client`"
+            )
         self._anyio: Any = sys.modules.get("anyio")
         # Stands for the caller's cancel scopes of anyio, which do not reach another task.
         self._scope = self._anyio.CancelScope() if self._anyio and asyncio.iscoroutine(work) else None

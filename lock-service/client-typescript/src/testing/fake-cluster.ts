@@ -38,7 +38,7 @@ export class FakeCluster {
    */
   lose(name: string): void {
     const claim = this.table.holders.get(name);
-    if (!claim?.lose) throw new Error(`cannot lose ${name}: the program does not hold it`);
+    if (!claim?.lose) throw new Error(`cannot lose ${name}: the application does not hold it`);
     claim.lose();
     this.table.remove(claim, { end: "lease_expired" });
   }

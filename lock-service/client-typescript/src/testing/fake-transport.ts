@@ -123,7 +123,7 @@ export class FakeTransport implements Transport {
       return { ...grant, granted: true, request_id: body.request_id, locks: grant["holds"] };
     }
     this.table.remove(claim);
-    const detail = `${names.join(", ")} is held by somebody else, or within a minimum hold`;
+    const detail = `${names.join(", ")} is held by another client, or within a minimum hold`;
     return { code: wait_ms > 0 ? "wait_timeout" : "lock_held", detail };
   }
 
@@ -180,5 +180,5 @@ function isRunName(name: string): boolean {
 }
 
 function notImitated(what: string): Json {
-  return { code: "not_imitated", detail: `the FakeCluster does not imitate ${what}; use a real node: TestNode` };
+  return { code: "not_imitated", detail: `the FakeCluster does not simulate ${what}; use a real node: TestNode` };
 }

@@ -112,7 +112,7 @@ impl FakeCluster {
     /// If the program does not hold the lock.
     pub async fn lose(&self, name: &str) {
         let tokens = self.0.table.lock().end_lease_of(name).unwrap_or_default();
-        assert!(!tokens.is_empty(), "the program does not hold {name:?}");
+        assert!(!tokens.is_empty(), "the application does not hold {name:?}");
         let deadline = Instant::now() + LOSS_TIMEOUT;
         while tokens.iter().any(|it| self.0.guards.lock().contains(it)) {
             assert!(

@@ -49,7 +49,7 @@ pub(super) fn refuse(code: ErrorCode, detail: impl Into<String>) -> Answer {
 
 pub(super) fn refuse_to_imitate(what: &str) -> Answer {
     let detail =
-        format!("FakeCluster does not imitate {what}; use TestNode, which runs a real node");
+        format!("FakeCluster does not simulate {what}; use TestNode, which runs a real node");
     refuse(ErrorCode::InvalidRequest, detail)
 }
 
@@ -83,7 +83,7 @@ impl FakeTable {
     /// Describes a lease with the fields of all answers that renew it.
     fn describe(&mut self, secret: &LeaseSecret) -> Answer {
         let Some(&Lease { ttl_ms, .. }) = self.leases.get(&secret.id()) else {
-            return refuse(ErrorCode::LeaseEnded, "the lease has ended");
+            return refuse(ErrorCode::LeaseEnded, "the lease is no longer live");
         };
         Ok(json!({
             "lease": secret, "lease_id": secret.id(), "holds": self.list_holds(secret.id(), None),

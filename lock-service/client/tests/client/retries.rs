@@ -115,7 +115,7 @@ async fn unknown_outcome_carries_the_ids() {
         } => {
             assert_eq!(json!(lease.reveal()), sent[0].body["lease"]);
             assert_eq!(json!(request_id.as_str()), sent[0].body["request_id"]);
-            assert!(failures[0].reason.contains("no answer"), "{failures:?}");
+            assert!(failures[0].reason.contains("no response"), "{failures:?}");
         }
         other => panic!("{other}"),
     }

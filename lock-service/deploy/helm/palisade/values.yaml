@@ -1,10 +1,10 @@
 # The settings of Palisade's Helm chart. docs/operating/kubernetes.md shows how to install it.
 
-# The name of the StatefulSet and of the service for clients, and the beginning of all other names. By default, the name of the
+# The name of the StatefulSet and of the service for clients, and the prefix of all other names. By default, the name of the
 # release.
 fullnameOverride: ""
 
-# The number of nodes: 1, 3 or 5. Before you reduce it, run `palisade members remove` for the pods that go.
+# The number of nodes: 1, 3 or 5. Before you reduce it, run `palisade members remove` for the pods that will be deleted.
 replicaCount: 3
 
 image:
@@ -17,18 +17,18 @@ imagePullSecrets: []
 # More settings of `palisaded serve`, as environment variables: for example {PALISADE_ELECTION_TIMEOUT_MS: 500}.
 settings: {}
 
-# The lock table may take a quarter of the memory limit. Then the nodes refuse new locks.
+# The lock table may take a quarter of the memory limit. Then the nodes reject new locks.
 resources:
   requests: {cpu: 500m, memory: 512Mi}
   limits: {memory: 1Gi}
 
 persistence:
   size: 10Gi
-  # By default, the default class of your Kubernetes.
+  # By default, the default storage class of your Kubernetes cluster.
   storageClass: ""
   accessModes: [ReadWriteOnce]
 
-# The secrets that `make-secrets` writes. By default, they have the name of the release and the endings -peer-tls, -http-tls and
+# The secrets that `make-secrets` writes. By default, they have the name of the release and the suffixes -peer-tls, -http-tls and
 # -tokens.
 secrets:
   # Certificate, key and CA for connections between the nodes: tls.crt, tls.key and ca.crt.
@@ -38,12 +38,12 @@ secrets:
   # tokens.toml and bootstrap-until.
   tokens: ""
 
-# Let cert-manager make and renew both certificates. `make-secrets` is still needed for the tokens.
+# Let cert-manager issue and renew both certificates. `make-secrets` is still needed for the tokens.
 certManager:
   enabled: false
   # More names and IP addresses at which clients reach the service.
   hosts: []
-  # Who signs the certificate for clients, for example {name: company-ca, kind: ClusterIssuer}. It must accept names inside of
+  # The issuer of the HTTPS certificate, for example {name: company-ca, kind: ClusterIssuer}. It must accept names inside of
   # Kubernetes, which public CAs do not. By default, a CA of its own.
   httpIssuer: {}
 
@@ -52,7 +52,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# The issuer of this Kubernetes's service account tokens, such as https://kubernetes.default.svc.cluster.local. The nodes then fetch
+# The issuer of the Kubernetes cluster's service account tokens, such as https://kubernetes.default.svc.cluster.local. The nodes then fetch
 # its keys from the API server, with the token of their own pod. A public issuer, as in EKS, GKE or AKS, does not need this.
 kubernetesIssuer: ""
 
@@ -62,13 +62,13 @@ redis:
 
 networkPolicy:
   enabled: true
-  # Who may connect to the ports for clients, as in `ingress.from`. By default, everybody. Every request needs an access token.
+  # Who may connect to the client ports, as in `ingress.from`. By default, everybody. Every request needs an access token.
   clients: []
   # Who else may connect to port 7101 if `clients` is set. With `serviceMonitor.enabled`, the default is the pods of the
   # Prometheus Operator's servers and agents, in all namespaces.
   prometheus: []
 
-# Before a pod stops, it waits until the cluster keeps a working majority without it. Pods of fewer than three nodes do not wait.
+# Before a pod stops, it waits until the cluster keeps a healthy quorum without it. With fewer than three nodes, pods do not wait.
 safeStop:
   # After this time, the pod stops anyway. 0 turns the wait off.
   waitSeconds: 120
@@ -99,5 +99,5 @@ podSecurityContext: {runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
 # More fields for the security context of the container.
 securityContext: {}
 
-# The domain of your Kubernetes. Pass the same to `make-secrets --cluster-domain`.
+# The DNS domain of your Kubernetes cluster. Pass the same to `make-secrets --cluster-domain`.
 clusterDomain: cluster.local

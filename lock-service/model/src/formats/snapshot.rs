@@ -104,7 +104,7 @@ pub enum ReadError {
     UnknownFormat { found: u32 },
     #[error(transparent)]
     UnknownModelVersion(#[from] UnknownModelVersion),
-    #[error("the lock table is damaged: {what}")]
+    #[error("the lock table is corrupt: {what}")]
     Damaged { what: String },
 }
 
@@ -463,9 +463,9 @@ impl Reader<'_> {
             })?;
         }
         if format >= 8 {
-            let (late_clock, answers, changes) = self.record("number of older answers")?;
+            let (late_clock, answers, changes) = self.record("number of older responses")?;
             table.late_clock = late_clock;
-            self.read_pairs("older answer", answers, |key, answer| {
+            self.read_pairs("older response", answers, |key, answer| {
                 table.older_answers.by_request.insert(key, answer).is_none()
             })?;
             self.read_pairs("recent change", changes, |subject, moment| {

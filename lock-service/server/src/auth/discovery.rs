@@ -71,7 +71,7 @@ impl IssuerAccess {
             let configuration: Configuration = client.get(discovery_address(issuer)?).await?;
             ensure!(
                 configuration.issuer == issuer,
-                "the issuer calls itself {:.200?}, which must match exactly",
+                "the issuer identifies itself as {:.200?}, which must match exactly",
                 configuration.issuer
             );
             let address = https_address(&configuration.jwks_uri)
@@ -150,6 +150,6 @@ impl IssuerClient {
             answer.status()
         );
         serde_json::from_slice(answer.body())
-            .map_err(|_| anyhow!("{address}: the answer is not the expected JSON"))
+            .map_err(|_| anyhow!("{address}: the response is not the expected JSON"))
     }
 }

@@ -50,7 +50,7 @@ pub enum Rejection {
     KeyNotStored,
     #[error("its algorithm (`alg`) is not that of its key; an RSA key without `alg` means RS256")]
     Algorithm,
-    #[error("its signature is wrong")]
+    #[error("its signature is invalid")]
     Signature,
     #[error("its start (`nbf`) is in the future; compare the clocks of its issuer and this node")]
     NotYetValid,

@@ -70,7 +70,7 @@ impl Key {
         let algorithm = read_text(json, "alg")?
             .map_or(Some(usual), |named| named.parse().ok())
             .filter(|named| *named == usual || (is_rsa(*named) && is_rsa(usual)))
-            .context("its `alg` does not fit its type")?;
+            .context("its `alg` does not match its type")?;
         jwk.common.key_id = id.map(str::to_owned);
         jwk.common.key_algorithm = Some(algorithm.into());
         Ok(Arc::new(Self {
@@ -260,9 +260,9 @@ mod tests {
             (curve("P-256", Value::Null), "ES256"),
             (json!({"kty": "OKP", "crv": "Ed25519", "x": x}), "EdDSA"),
             (rsa(128, json!({})), "2048 to 4096 bits"),
-            (rsa(256, json!({"alg": "HS256"})), "`alg` does not fit"),
-            (rsa(256, json!({"alg": "RSA-OAEP"})), "`alg` does not fit"),
-            (curve("P-256", json!("ES384")), "`alg` does not fit"),
+            (rsa(256, json!({"alg": "HS256"})), "`alg` does not match"),
+            (rsa(256, json!({"alg": "RSA-OAEP"})), "`alg` does not match"),
+            (curve("P-256", json!("ES384")), "`alg` does not match"),
             (curve("P-521", Value::Null), "not a key for"),
             (
                 json!({"kty": "OKP", "crv": "Ed25519", "x": "AQAB"}),

@@ -66,9 +66,9 @@ pub enum VerifyError {
          `palisade token list` says why"
     )]
     IssuerUnavailable,
-    #[error("too many tokens wait for the check of their signature; retry, or ask another node")]
+    #[error("too many tokens are waiting for signature verification; retry, or ask another node")]
     Overloaded,
-    #[error("the check of a signature has failed: {0}")]
+    #[error("signature verification failed: {0}")]
     Failed(#[from] tokio::task::JoinError),
 }
 

@@ -88,7 +88,7 @@ pub fn max_connections() -> usize {
     let files = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
-            tracing::warn!(%error, "cannot raise the limit of open files");
+            tracing::warn!(%error, "cannot increase the open file limit");
             limit.current
         }
     };
@@ -131,7 +131,7 @@ impl Listener for ClientListener {
             let (stream, source) = match accepted {
                 Ok((stream, address)) => (stream, address.ip().to_canonical()),
                 Err(error) => {
-                    log("cannot accept connections of clients", &error);
+                    log("cannot accept client connections", &error);
                     sleep(ACCEPT_FAILED_PAUSE).await;
                     continue;
                 }

@@ -39,8 +39,8 @@ fn answer(request: &str, address: &str) -> Option<String> {
     }
     let host = find_host(request).unwrap_or(address);
     let sentence = format!(
-        "This port serves HTTPS. Use https://{host}/\n\nIf your browser or program does not know the certificate, give \
-         it the CA certificate, http-ca.crt, which `palisaded setup` has written into the folder `operator`.\n"
+        "This port serves HTTPS. Use https://{host}/\n\nIf your browser or client does not know the certificate, give \
+         it the CA certificate, http-ca.crt, which `palisaded setup` has written into the directory `operator`.\n"
     );
     Some(format!(
         "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {}\r\nconnection: \

@@ -19,7 +19,7 @@ impl RefusedCallers {
     /// `protocol` is "http" or "redis".
     pub fn log(&self, source: IpAddr, protocol: &str) {
         if self.is_due(source, Instant::now()) {
-            tracing::warn!(%source, protocol, "refused a caller without a valid access token");
+            tracing::warn!(%source, protocol, "rejected a caller without a valid access token");
         }
     }
 

@@ -111,11 +111,11 @@ function duration(ms) {
 
 const count = (number, one, many) => `${number.toLocaleString('en')} ${number === 1 ? one : many}`;
 const shortId = (id) => id.slice(0, 8);
-const owner = (named) => named || 'somebody without a name';
+const owner = (named) => named || 'an unnamed owner';
 
 const DELAYS = {
   delayed: 'blocked after its holder failed',
-  held_back: 'blocked, because an administrator ended a lease',
+  held_back: 'blocked, because an administrator revoked a lease',
   minimum_hold: 'kept for its minimum hold',
   restored: 'blocked, because the cluster was restored from a backup',
 };
@@ -135,7 +135,7 @@ const encode = encodeURIComponent;
 
 class Problem extends Error {
   constructor(status, body) {
-    super(body.detail ?? `the node answered with status ${status}`);
+    super(body.detail ?? `the node responded with status ${status}`);
     this.status = status;
     this.body = body;
   }
@@ -424,7 +424,7 @@ function drawLocks(data) {
     h('td', null, lockLink(lock.lock)),
     h('td', { class: 'whole' }, lock.limit ? `${lock.permits} of ${count(lock.limit, 'permit', 'permits')}` : lock.mode),
     h('td', null, lock.holders > 0 && (lock.owner || '(no name)'), lock.holders > 1 && h('span', { class: 'quiet' }, ` and ${lock.holders - 1} more`),
-      lock.silent_ms !== null && h('span', { class: 'warn' }, `, silent for ${duration(since(lock.silent_ms, data.at))}`),
+      lock.silent_ms !== null && h('span', { class: 'warn' }, `, not renewed for ${duration(since(lock.silent_ms, data.at))}`),
       lock.never_expires && h('span', { class: 'quiet' }, ', never expires'),
       lock.delay && h('span', { class: 'warn' }, lock.holders > 0 ? ', ' : '', `${DELAYS[lock.delay.reason]}, ${duration(left(lock.delay.remaining_ms, data.at))} left`)),
     h('td', { class: 'number' }, lock.held_ms !== null && duration(since(lock.held_ms, data.at))),
@@ -432,7 +432,7 @@ function drawLocks(data) {
   const shown = { all: data.all, waited: data.waited, delayed: data.delayed }[state.show];
   return [
     h('div', { class: 'search' }, searchField('lock or owner'),
-      h('div', { class: 'filters' }, filter('all', 'All', data.all), filter('waited', 'Waited for', data.waited), filter('delayed', 'Blocked', data.delayed))),
+      h('div', { class: 'filters' }, filter('all', 'All', data.all), filter('waited', 'Contended', data.waited), filter('delayed', 'Blocked', data.delayed))),
     data.rows.length > 0
       ? h('table', { class: 'fold' },
         h('thead', null, h('tr', null, h('th', null, 'Lock'), h('th', null, 'Mode'), h('th', null, 'Holder'), h('th', { class: 'number' }, 'Held for'), h('th', { class: 'number' }, 'Waiting'))),
@@ -444,7 +444,7 @@ function drawLocks(data) {
 
 function emptyLocks(data) {
   if (searched()) return `No lock or owner contains “${searched()}”.`;
-  if (state.show === 'waited') return 'Nobody waits for a lock.';
+  if (state.show === 'waited') return 'No lock has waiters.';
   if (state.show === 'delayed') return 'No lock is blocked.';
   return [h('p', null, 'No lock is held.'), h('p', null, 'To see one here: ', h('code', null, 'palisade lock demo -- sleep 60'))];
 }
@@ -453,7 +453,7 @@ function emptyLocks(data) {
 function renewal(lease, at) {
   if (lease.remaining_ms >= NEVER_MS) return { remaining: Infinity, text: 'never expires' };
   // Without a majority, nothing is renewed and nothing expires.
-  if (!state.cluster?.leader || state.lostAt !== null) return { remaining: lease.remaining_ms, text: 'no news without a majority' };
+  if (!state.cluster?.leader || state.lostAt !== null) return { remaining: lease.remaining_ms, text: 'unknown without a quorum' };
   const remaining = left(lease.remaining_ms, at);
   const silence = lease.ttl_ms - remaining;
   // While a lease waits for its first lock, it lives as long as its request.
@@ -507,7 +507,7 @@ function drawLock(data, name) {
         fact('Lease', leaseLink(holder.lease_id)),
         fact('Metadata', metadata),
         fact('Also holds', others.length > 0 && listed(others))),
-      mayFree(name) && h('div', { class: 'actions' }, h('button', { onclick: () => free(data, holder, lease, others) }, 'Free this lock…')));
+      mayFree(name) && h('div', { class: 'actions' }, h('button', { onclick: () => free(data, holder, lease, others) }, 'Force-release…')));
   });
   const queue = data.queue.slice(0, MAX_WAITING).map((waiter) => h('tr', null,
     h('td', { class: 'place' }, String(waiter.place)),
@@ -533,9 +533,9 @@ function drawLock(data, name) {
     delay,
     holders.length > 0 && h('div', { class: 'cards' }, holders),
     queue.length > 0 && [
-      h('h2', null, `${count(data.queue_length, 'request waits', 'requests wait')}, first come, first served`),
+      h('h2', null, `${count(data.queue_length, 'request is waiting', 'requests are waiting')}, first come, first served`),
       h('table', null,
-        h('thead', null, h('tr', null, h('th', null, ''), h('th', null, 'Who'), h('th', { class: 'number' }, 'Waiting for'), h('th', { class: 'number' }, 'Gives up in'))),
+        h('thead', null, h('tr', null, h('th', null, ''), h('th', null, 'Who'), h('th', { class: 'number' }, 'Waiting for'), h('th', { class: 'number' }, 'Times out in'))),
         h('tbody', null, queue)),
       data.queue_length > queue.length && h('p', { class: 'quiet' }, `The first ${queue.length} are shown.`),
     ],
@@ -657,7 +657,7 @@ function ask(lock, title, explanation, choices, action, act) {
       dialog.close();
       soon(0);
     } catch (error) {
-      alert.textContent = error instanceof Unreachable ? 'No node answers. Look at the lock again before you repeat this.' : error.message;
+      alert.textContent = error instanceof Unreachable ? 'No node is reachable. Check the lock again before you retry.' : error.message;
       submit.disabled = false;
     }
   };
@@ -679,23 +679,23 @@ function free(data, holder, lease, others) {
   const choice = (when, text) => h('label', null, h('input', { type: 'radio', name: 'when', value: when, checked: when === 'later' }), h('span', null, text));
   const explanation = [
     alive.isLate === false && h('p', { class: 'warn' }, `${who} is probably still working: its lease was ${alive.text}.`),
-    alive.isLate && h('p', null, `${who} was last heard of ${ago(alive.silence)}.`),
+    alive.isLate && h('p', null, `${who} was last seen ${ago(alive.silence)}.`),
     h('ul', null,
-      h('li', null, `The lease of ${who} ends. ${who} notices when it renews next, and must then stop.`),
+      h('li', null, `The lease of ${who} will be revoked. ${who} notices at its next renewal, and must then stop.`),
       others.length > 0 && h('li', null, `${who} also loses `, listed(others, (name) => h('span', { class: 'name' }, name)), '.'),
       !lease && h('li', null, `${who} also loses any other locks of this lease.`),
       next && h('li', null, `${owner(next.owner)} ${needsMore ? 'is next, but also waits for another lock' : 'gets the lock next'}.`)),
   ];
   const choices = [
     choice('later', alive.remaining === Infinity
-      ? 'Keep it closed. This lease never expires, so you will have to end the delay yourself.'
-      : `Keep the lock closed until ${who} must have stopped: for ${duration(closed)}, or longer if it has a lock delay.`),
-    choice('now', `Free it at once. Only safe if ${who} has certainly stopped.`),
+      ? 'Keep it blocked. This lease never expires, so you will have to end the delay yourself.'
+      : `Keep the lock blocked until ${who} must have stopped: for ${duration(closed)}, or longer if it has a lock delay.`),
+    choice('now', `Release it immediately. Only safe if ${who} has certainly stopped.`),
   ];
-  ask(data.lock, 'Free', explanation, choices, 'Free this lock', async (form) => {
+  ask(data.lock, 'Free', explanation, choices, 'Force-release', async (form) => {
     const body = { lock: data.lock, token: holder.token, lease_id: holder.lease_id, now: form.get('when') === 'now' };
     await post('/v1/locks/force-release', body);
-    return `The lease of ${who} has ended.`;
+    return `The lease of ${who} was revoked.`;
   });
 }
 
@@ -720,7 +720,7 @@ function drawLeases(data) {
     h('div', { class: 'search' }, searchField('owner, lock or lease')),
     data.rows.length > 0
       ? h('table', { class: 'fold' },
-        h('thead', null, h('tr', null, h('th', null, 'Owner'), h('th', null, 'Holds'), h('th', { class: 'number' }, 'Waits for'), h('th', { class: 'number' }, 'Sign of life'))),
+        h('thead', null, h('tr', null, h('th', null, 'Owner'), h('th', null, 'Holds'), h('th', { class: 'number' }, 'Waits for'), h('th', { class: 'number' }, 'Last renewal'))),
         h('tbody', null, data.rows.sort((one, other) => one.owner.localeCompare(other.owner)).map(row)))
       : h('div', { class: 'empty' }, searched() ? `No lease matches “${searched()}”.` : 'There are no leases.'),
     restCount(data.all, data.rows.length),
@@ -755,15 +755,15 @@ const EVENTS = {
   wait_ended: (who, lock, event) => [who, ' stopped waiting for ', lock, event.reason && (WAIT_ENDS.get(event.reason) ?? ` (${event.reason.replaceAll('_', ' ')})`)],
   released: (who, lock) => [who, ' released ', lock],
   expired: (who, lock) => [who, ' lost ', lock, ', because the lease expired'],
-  forced: (who, lock) => [who, ' lost ', lock, ', because an administrator ended the lease'],
+  forced: (who, lock) => [who, ' lost ', lock, ', because an administrator revoked the lease'],
   updated: (who, lock) => (lock === 'it' ? [who, ' changed its value'] : [who, ' changed the value of ', lock]),
 };
 
 function eventTable(events, withLocks) {
   if (withLocks && isBusy()) {
-    return h('p', { class: 'quiet' }, 'More happens than can be shown. The page tries again in a few seconds.');
+    return h('p', { class: 'quiet' }, 'Too many events to show. Retrying in a few seconds.');
   }
-  if (events.length === 0) return h('p', { class: 'quiet' }, 'No recent events. New ones appear here by themselves.');
+  if (events.length === 0) return h('p', { class: 'quiet' }, 'No recent events. New ones appear here automatically.');
   const firstUndated = events.findIndex((event) => !event.unix_ms);
   const row = (event, place) => {
     const who = state.owners.get(event.lease_id) ?? `Lease ${shortId(event.lease_id)}`;
@@ -779,7 +779,7 @@ function eventTable(events, withLocks) {
 function drawEvents() {
   const prefixes = state.status.caller?.read ?? [];
   return [
-    h('div', { class: 'search' }, searchField('beginning of a lock’s name')),
+    h('div', { class: 'search' }, searchField('lock name prefix')),
     prefixes.length > 1 && !searched() && h('p', { class: 'quiet' }, `These are the events of ${prefixes[0]}. You may also read ${prefixes.slice(1).join(', ')}.`),
     eventTable(state.events, true),
   ];
@@ -830,10 +830,10 @@ function leadership({ leaders, interval_ms: interval }) {
 }
 
 const SICKNESSES = new Map([
-  ['disk_hangs', 'has a disk that hangs'],
+  ['disk_hangs', 'has a stalled disk'],
   ['drops_large_packets', 'has a network link that drops large packets'],
-  ['commits_nothing', 'leads, but commits nothing'],
-  ['behind', 'has not stored the newest entries'],
+  ['commits_nothing', 'is the leader, but commits nothing'],
+  ['behind', "lags behind the leader's log"],
   ['stuck', 'does not apply committed entries'],
   ['data_lost', 'has lost its data directory'],
   ['certificate_invalid', 'has an HTTPS certificate that clients reject'],
@@ -843,8 +843,8 @@ const SICKNESSES = new Map([
 
 // Why the cluster cannot rely on this member, if the reason is known. The text continues the member's name.
 function sickness(member) {
-  if (member.diverged) return "has stopped, because its data contradicts the cluster's";
-  return member.sickness && (SICKNESSES.get(member.sickness) ?? `is sick (${member.sickness})`);
+  if (member.diverged) return "has stopped, because its data has diverged from the cluster's";
+  return member.sickness && (SICKNESSES.get(member.sickness) ?? `is unhealthy (${member.sickness})`);
 }
 
 function drawCluster(data) {
@@ -852,8 +852,8 @@ function drawCluster(data) {
   const rate = data.requests.map((requests) => (requests * 1000) / data.interval_ms);
   const member = (node) => {
     const leads = node.node_id === cluster.leader?.node_id;
-    const trouble = sickness(node) || (!node.reachable && 'does not answer');
-    const role = trouble ? h('span', { class: 'bad' }, trouble) : leads ? h('b', null, 'leads') : node.voter ? 'follows' : 'learns, without a vote';
+    const trouble = sickness(node) || (!node.reachable && 'Unreachable');
+    const role = trouble ? h('span', { class: 'bad' }, trouble) : leads ? h('b', null, 'Leader') : node.voter ? 'Follower' : 'Learner (non-voting)';
     const behind = cluster.members.reduce((most, other) => Math.max(most, other.committed_index ?? 0), 0) - (node.applied_index ?? 0);
     return h('tr', null,
       h('td', null, node.name), h('td', null, role),
@@ -867,7 +867,7 @@ function drawCluster(data) {
       h('tbody', null, [...cluster.members].sort(byName).map(member))),
     h('h2', null, data.missing.length > 0 ? `Recently, without the requests to ${data.missing.join(', ')}` : 'Recently'),
     h('div', { class: 'charts' },
-      chart('Locking requests a second', rate, data, (value) => value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 2 : 0 })),
+      chart('Lock requests per second', rate, data, (value) => value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 2 : 0 })),
       chart('p99 latency of writes', data.write_p99_seconds, data, (value) => (value < 1 ? `${value * 1000} ms` : `${value} s`)),
       leadership(data)),
     cluster && h('p', { class: 'quiet foot' }, 'Cluster ', h('code', null, cluster.cluster_id), `, term ${cluster.term}`),
@@ -879,15 +879,15 @@ function drawCluster(data) {
 function health() {
   const { cluster } = state;
   if (state.lostAt !== null) {
-    return ['bad', `No node has answered for ${duration(performance.now() - state.lostAt)}. This page tries again by itself. What you see below is old.`];
+    return ['bad', `No node has responded for ${duration(performance.now() - state.lostAt)}. Retrying automatically. The data below is stale.`];
   }
   if (!cluster) return ['quiet', 'Connecting…'];
   const { verdict, leader } = cluster;
-  if (!verdict) return ['quiet', `${leader ? `${leader.name} leads` : 'No node leads'}. This node has an older version, and cannot say more.`];
+  if (!verdict) return ['quiet', `${leader ? `${leader.name} is the leader` : 'No leader'}. This node has an older version, and does not report cluster health.`];
   const silent = cluster.members.filter((member) => !member.reachable && !member.diverged);
   const time = (member) => duration(performance.now() - (state.silentSince.get(member.node_id) ?? performance.now()));
-  const sentences = silent.map((member) => `${member.name} has not answered for ${time(member)}. `);
-  const findings = verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic), ` ${text}`));
+  const sentences = silent.map((member) => `${member.name} has been unreachable for ${time(member)}. `);
+  const findings = verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic === 'sick' ? 'unhealthy' : topic), ` ${text}`));
   if (!verdict.can_grant) return ['bad', [...sentences, 'No new lock is granted.', ...findings]];
   if (silent.length + findings.length > 0) {
     const last = silent.length > 0
@@ -897,8 +897,8 @@ function health() {
     return ['warn', [...sentences, spare, ...findings]];
   }
   if (!leader) return ['quiet', 'This node is looking for the leader.'];
-  if (verdict.voters === 1) return ['good', `${leader.name} works. It is alone: if it fails, locks stop.`];
-  return ['good', `All ${cluster.members.length} nodes work. ${leader.name} leads.`];
+  if (verdict.voters === 1) return ['good', `${leader.name} is healthy. It is the only voter: if it fails, the cluster is unavailable.`];
+  return ['good', `All ${cluster.members.length} nodes are healthy. ${leader.name} is the leader.`];
 }
 
 function movedFrom() {
@@ -919,12 +919,12 @@ function signIn() {
   };
   return h('div', { class: 'signin' },
     h('h1', null, 'Palisade'),
-    h('p', { class: 'quiet' }, 'This cluster asks for a token. Reading takes the role ', h('code', null, 'read'), ', freeing locks ', h('code', null, 'admin'), '.'),
+    h('p', { class: 'quiet' }, 'This cluster requires an access token. Reading requires the role ', h('code', null, 'read'), ', force-releasing locks ', h('code', null, 'admin'), '.'),
     h('form', { onsubmit },
       h('input', { id: 'token', name: 'token', type: 'password', placeholder: 'Token', 'aria-label': 'Token', autocomplete: 'off', autofocus: true, required: true }),
-      state.wasRejected && h('p', { class: 'bad', role: 'alert' }, 'The cluster does not know this token.'),
+      state.wasRejected && h('p', { class: 'bad', role: 'alert' }, 'This access token is not valid.'),
       h('button', { class: 'primary' }, 'Sign in')),
-    h('p', { class: 'quiet' }, 'The token stays in this tab and is forgotten with it.'));
+    h('p', { class: 'quiet' }, 'The token is stored only in this tab, until you close it.'));
 }
 
 function signOut() {

@@ -18,7 +18,7 @@ impl NewFolder {
     pub fn create(path: &Path) -> anyhow::Result<Self> {
         ensure!(
             path.file_name().is_some(),
-            "{} is not the name of a new folder",
+            "{} is not the name of a new directory",
             path.display()
         );
         tempfile::Builder::new()

@@ -85,14 +85,14 @@ impl From<ProposeError> for Failure {
             ),
             ProposeError::DiskFull => unavailable(
                 ErrorCode::DiskFull,
-                "the disks of all nodes that can lead are nearly full; this request was not applied. \
+                "the disks of all nodes that can become the leader are nearly full; this request was not applied. \
                  Renewals, releases and reads still work. Free disk space on the nodes",
             ),
             ProposeError::Unknown => Self::new(
                 ErrorCode::DeadlineExceeded,
                 "the request was not confirmed before its deadline: it may have been applied, or may \
-                 still be. To find out, repeat it unchanged (an acquire with its lease and request_id); \
-                 a repeat has no second effect",
+                 still be. To find out, retry it unchanged (an acquire with its lease and request_id); \
+                 retries are idempotent",
             ),
             error => Self::new(ErrorCode::Internal, error.to_string()),
         }
@@ -104,8 +104,8 @@ impl From<ReadError> for Failure {
         unavailable(
             ErrorCode::NoLeader,
             &format!(
-                "{error}. Retry, on this node or another. With consistency=stale, a node answers \
-                 reads from its own state, which can be outdated"
+                "{error}. Retry, on this node or another. With consistency=stale, a node serves \
+                 reads from its own state, which can be stale"
             ),
         )
     }
@@ -205,17 +205,18 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             let (code, hint) = match limit {
                 Limit::TombstonesOfPrincipal => (
                     ErrorCode::QuotaExceeded,
-                    "; nothing was applied. Acquire less often, retry later, or have an administrator raise the quota",
+                    "; nothing was applied. Acquire less often, retry later, or have an administrator increase the \
+                     quota",
                 ),
                 Limit::LeasesOfPrincipal | Limit::QueuePlacesOfPrincipal => (
                     ErrorCode::QuotaExceeded,
                     "; nothing was applied. Hold or wait for fewer locks, retry later, or have an \
-                     administrator raise the quota",
+                     administrator increase the quota",
                 ),
                 Limit::LocksOfPrincipal => (
                     ErrorCode::QuotaExceeded,
                     "; nothing was applied. Release locks or delete histories that are not needed, retry later, or have an \
-                     administrator raise the quota",
+                     administrator increase the quota",
                 ),
                 Limit::Histories => (
                     ErrorCode::LimitReached,
@@ -260,7 +261,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             request_id: Some(*request),
             ..plain(
                 ErrorCode::AlreadyWaiting,
-                "; repeat that request to continue waiting, or cancel it",
+                "; retry that request to continue waiting, or cancel it",
             )
         },
         Refusal::GrantEnded { token } => Problem {
@@ -312,7 +313,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             lock: Some(lock.clone()),
             ..plain(
                 ErrorCode::HistoryInUse,
-                "; nothing was forgotten. Try again when it has ended",
+                "; nothing was deleted. Retry when the job has finished",
             )
         },
         Refusal::LeaseNotFound => plain(ErrorCode::LeaseNotFound, "; acquire with a new lease"),

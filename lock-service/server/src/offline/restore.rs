@@ -58,7 +58,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub hold_ms: Option<u64>,
 
-    /// Keep these access tokens valid. All others end, because they may have been removed or replaced after the backup
+    /// Keep these access tokens valid. All others are revoked, because they may have been removed or replaced after the
+    /// backup
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub keep_tokens: Vec<String>,
 
@@ -158,7 +159,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         backup_of = %restored.backup.cluster,
         index = restored.backup.index,
         "restored a new cluster into {}; start its first node with `palisaded serve`, and the others with empty data \
-         directories. Nodes that were no members of the old cluster need its peer address in `join`",
+         directories. Nodes that were not members of the old cluster need its peer address in `join`",
         data_dir.display()
     );
     if let Some(tokens) = &tokens {
@@ -179,7 +180,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     } else {
         tracing::warn!(
             "the backup cannot know of locks that were acquired after it, and that last longer than this wait: through \
-             a Redis port without --redis-limit-ttl, after ttl_max_ms was raised, or with a lock delay or a minimum \
+             a Redis port without --redis-limit-ttl, after ttl_max_ms was increased, or with a lock delay or a minimum \
              hold. If there may be such locks, stop their holders, or restore again with a larger --hold-ms"
         );
     }

@@ -101,15 +101,16 @@ impl RestoredTokens {
         }
         if !self.ended.is_empty() {
             tracing::warn!(
-                "these access tokens have ended, because the backup may have some that were removed later: {}. Make new \
-                 ones with `palisade token add`, or restore again with --keep-tokens",
+                "these access tokens were revoked, because the backup may have some that were removed later: {}. \
+                 Create new ones with `palisade token add`, or restore again with --keep-tokens",
                 self.ended.iter().join(", ")
             );
         }
         if !self.kept.is_empty() {
             tracing::warn!(
-                "these access tokens are valid as in the backup: {}. If one was replaced since, its old text works again: \
-                 `palisade token rotate NAME --overlap 0s`. So do a workload's old keys: replace them with `--keys`",
+                "these access tokens are valid as in the backup: {}. If one was replaced since, its old secret is \
+                 valid again: `palisade token rotate NAME --overlap 0s`. So are a workload's old keys: replace them \
+                 with `--keys`",
                 self.kept.iter().join(", ")
             );
         }

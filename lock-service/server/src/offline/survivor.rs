@@ -98,7 +98,7 @@ fn explain(
     };
     writeln!(
         out,
-        "\nOnly if a majority is lost for good, make a new cluster of it: stop all nodes, move the contents of {data_dir} \
+        "\nOnly if a majority is permanently lost, restore a new cluster from it: stop all nodes, move the contents of {data_dir} \
          and of the other data directories aside, and run\n    \
          palisaded restore --backup {path} {settings}"
     )

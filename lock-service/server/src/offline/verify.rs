@@ -153,7 +153,7 @@ fn describe_backup(info: BackupInfo) -> Description {
 /// What an intact data directory can be used for.
 fn purpose(seen: &Inspection) -> String {
     let Some(membership) = seen.membership.as_ref().filter(|_| seen.cluster.is_some()) else {
-        return "the first start of its node, because nothing is stored yet".to_owned();
+        return "starting its node for the first time, because nothing is stored yet".to_owned();
     };
     let voters = membership
         .members
@@ -162,12 +162,12 @@ fn purpose(seen: &Inspection) -> String {
         .count();
     match voters {
         _ if !membership.is_voter(seen.node) => {
-            "a start of its node, which has no vote, beside a majority of the voters".to_owned()
+            "starting its node, a learner, while a quorum of voters is running".to_owned()
         }
-        1 => "a start of its node, which needs no other".to_owned(),
+        1 => "starting its node, which is the only voter".to_owned(),
         _ => format!(
-            "a start of its node, which serves while {} of {voters} voters run. If the others are lost for good, make a \
-             new cluster of it: `palisaded backup`",
+            "starting its node, which serves while {} of {voters} voters run. If the others are permanently lost, \
+             restore a new cluster from it: `palisaded backup`",
             majority_of(voters)
         ),
     }
@@ -211,7 +211,7 @@ fn describe(seen: Inspection) -> Description {
     };
     let mark = seen.mark.map(|mark| {
         let spoiled = if mark.one_slot_spoiled {
-            "; one of its two copies is invalid (an interrupted write, or damage)"
+            "; one of its two copies is invalid (an interrupted write, or corruption)"
         } else {
             ""
         };
@@ -239,7 +239,7 @@ fn describe(seen: Inspection) -> Description {
         lines.push(("note", note.to_owned()));
     }
     if seen.problems.is_empty() {
-        lines.push(("good for", purpose(&seen)));
+        lines.push(("usable for", purpose(&seen)));
     }
     // The same as JSON, for programs.
     let json = json!({

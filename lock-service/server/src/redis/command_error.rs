@@ -100,7 +100,7 @@ pub enum CommandError {
     )]
     MustExpire,
     #[error(
-        "this node only accepts locks that expire within {max_ms} ms: set a shorter timeout, raise the cluster's \
+        "this node only accepts locks that expire within {max_ms} ms: set a shorter timeout, increase the cluster's \
          setting ttl_max_ms, or start the node without --redis-limit-ttl"
     )]
     TtlTooLong { max_ms: u64 },

@@ -76,7 +76,7 @@ fn parse_command(
         let name = words.first().map(|word| word.to_ascii_uppercase());
         // Any web page can make a browser send an HTTP request to this port. Its body must not run as commands.
         if matches!(name.as_deref(), Some(b"POST" | b"HOST:")) {
-            return Err(ProtocolError("this port is for clients of Redis, not HTTP"));
+            return Err(ProtocolError("this port is for Redis clients, not HTTP"));
         }
         return Ok(Some(words));
     };

@@ -26,10 +26,11 @@ pub const AGAINST_NEW_CLUSTER: &str =
 /// Says why a node cannot start, or why its data cannot be read, and what to do.
 pub fn explain_error(error: &StartError) -> String {
     match error {
-        StartError::EmptyDirectory => "the data directory is empty. If this node had data, mount its disk or restore a \
-            backup. For a new node, give --initial-peers, the same list on every node, to begin a cluster, or --join to \
-            join a running one. If this node has lost its disk and others still run, remove it with `palisade members \
-            remove`, and give it --join. Do not run `palisaded init` then, because that makes a second cluster"
+        StartError::EmptyDirectory => "the data directory is empty. If this node had data, mount its disk or restore \
+            a backup. For a new node, give --initial-peers, the same list on every node, to bootstrap a cluster, or \
+            --join to join a running one. If this node has lost its disk and others still run, remove it with \
+            `palisade members remove`, and give it --join. Do not run `palisaded init` then, because that makes a \
+            second cluster"
             .to_owned(),
         StartError::OwnAddressNotListed { address, peers } => format!(
             "this node advertises the peer address {address}, which is not among the initial peers ({}); list it, or \
@@ -77,11 +78,11 @@ pub fn explain_failure(failure: &NodeFailure) -> String {
         NodeFailure::SecondCluster(found) => explain_second_cluster(found),
         NodeFailure::Diverged(_) => format!("{failure}. {AFTER_DIVERGENCE}"),
         NodeFailure::Machine(MachineFailure::Panicked { entry, message }) => format!(
-            "the lock table panicked at entry {}: {message}. This is a bug of Palisade; keep the data directory",
+            "the lock table panicked at entry {}: {message}. This is a bug in Palisade; keep the data directory",
             entry.index
         ),
         NodeFailure::Machine(MachineFailure::Restore(why)) => format!(
-            "this build cannot read a snapshot whose checksum is right: {why}. Keep the data directory, and run the \
+            "this build cannot read a snapshot whose checksum is valid: {why}. Keep the data directory, and run the \
              build that wrote the snapshot, or a newer one"
         ),
         _ => failure.to_string(),
@@ -124,7 +125,8 @@ pub async fn log_advice(node: Arc<Node<LockMachine>>) {
         let needed_ms = node.view().needed_election_timeout_ms();
         if let (false, Some(needed_ms)) = (was_slow, needed_ms) {
             tracing::warn!(
-                "a majority is so slow that elections and requests can fail. Raise election_timeout_ms to {needed_ms} on all nodes"
+                "a majority is so slow that elections and requests can fail. Increase election_timeout_ms to \
+                 {needed_ms} on all nodes"
             );
         }
         was_slow = needed_ms.is_some();
@@ -132,7 +134,7 @@ pub async fn log_advice(node: Arc<Node<LockMachine>>) {
         for peer in diverged.difference(&diverged_before) {
             tracing::error!(
                 %peer,
-                "a lock may have been granted twice, because this member's data contradicts the cluster's. \
+                "a lock may have been granted twice, because this member's data has diverged from the cluster's. \
                  {AFTER_DIVERGENCE}"
             );
         }

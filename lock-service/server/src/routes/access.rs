@@ -148,7 +148,7 @@ fn no_token() -> Failure {
     Failure::new(
         ErrorCode::Unauthenticated,
         "authentication required; send the header `authorization: Bearer TOKEN` with an access token, which \
-         `palisade token add` makes",
+         `palisade token add` creates",
     )
 }
 
@@ -206,7 +206,7 @@ impl Caller {
             ErrorCode::Forbidden,
             format!(
                 "this requires the role `{}` {scope}, which the access token of `{}` does not have{own}; \
-                 `palisade token add` makes one that has it",
+                 `palisade token add` creates one that has it",
                 role.as_str(),
                 self.name()
             ),

@@ -101,7 +101,7 @@ fn add_obstacle(
         let detail = &obstacle.detail;
         problem.detail = match problem.code {
             ErrorCode::WaitTimeout => format!(
-                "the request waited until its deadline: {detail}; acquire with a new request_id to wait again"
+                "the request timed out in the queue: {detail}; acquire with a new request_id to wait again"
             ),
             _ => format!(
                 "{detail}; send wait_ms to wait in the queue, or retry later with a new request_id"

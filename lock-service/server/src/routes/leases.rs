@@ -75,7 +75,7 @@ fn answer_renewals(
 ) -> Reply<Renewed> {
     let pace = call.service()?.renewal_pace();
     let Some(position) = renewals.first().map(|renewal| renewal.position) else {
-        return Err(Failure::internal(&"a renewal has no answer"));
+        return Err(Failure::internal(&"a renewal has no result"));
     };
     let mut answers = renewals
         .into_iter()
@@ -336,7 +336,8 @@ fn show_lease(
     let Some(lease) = table.lease(id) else {
         let mut problem = Problem::new(
             ErrorCode::LeaseNotFound,
-            "there is no live lease with this id; it may have ended. The id is not the secret",
+            "there is no live lease with this id; it may have expired or been revoked. This path takes `lease_id`, \
+             not the secret `lease`",
         );
         problem.position = Some(position);
         return Err(problem.into());

@@ -94,7 +94,7 @@ impl Shared {
         self.service.get().ok_or_else(|| {
             unavailable(
                 ErrorCode::NoLeader,
-                "this node is still starting: it loads its data or waits for other nodes. See its log \
+                "this node is still starting: it is loading its data or waiting for other nodes. See its log \
                  for details",
             )
         })
@@ -190,14 +190,14 @@ fn authenticated_api() -> Api {
         .with::<LastEventId>()
         .with::<EventsQuery>();
     let metrics =
-        "Prometheus's text format. Also answers before this node is a member of a cluster.";
+        "Prometheus's text format. Also available before this node is a member of a cluster.";
     let metrics = file::<String>("text/plain", metrics);
     let leases = read::<LeasePage>().with::<LeasesQuery>();
     let locks = read::<Locks>().with::<LocksQuery>();
     let fence = fence_check().with::<FenceQuery>();
     let history = read::<HistoryResponse>().with::<HistoryQuery>();
     let histories = read::<HistoryPage>().with::<HistoriesQuery>();
-    let job_metrics = "The due date and the last success of each job, in Prometheus's text format.";
+    let job_metrics = "The due time and the last success of each job, in Prometheus's text format.";
     let job_metrics = file::<String>("text/plain", job_metrics).with::<JobMetricsQuery>();
     Api::new()
         .post(path::START, jobs::start)
@@ -229,7 +229,7 @@ fn authenticated_api() -> Api {
 
 /// The routes that everybody may call, even without an access token.
 fn public_api() -> Api {
-    let health = "The process runs. Needs no quorum.";
+    let health = "Liveness: the process is running. Needs no quorum.";
     let health = public_file::<String>("text/plain", health);
     let document = public_file::<Document>(JSON_CONTENT_TYPE, "This document.");
     Api::new()

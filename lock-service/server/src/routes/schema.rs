@@ -12,7 +12,7 @@ pub struct OptionHeaders {
     /// `wait_ms`.
     #[param(rename = "palisade-timeout-ms", minimum = 1, maximum = 60_000)]
     timeout_ms: Option<u64>,
-    /// The node answers a read only after it has applied this position. Use it to read your own writes on any node.
+    /// The node serves a read only after it has applied this position. Use it to read your own writes on any node.
     #[param(rename = "palisade-min-position")]
     min_position: Option<lock_api::EventPosition>,
 }
@@ -57,7 +57,7 @@ pub struct LastEventId {
 pub struct JobMetricsQuery {
     /// Only locks whose names have this prefix.
     pub prefix: Option<String>,
-    /// With `true`: only jobs that have a due date.
+    /// With `true`: only jobs that have a due time.
     pub scheduled: Option<bool>,
 }
 

@@ -127,7 +127,7 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
         return Err(unexpected(&response));
     };
     if !repeated {
-        tracing::warn!(target: "audit", by, request = ?call.request, "raised the model version");
+        tracing::warn!(target: "audit", by, request = ?call.request, "increased the model version");
     }
     let body = ModelVersionResponse {
         model_version: model_version.into(),
@@ -139,15 +139,12 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
 
 pub async fn end_restore_hold(call: Call<EndRestoreHoldRequest>) -> Reply<EndDelayResponse> {
     let operation = Operation::EndRestoreHold;
-    let (by, what) = (
-        call.caller.name(),
-        "end of the time without grants after a restore",
-    );
+    let (by, what) = (call.caller.name(), "end of the restore hold");
     let ended = log_unless_done(by, what, call.propose(&operation)).await?;
     let (Response::RestoreHoldEnded { remaining_ms }, position) = ended else {
         return Err(unexpected(&operation));
     };
-    tracing::warn!(target: "audit", by, remaining_ms, "ended the time without grants after a restore");
+    tracing::warn!(target: "audit", by, remaining_ms, "ended the restore hold");
     let body = EndDelayResponse {
         remaining_ms,
         position,

@@ -100,7 +100,7 @@ fn check_expiry(unix_ms: u64) -> Result<u64, Failure> {
     if (MIN_EXPIRY_UNIX_MS..=MAX_EXPIRY_UNIX_MS).contains(&unix_ms) {
         return Ok(unix_ms);
     }
-    let why = "expected milliseconds since 1970, for a date from the year 2001 to the year 9999";
+    let why = "expected milliseconds since 1970, for a time from the year 2001 to the year 9999";
     Err(invalid_field("expires_unix_ms", why))
 }
 

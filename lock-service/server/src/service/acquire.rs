@@ -74,7 +74,7 @@ enum Answer {
 
 /// The answer to a request that was waiting in a queue, or was on its way there, when this node lost its leader.
 fn must_wait_elsewhere() -> Failure {
-    let detail = "this node has lost its leader. The request keeps its place in the queue: to continue waiting, repeat \
+    let detail = "this node has lost its leader. The request keeps its place in the queue: to continue waiting, retry \
                   it with this `lease` and `request_id` on another node";
     Problem {
         // Another node may have granted the lock.
@@ -297,7 +297,7 @@ impl Service {
             (places, table.last_position())
         });
         let detail = "the request is not granted yet, and keeps its place in the queue: to continue waiting, \
-                      repeat it with this `lease` and `request_id` on any node";
+                      retry it with this `lease` and `request_id` on any node";
         Problem {
             granted: Some(false),
             queue,

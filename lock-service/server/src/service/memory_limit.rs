@@ -96,8 +96,8 @@ impl MemoryLimit {
             return Ok(());
         };
         let refused = match growth {
-            HistoryGrowth::Begins => "this lock gets none",
-            HistoryGrowth::Extends => "no job begins",
+            HistoryGrowth::Begins => "no history is created for this lock",
+            HistoryGrowth::Extends => "no job can start",
         };
         let (code, whose) = match of {
             Some(name) => (
@@ -150,7 +150,7 @@ impl MemoryLimit {
         };
         let detail = format!(
             "{whose} uses {used} of the {max} bytes of memory that it may use, and this request needs {bytes} more; \
-             nothing was applied. Release locks or forget histories that are not needed, retry later, or have an \
+             nothing was applied. Release locks or delete histories that are not needed, retry later, or have an \
              administrator give the nodes more memory"
         );
         Err(Problem {
@@ -243,7 +243,7 @@ impl Service {
             limit_bytes = self.memory_limit.table_bytes,
             largest_access_token = largest.map(|(name, _)| name.as_str()),
             its_bytes = largest.map(|(_, bytes)| bytes),
-            "refusing new locks or histories for lack of memory"
+            "rejecting new locks or histories for lack of memory"
         );
     }
 }

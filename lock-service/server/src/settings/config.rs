@@ -31,7 +31,7 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_CONFIG", value_name = "FILE", value_parser = values::path())]
     pub config: Option<PathBuf>,
 
-    /// Name of this node, which is shown to people [default: the advertised peer address]
+    /// Human-readable name of this node [default: the advertised peer address]
     #[arg(long, env = "PALISADE_NAME", value_parser = values::text)]
     pub name: Option<String>,
 
@@ -64,8 +64,8 @@ pub struct ServeArgs {
     )]
     pub redis_must_expire: Option<bool>,
 
-    /// With --listen-redis: reject locks that last longer than the cluster's setting `ttl_max_ms`. The wait after a
-    /// restore then covers all locks of the Redis port
+    /// With --listen-redis: reject locks that last longer than the cluster's setting `ttl_max_ms`. The restore hold
+    /// then covers all locks of the Redis port
     #[arg(
         long,
         env = "PALISADE_REDIS_LIMIT_TTL",
@@ -94,14 +94,14 @@ pub struct ServeArgs {
     )]
     pub initial_peers: Option<Vec<String>>,
 
-    /// With --initial-peers: the latest time at which nodes without data may create a new cluster, for example
+    /// With --initial-peers: the latest time at which nodes without data may bootstrap a new cluster, for example
     /// 2027-01-31T08:00:00Z. After this time, such nodes wait until you mount their disks or restore a backup [default:
-    /// no time limit, but a node that has belonged to a cluster creates no second cluster]
+    /// no deadline, but a node that has belonged to a cluster never bootstraps a second cluster]
     #[arg(long, env = "PALISADE_BOOTSTRAP_UNTIL", value_name = "TIME", value_parser = values::time_limit)]
     pub bootstrap_until: Option<SystemTime>,
 
-    /// Peer addresses of one or more members of a running cluster. This node joins that cluster. After the node has
-    /// joined, it ignores this setting
+    /// Peer addresses of one or more members of a running cluster. A node without data joins that cluster. Keep the
+    /// setting afterwards: the node also uses it to find members that have moved, and to rejoin after losing its data
     #[arg(
         long,
         env = "PALISADE_JOIN",
@@ -152,7 +152,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_ISSUER_CA", value_delimiter = ',', value_name = "ISSUER=FILE,…", value_parser = values::issuer_file)]
     pub issuer_ca: Option<Vec<IssuerFile>>,
 
-    /// For issuers of workload tokens that show their keys only to known callers: the file with this node's bearer token
+    /// For issuers of workload tokens that serve their keys only to authenticated callers: the file with this node's
+    /// bearer token
     #[arg(long, env = "PALISADE_ISSUER_TOKEN_FILE", value_delimiter = ',', value_name = "ISSUER=FILE,…", value_parser = values::issuer_file)]
     pub issuer_token_file: Option<Vec<IssuerFile>>,
 
@@ -173,8 +174,8 @@ pub struct ServeArgs {
     )]
     pub insecure: Option<bool>,
 
-    /// Minimum free disk space, in bytes. A leader with less space hands over to a voter that has enough. If there is
-    /// no such voter, the leader rejects requests for new locks. 0 disables the check [default: 268435456]
+    /// Minimum free disk space, in bytes. A leader with less space transfers leadership to a voter that has enough. If
+    /// there is no such voter, the leader rejects requests for new locks. 0 disables the check [default: 268435456]
     #[arg(long, env = "PALISADE_FREE_SPACE_FLOOR", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub free_space_floor: Option<u64>,
 
@@ -197,9 +198,10 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_TRACE_RATIO", value_name = "RATIO", value_parser = values::ratio)]
     pub trace_ratio: Option<f64>,
 
-    /// On fast machines, a leader that hangs is replaced after three to four times this value. The nodes wait longer by
-    /// themselves while disks or networks are slow. Increase the value only if `palisade status` says so, and lower it
-    /// again afterwards. Allowed values are 50 to 60000. Use the same value on every node [default: 200]
+    /// Raft election timeout, in milliseconds. On fast machines, a leader that hangs is replaced after three to four
+    /// times this value. The nodes extend the timeout automatically while disks or networks are slow. Increase the
+    /// value only if `palisade status` says so, and lower it again afterwards. Allowed values are 50 to 60000. Use the
+    /// same value on every node [default: 200]
     #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", help_heading = RARE, value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub election_timeout_ms: Option<u64>,
 

@@ -34,7 +34,7 @@ pub const CANNOT_MAKE: &str = "cannot make a certificate";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, clap::ValueEnum)]
 #[strum(serialize_all = "lowercase")]
 pub enum Purpose {
-    /// Connections between nodes. Everybody with such a certificate is a peer.
+    /// Connections between nodes. Anyone with such a certificate is a peer.
     Peer,
     /// Connections from clients.
     Http,

@@ -88,7 +88,7 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
     let started = config.node.check();
     let runs = matches!(started, Err(StartError::InUse(_)));
     let found = if runs {
-        let why = "a process uses the data directory, so the node probably runs. Its ports are not checked";
+        let why = "a process uses the data directory, so the node is probably running. Its ports are not checked";
         Ok(Some(why.to_owned()))
     } else {
         started
@@ -100,8 +100,8 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
         && config.node.bootstrap_until.is_none();
     if can_always_begin {
         // A single node that remembers its cluster prevents a second cluster, but new machines remember nothing.
-        let why = "if all machines are replaced and get these settings, they begin a new cluster, which grants locks that \
-                   are still held. Set `bootstrap_until` to a date that will soon have passed";
+        let why = "if all machines are replaced and get these settings, they bootstrap a new cluster, which grants \
+                   locks that are still held. Set `bootstrap_until` to a time in the near future";
         report.add("new cluster", Ok(Some(why.to_owned())))?;
     }
     Ok(runs)
@@ -147,8 +147,8 @@ fn check_disk_space(directory: &Path, config: &ServeConfig) -> Finding {
     let floor = config.node.free_space_floor_bytes;
     Ok((free < floor).then(|| {
         format!(
-            "{} MiB are free. With less than {} MiB (--free-space-floor), the node does not lead, and refuses new \
-             locks if the others have no more",
+            "{} MiB are free. With less than {} MiB (--free-space-floor), the node transfers leadership, and rejects \
+             new locks if the others have no more",
             free >> 20,
             floor >> 20
         )
@@ -162,7 +162,7 @@ fn check_ports(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
             .map(|_| None)
             .map_err(|error| match error.kind() {
                 ErrorKind::AddrInUse => {
-                    anyhow!("another process uses this port. Does the node run already?")
+                    anyhow!("another process uses this port. Is the node already running?")
                 }
                 ErrorKind::AddrNotAvailable => anyhow!("this machine does not have this address"),
                 _ => error.into(),
@@ -181,7 +181,7 @@ fn check_addresses(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<
         let own = resolve(address).and_then(|found| {
             ensure!(
                 found.iter().any(|address| is_local(address.ip())),
-                "this machine does not have this address. Is the folder that of another node? Ignore this if a \
+                "this machine does not have this address. Is the directory that of another node? Ignore this if a \
                  router forwards the address here"
             );
             check_ip_version(listen, &found)
@@ -225,14 +225,14 @@ fn resolve(address: &str) -> anyhow::Result<Vec<SocketAddr>> {
 
 /// Tries each address of a peer. Returns `None` if an address accepts the connection, and otherwise the problem.
 fn connect(addresses: &[SocketAddr]) -> Option<String> {
-    let mut problem = "its name has no address";
+    let mut problem = "its name does not resolve";
     for address in addresses {
         problem = match TcpStream::connect_timeout(address, CONNECT_TIMEOUT) {
             Ok(_) => return None,
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 "its machine refuses the connection. Ignore this if the node there was not started yet"
             }
-            Err(_) => "no answer. Does its machine run, and is the port open?",
+            Err(_) => "no response. Is its machine running, and is the port open?",
         };
     }
     Some(problem.to_owned())

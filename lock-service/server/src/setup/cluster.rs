@@ -46,7 +46,7 @@ pub fn parse_node(text: &str) -> anyhow::Result<NodeHosts> {
         );
     }
     if name == OPERATOR {
-        bail!("the folder `{OPERATOR}` is not for a node; use another name");
+        bail!("the directory `{OPERATOR}` is not for a node; use another name");
     }
     let hosts: Vec<String> = hosts
         .split(',')
@@ -115,8 +115,8 @@ impl Cluster {
     pub fn open(operator: &Path) -> anyhow::Result<Self> {
         if !operator.is_dir() {
             bail!(
-                "there is no folder {}. Run this command where you ran `palisaded setup`, or name the folder that it wrote \
-                 with --out",
+                "there is no directory {}. Run this command where you ran `palisaded setup`, or name the directory \
+                 that it wrote with --out",
                 operator.display()
             );
         }
@@ -151,9 +151,9 @@ impl Cluster {
         for NodeHosts { name, hosts } in nodes {
             if self.nodes.contains_key(name) {
                 bail!(
-                    "there are two nodes with the name `{name}`. To give a node another address, use --move. To replace \
-                     a lost node under its old name, first run `palisade members remove {name}`, and remove its folder. \
-                     If the cluster cannot be asked, also delete its line in {OPERATOR}/{FILE}"
+                    "there are two nodes with the name `{name}`. To give a node another address, use --move. To \
+                     replace a lost node under its old name, first run `palisade members remove {name}`, and remove \
+                     its directory. If the cluster cannot be asked, also delete its line in {OPERATOR}/{FILE}"
                 );
             }
             for (other, other_hosts) in &self.nodes {

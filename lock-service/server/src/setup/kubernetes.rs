@@ -27,14 +27,14 @@ const KEY_USAGE: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x0f];
 
 #[derive(Args, Clone, Debug)]
 pub struct KubernetesArgs {
-    /// An existing folder. If it has CAs, they sign the new certificates
+    /// An existing directory. If it has CAs, they sign the new certificates
     folder: PathBuf,
 
-    /// A host name of the certificate for peers. It may begin with `*.`
+    /// A host name of the peer certificate. It may begin with `*.`
     #[arg(long, required = true, value_name = "HOST", value_parser = parse_host_or_wildcard)]
     peer_host: Vec<String>,
 
-    /// A host name or IP address of the certificate for clients
+    /// A host name or IP address of the HTTPS certificate
     #[arg(long, required = true, value_name = "HOST", value_parser = parse_host_or_wildcard)]
     host: Vec<String>,
 }
@@ -116,7 +116,7 @@ fn with_key_usage(purpose: Purpose, key: &KeyPair, certificate: &str) -> anyhow:
         CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| anyhow!(damaged))?;
     let expires = certificate_validity(&der).context(damaged)?.end;
     if expires <= Duration::from_millis(unix_ms()) {
-        bail!("the CA has expired; make a new folder, and apply only its certificates.yaml");
+        bail!("the CA has expired; make a new directory, and apply only its certificates.yaml");
     }
     if der.windows(KEY_USAGE.len()).any(|bytes| bytes == KEY_USAGE) {
         return Ok(certificate.to_owned());

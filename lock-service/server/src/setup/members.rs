@@ -32,7 +32,7 @@ pub fn open_current(out: &Path, offline: bool) -> anyhow::Result<(Cluster, Strin
             let (list, token) = (operator.join(FILE), operator.join(ADMIN_TOKEN));
             let warning = format!(
                 "Cannot ask the cluster for its members with the access token in {} ({why:#}). So the list in {} \
-                 counts. If it has nodes that were removed, delete their lines.\n\n",
+                 is used. If it has nodes that were removed, delete their lines.\n\n",
                 token.display(),
                 list.display()
             );
@@ -60,7 +60,7 @@ fn ask_for_members(
             token.trim(),
         )?;
         if view.leader.is_none() {
-            bail!("it knows no leader");
+            bail!("it has no leader");
         }
         Ok(view)
     };

@@ -75,7 +75,7 @@ pub struct SetupArgs {
     #[arg(long)]
     single: bool,
 
-    /// Folder to write
+    /// Directory to write
     #[arg(long, value_name = "DIR", default_value = "palisade-cluster")]
     out: PathBuf,
 
@@ -122,7 +122,7 @@ fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
         .is_ok_and(|mut entries| entries.next().is_some());
     if is_taken {
         bail!(
-            "{} exists already. To add nodes to its cluster, use --add; for another cluster, name another folder \
+            "{} exists already. To add nodes to its cluster, use --add; for another cluster, name another directory \
              with --out",
             args.out.display()
         );
@@ -255,8 +255,8 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     }
     text += &format!(
         "{folder}/{OPERATOR} has the keys of the CAs and an administrator's access token. Keep it safe, and copy it to no \
-         node: with these keys, anybody can join the cluster or pose as it.\n\n\
-         Copy each node's folder to its machine:\n"
+         node: with these keys, anybody can join the cluster or impersonate it.\n\n\
+         Copy each node's directory to its machine:\n"
     );
     for NodeHosts { name, hosts } in &args.nodes {
         let target = scp_target(&hosts[0]);
@@ -274,8 +274,8 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
             "\nIf one of the old nodes ({old_nodes}) has no `initial_peers` in its {SETTINGS}, add this line, or replace \
              its `join`. Do the same in your copies of that file. With this line, the node finds its cluster after it \
              has lost its disk. No restart is needed:\n    {join}\n\n\
-             Programs know only the endpoints that they were given, and lose their locks when all of these are down. \
-             As soon as the new nodes run, restart each program with all endpoints:\n    \
+             Clients know only the endpoints that they were given, and lose their locks when all of these are down. \
+             As soon as the new nodes run, restart each client with all endpoints:\n    \
              PALISADE_ENDPOINTS={endpoints}\n\
              On this machine:\n    {login}\n\n\
              If Prometheus monitors the cluster, add the new nodes to the targets in prometheus.yml.\n",

@@ -32,7 +32,7 @@ pub struct RenewArgs {
     #[arg(long, conflicts_with = "confirm")]
     offline: bool,
 
-    /// Folder that `palisaded setup` wrote
+    /// Directory that `palisaded setup` wrote
     #[arg(long, value_name = "DIR", default_value = "palisade-cluster")]
     out: PathBuf,
 }
@@ -128,7 +128,7 @@ impl Renewal<'_> {
         }
         if !self.uses_new_peer_certificate()? {
             bail!(
-                "`{node}` does not use the new certificate for peers, and may be unable to start again. Do not stop it \
+                "`{node}` does not use the new peer certificate, and may be unable to start again. Do not stop it \
                  before {} finds no failure there. {folder} has the new files",
                 self.check_command()
             );
@@ -151,8 +151,8 @@ impl Renewal<'_> {
             .and_then(|token| details(host, &self.clients.roots, token.trim()))
             .map_err(|on_api| {
                 anyhow!(
-                    "`{}` uses the new certificate for clients, but its certificate for peers cannot be seen from here: \
-                     not on the port for peers ({on_peer_port}), and not with {OPERATOR}/{ADMIN_TOKEN} ({on_api:#}). \
+                    "`{}` uses the new HTTPS certificate, but its peer certificate cannot be seen from here: \
+                     not on the peer port ({on_peer_port}), and not with {OPERATOR}/{ADMIN_TOKEN} ({on_api:#}). \
                      Run {} there",
                     self.node,
                     self.check_command()

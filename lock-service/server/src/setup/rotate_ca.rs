@@ -24,7 +24,7 @@ pub struct RotateCaArgs {
     #[arg(value_name = "CA")]
     purpose: Purpose,
 
-    /// Stop trusting the old CA, after all nodes have got new certificates
+    /// Stop trusting the old CA, after all nodes have new certificates
     #[arg(long)]
     finish: bool,
 
@@ -32,7 +32,7 @@ pub struct RotateCaArgs {
     #[arg(long, conflicts_with = "finish")]
     offline: bool,
 
-    /// Folder that `palisaded setup` wrote
+    /// Directory that `palisaded setup` wrote
     #[arg(long, value_name = "DIR", default_value = "palisade-cluster")]
     out: PathBuf,
 }
@@ -109,7 +109,7 @@ fn finish(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result
             }
             Err(ProbeError::Unknown(why)) => {
                 text += &format!(
-                    "Cannot check `{name}`: {why}. Go on only if you have renewed its certificates.\n"
+                    "Cannot check `{name}`: {why}. Continue only if you have renewed its certificates.\n"
                 );
             }
         }

@@ -140,7 +140,7 @@ fn get<T: DeserializeOwned>(
     let (version, status) = (answer.version(), answer.status());
     ensure!(
         status == StatusCode::OK,
-        "it answers `{version:?} {status}`"
+        "it responds with `{version:?} {status}`"
     );
     Ok(serde_json::from_slice(answer.body())?)
 }
@@ -178,7 +178,7 @@ fn connect(
 
 /// Tries each IP address of the host, because a node may listen on only one of them.
 fn connect_tcp(address: &str) -> io::Result<TcpStream> {
-    let mut failure = io::Error::other("the name has no address");
+    let mut failure = io::Error::other("the name does not resolve");
     for to in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&to, CONNECT_TIMEOUT) {
             Ok(tcp) => return Ok(tcp),

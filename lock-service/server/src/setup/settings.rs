@@ -16,7 +16,7 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
     format!(
         "# All nodes must be up for the first start.\n\
          initial_peers = {}\n\
-         # Nodes without data begin a new cluster only until then. Later, they wait for their disks or a restored backup.\n\
+         # Nodes without data bootstrap a new cluster only until then. Later, they wait for their disks or a restored backup.\n\
          bootstrap_until = \"{until}\"\n",
         Value::from(peers)
     )
@@ -25,7 +25,7 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
 /// Returns the setting with which a new node joins the cluster.
 pub fn settings_to_join(peers: Vec<String>) -> String {
     format!(
-        "# For the first start, when one of them must be up. Later, the node remembers the members.\n{}\n",
+        "# One of these must be up for the first start. Keep the setting: the node also uses it to find its cluster later.\n{}\n",
         join_line(peers)
     )
 }

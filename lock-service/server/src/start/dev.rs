@@ -106,7 +106,7 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
         let [http, peer, redis] = [http[number], peer[number], redis[number]];
         let mut node = start_node(&args, &name, &log, [http, peer, redis], &peers)?;
         let Some(pid) = node.id() else {
-            let why = format!("{name} ended immediately; see {}", log.display());
+            let why = format!("{name} exited immediately; see {}", log.display());
             return Err(io::Error::other(why));
         };
         say!(
@@ -134,11 +134,11 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
             }
             ended = running.next() => match ended {
                 Some((name, status)) => say!(
-                    "{name} ended ({}); see its log. To restart it, stop and start `palisaded dev` \
+                    "{name} exited ({}); see its log. To restart it, stop and start `palisaded dev` \
                      with the same --data",
                     status?
                 ),
-                None => return Err(io::Error::other("all nodes have ended; see their logs")),
+                None => return Err(io::Error::other("all nodes have exited; see their logs")),
             },
         }
     }

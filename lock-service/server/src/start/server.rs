@@ -466,7 +466,7 @@ impl Protection {
         }
         if let Some(certificate) = &self.certificate {
             match certificate.reload() {
-                Ok(()) => tracing::info!("reloaded the certificate for clients"),
+                Ok(()) => tracing::info!("reloaded the HTTPS certificate"),
                 Err(error) => tracing::error!(
                     "cannot reload the certificate, the old one stays in use: {error:#}"
                 ),
@@ -512,7 +512,7 @@ pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
             "`init` would make a second cluster, which grants the same locks: this node has been in a cluster with {}. \
              If it has lost its data, remove it with `palisade members remove`, and start it without `init`: it then \
              joins them. If their data is lost too, restore a backup. \
-             To use this machine for another cluster, delete the folder {}.cluster",
+             To use this machine for another cluster, delete the directory {}.cluster",
             others.join(", "),
             data_dir.components().as_path().display()
         )));

@@ -20,7 +20,7 @@ const LOG_TIME: Duration = Duration::from_millis(500);
 pub fn end_process_in_time() {
     let waiting = thread::Builder::new().name("stop-limit".to_owned()).spawn(|| {
         thread::sleep(STOP_TIMEOUT);
-        tracing::error!("this node has not stopped within {STOP_TIMEOUT:?}, and ends at once; check its disk");
+        tracing::error!("this node has not stopped within {STOP_TIMEOUT:?}, and exits immediately; check its disk");
         thread::sleep(LOG_TIME);
         #[expect(unsafe_code, reason = "`exit` runs RocksDB's destructors, which wait for the disk")]
         // SAFETY: `_exit` has no preconditions, and runs no code of this process.
@@ -29,7 +29,7 @@ pub fn end_process_in_time() {
         }
     });
     if let Err(error) = waiting {
-        tracing::warn!(%error, "cannot limit the time that the stop takes");
+        tracing::warn!(%error, "cannot set the shutdown timeout");
     }
 }
 

@@ -148,14 +148,17 @@ fn try_acquire(table: &LockTable, memory_limit: &MemoryLimit) -> Option<String> 
         kind: AcquireKind::All { node: None },
     }));
     if let Err(failure) = memory_limit.check(table, &trial) {
-        return Some(format!("a trial has failed, because {}", failure.0.detail));
+        return Some(format!(
+            "a test acquire failed, because {}",
+            failure.0.detail
+        ));
     }
     let (index, now) = (table.last_position().index + 1, table.clock());
     match table.clone().apply(Entry { index, now }, &trial).response {
         // The verdict knows of a restore already, and a short name may be taken.
         Response::Refused(Refusal::RestoreHold { .. } | Refusal::LockHeld { .. }) => None,
         Response::Refused(refusal @ Refusal::LimitReached { .. }) => Some(format!(
-            "{refusal}. Release locks that are not needed, or raise the limit"
+            "{refusal}. Release locks that are not needed, or increase the limit"
         )),
         Response::Refused(refusal) => Some(refusal.to_string()),
         _ => None,

@@ -73,7 +73,7 @@ fn check_peer_certificate(tls: &MutualTls, address: &str) -> Finding {
     check_peer_certificates(tls, address).map_err(anyhow::Error::msg)?;
     let (own, expiry) = read_peer_certificate(tls)?;
     let rejection = check_host(&own, address).err().map(|why| {
-        format!("other nodes cannot connect to {address} (--advertise-peer), because they refuse --peer-cert: {why:#}")
+        format!("other nodes cannot connect to {address} (--advertise-peer), because they reject --peer-cert: {why:#}")
     });
     Ok(rejection.or_else(|| warn_of_expiry(expiry)))
 }

@@ -128,7 +128,7 @@ impl Verdicts {
                 match verdicts.answer(&service, &question).await {
                     // Sending fails only if the connection has ended.
                     Ok(answer) => drop(asker.send(answer.into())),
-                    Err(error) => tracing::debug!("cannot answer a member: {error:#}"),
+                    Err(error) => tracing::debug!("cannot respond to a member: {error:#}"),
                 }
             });
         }

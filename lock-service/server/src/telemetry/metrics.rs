@@ -49,15 +49,15 @@ macro_rules! declare {
 
 declare! {
     describe_gauge VERDICT_CAN_GRANT = "palisade_verdict_can_grant", Count:
-        "1 if the cluster grants new locks, else 0. The wait after a restore does not count.";
+        "1 if the cluster grants new locks, else 0. A restore hold is ignored.";
     describe_gauge VERDICT_MAY_FAIL = "palisade_verdict_may_fail", Count:
-        "How many more voters may fail, as `palisade status` says.";
+        "Failure tolerance: how many more voters can fail without loss of quorum, as in `palisade status`.";
     describe_gauge VERDICT_FINDINGS = "palisade_verdict_findings", Count:
-        "The lines of `palisade status` that say what is wrong, by topic; absent for a topic without such a line.";
+        "Number of warnings in `palisade status`, by topic; absent for a topic without warnings.";
     describe_gauge VERDICT_MEMBER = "palisade_verdict_member", Count:
-        "1 for each member, by its state: working, unreachable, diverged, or its sickness.";
+        "1 for each member, by its state: working, unreachable, diverged, or the reason why it is unhealthy.";
     describe_gauge VERDICT_FROM_LEADER = "palisade_verdict_from_leader", Count:
-        "1 if this node shows the leader's verdict, and 0 if it had to judge by itself.";
+        "1 if this node reports the leader's view of cluster health, and 0 if it reports its own.";
     describe_gauge REJECTED_CLONE = "palisade_rejected_clone", Count:
         "1 for each clone that this node has rejected in the last 30 s, by its member and its IP address.";
     describe_gauge TOKEN_EXPIRY = "palisade_access_token_expiry_timestamp_seconds", Seconds:
@@ -77,31 +77,32 @@ declare! {
     describe_gauge WAITERS = "palisade_waiters", Count:
         "Requests in the queues of all locks in the cluster.";
     describe_gauge ENDED_LEASES = "palisade_ended_leases", Count:
-        "Ended leases, and older requests of busy leases, that the cluster remembers.";
+        "Tombstones: expired or revoked leases, and older requests of busy leases, retained to deduplicate retries.";
     describe_gauge QUOTA_USED = "palisade_quota_used_ratio", Count:
-        "The largest part of a quota that an access token uses, from 0 to 1, by quota.";
+        "The largest fraction of a quota that an access token uses, from 0 to 1, by quota.";
     describe_gauge TABLE_MEMORY = "palisade_table_memory_bytes", Bytes:
-        "About how much memory the locks, leases, waiters and remembered requests take.";
+        "Estimated memory used by the lock table: locks, leases, waiters and retained requests.";
     describe_gauge TABLE_MEMORY_LIMIT = "palisade_table_memory_limit_bytes", Bytes:
-        "How much memory they may take before this node refuses new ones; absent with --memory-limit 0.";
+        "Memory limit of the lock table, at which this node rejects new locks; absent with --memory-limit 0.";
     describe_gauge HISTORY_MEMORY = "palisade_history_memory_ratio", Count:
-        "How full the histories' share of the memory is, in the cluster or for one access token. From 1 on, new histories are refused.";
+        "Fraction of the history memory limit in use, in the cluster or for one access token. At 1 or above, new \
+         histories are rejected.";
     describe_gauge PARKED_REQUESTS = "palisade_parked_requests", Count:
         "HTTP requests that wait for a lock on this node.";
     describe_gauge WATCHES = "palisade_watches", Count:
         "Open event streams on this node.";
     describe_gauge DELAYED_LOCKS = "palisade_delayed_locks", Count:
-        "Locks that nobody else can get for a while, by reason: delayed, held_back, minimum_hold.";
+        "Temporarily blocked locks, by reason: delayed, held_back, minimum_hold.";
     describe_gauge RESTORE_HOLD_SECONDS = "palisade_restore_hold_seconds", Seconds:
-        "How long the cluster still grants nothing because it was restored from a backup, else 0.";
+        "Remaining time of the restore hold, during which a restored cluster grants no locks; otherwise 0.";
     describe_gauge OLDEST_LOCK_SECONDS = "palisade_oldest_lock_seconds", Seconds:
-        "How long the lock that has been held for the longest time has been held; 0 if none is held.";
+        "Age of the oldest held lock; 0 if none is held.";
     describe_gauge LONGEST_WAIT_SECONDS = "palisade_longest_wait_seconds", Seconds:
         "How long the oldest request has been waiting for its locks; 0 if none waits.";
     describe_gauge UPTIME_SECONDS = "palisade_uptime_seconds", Seconds:
         "Time since this node started, by the clock that measures leases.";
     describe_gauge CERTIFICATE_EXPIRY = "palisade_certificate_expiry_timestamp_seconds", Seconds:
-        "When this node's certificate for clients expires, in Unix time; absent without one.";
+        "When this node's HTTPS certificate expires, in Unix time; absent without one.";
     describe_gauge BACKUP_TIME = "palisade_backup_timestamp_seconds", Seconds:
         "When this node last sent a complete backup, in Unix time; 0 if it has sent none since its start.";
     describe_gauge AUTH_FILE_HASH = "palisade_auth_file_hash", Count:
@@ -109,7 +110,7 @@ declare! {
     describe_counter GRANTS = "palisade_grants_total", Count:
         "Grants in the cluster since this node started and caught up.";
     describe_counter LOST_LOCKS = "palisade_lost_locks_total", Count:
-        "Locks lost because the holder's lease expired, or was ended by an administrator (forced), since this \
+        "Locks lost because the holder's lease expired, or was revoked by an administrator (forced), since this \
          node started and caught up. Port is redis for expired locks of the Redis port.";
     describe_counter TICKS = "palisade_ticks_total", Count:
         "Log entries that this node proposed only to advance cluster time.";

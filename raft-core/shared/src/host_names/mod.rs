@@ -165,7 +165,7 @@ impl Name {
     /// Returns the last addresses. Warns if DNS no longer confirms them.
     fn use_addresses(&mut self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let hangs = self.is_running && self.lookup_age() >= HANG_TIME;
-        let hang = hangs.then_some("the resolver does not answer");
+        let hang = hangs.then_some("the resolver does not respond");
         let problem = self.failure.as_deref().or(hang);
         if self.addresses.is_empty() {
             return Err(io::Error::other(problem.unwrap_or("no address")));

@@ -114,8 +114,8 @@ impl Divergence {
             tracing::error!(
                 %peer,
                 name = member.member.name,
-                "this member has stopped, because its data contradicts the cluster's. Acknowledged changes may be \
-                 lost. Its log says what to do"
+                "this member has stopped, because its data has diverged from the cluster's. Acknowledged changes may \
+                 be lost. Its log says what to do"
             );
         }
     }

@@ -175,27 +175,30 @@ impl<'a> Checks<'a> {
 fn log_changes(before: &Health, now: &Health, status: &Status) {
     if now.log_hangs && !before.log_hangs {
         tracing::error!(
-            "the disk hangs: a write to the log does not end. This node refuses requests until it does; check the disk"
+            "the disk is stalled: a write to the log does not complete. This node rejects requests until it does; \
+             check the disk"
         );
     }
     if now.snapshot_hangs && !before.snapshot_hangs {
-        tracing::error!("the disk hangs: a write of a snapshot does not end; check the disk");
+        tracing::error!(
+            "the disk is stalled: a write of a snapshot does not complete; check the disk"
+        );
     }
     if now.commits_nothing && !before.commits_nothing && !now.log_hangs {
         tracing::error!(
-            "this leader commits nothing, although a majority answers its heartbeats; check whether the network drops \
-             large packets (MTU), and the disks of the other nodes"
+            "this leader commits nothing, although a quorum acknowledges its heartbeats; check whether the network \
+             drops large packets (MTU), and the disks of the other nodes"
         );
     }
     if now.is_stuck && !before.is_stuck && !now.log_hangs {
         if status.progress.committed_index > status.progress.applied_index {
             tracing::warn!(
-                "this node does not apply the committed entries that it has, and refuses requests until it does. \
+                "this node does not apply the committed entries that it has, and rejects requests until it does. \
                  Unless it is loading a large snapshot, check its disk and restart it"
             );
         } else {
             tracing::warn!(
-                "this node gets the leader's heartbeats but not its entries, and refuses requests until it does; check \
+                "this node gets the leader's heartbeats but not its entries, and rejects requests until it does; check \
                  whether the network drops large packets (MTU)"
             );
         }

@@ -188,7 +188,7 @@ impl LogStore {
         let (done, wait) = TypeConfig::oneshot();
         self.writer.send(job, IOFlushed::signal(done)).await?;
         wait.await
-            .unwrap_or_else(|_| Err(io::Error::other("the log's writer thread has ended")))
+            .unwrap_or_else(|_| Err(io::Error::other("the log's writer thread has exited")))
     }
 
     /// After [`LogStore::close`], waits until only the caller uses the log, and then unlocks the data directory. After

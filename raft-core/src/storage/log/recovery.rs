@@ -54,7 +54,7 @@ fn rejection_error(directory: &Path, why: io::Error) -> io::Error {
     let verdict = match kind {
         // Another build wrote the log. Nothing is lost.
         io::ErrorKind::Unsupported => format!("the log in {directory}: {why}"),
-        io::ErrorKind::InvalidData => format!("the log in {directory} is damaged: {why}"),
+        io::ErrorKind::InvalidData => format!("the log in {directory} is corrupt: {why}"),
         // The log may be intact: file descriptors or permissions may be missing, or the disk may be unreadable.
         _ => format!("the log in {directory} cannot be used: {why}"),
     };

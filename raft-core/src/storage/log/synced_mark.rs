@@ -84,7 +84,7 @@ impl Mark {
         if reading.one_slot_spoiled {
             tracing::warn!(
                 mark = %path.display(),
-                "one slot of the synced mark is invalid: a write torn by a power cut, or damage; \
+                "one slot of the synced mark is invalid: a write torn by a power cut, or corruption; \
                  the other is used"
             );
         }

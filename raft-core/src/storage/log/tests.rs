@@ -321,7 +321,7 @@ async fn read_skips_no_entries_of_damaged_tables() {
             log.close().await.unwrap();
             drop((log, reader));
             let error = reopen_error(folder.path()).await;
-            assert!(error.contains("is damaged"), "{error}");
+            assert!(error.contains("is corrupt"), "{error}");
             std::fs::write(table, &whole).unwrap();
         }
     }
@@ -354,7 +354,7 @@ async fn open_names_the_unknown_version_of_a_record() {
     change_database(folder.path(), batch);
     let error = reopen_error(folder.path()).await;
     assert!(error.contains("format version 9"), "{error}");
-    assert!(!error.contains("damaged"), "{error}");
+    assert!(!error.contains("corrupt"), "{error}");
     assert!(!error.contains("Start::Join"), "{error}");
 }
 

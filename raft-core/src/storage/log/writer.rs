@@ -217,7 +217,9 @@ impl Writer {
         self.backlog.add_job(bytes);
         self.jobs.send((job, done)).map_err(|_| {
             self.backlog.remove_jobs(1, bytes);
-            io::Error::other("the log's writer thread has ended after a failed write, or is closed")
+            io::Error::other(
+                "the log's writer thread has exited after a failed write, or is closed",
+            )
         })
     }
 }

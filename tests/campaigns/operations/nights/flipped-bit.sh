@@ -17,6 +17,6 @@ is_found() { quietly palisade members compare || has_ended c; has_ended c; }
 eventually "a comparison stops c" is_found
 logs c "its state at log index" || fail "its log does not say why"
 within 10 "locks are granted" grants
-eventually "status names the cause" status_says "contradicts"
+eventually "status names the cause" status_says "has diverged"
 eventually "an alert fires" fires PalisadeNodeDiverged
 verdict_is_shared a b

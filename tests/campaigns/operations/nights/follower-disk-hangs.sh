@@ -10,8 +10,8 @@ to_c=$(api a /v1/cluster | jq -c '.members[] | select(.name == "c") | {to_node_i
 ! palisade members remove b --yes 2>/dev/null || fail "the last working follower is removed"
 may_not_stop b || fail "b may be stopped"
 within 10 "locks are granted" grants
-within 10 "status names the disk" status_says "c has a disk that hangs"
-within 5 "the log names the disk" logs c "the disk hangs"
+within 10 "status names the disk" status_says "c has a stalled disk"
+within 5 "the log names the disk" logs c "the disk is stalled"
 within 5 "c is not ready" not is_ready c
 eventually "an alert names the disk" fires PalisadeNodeSick c disk_hangs
 verdict_is_shared a b c

@@ -7,9 +7,9 @@ touch a.hangs
 within 10 "locks are granted" grants
 within 10 "another node leads" is_replaced
 within 10 "locks are still granted" grants
-within 5 "the log names the disk" logs a "the disk hangs"
+within 5 "the log names the disk" logs a "the disk is stalled"
 within 5 "a is not ready" not is_ready a
-within 5 "status names the disk" status_says "a has a disk that hangs"
+within 5 "status names the disk" status_says "a has a stalled disk"
 within 5 "b may not be stopped" may_not_stop b
 within 5 "a may be stopped" may_stop a
 eventually "an alert names the disk" fires PalisadeNodeSick a disk_hangs

@@ -17,9 +17,9 @@ step "the second holder has the higher fencing token"
 
 start a
 within 10 "a stops, because it knows the first holder" has_ended a
-logs a "contradicts the cluster's" || fail "its log does not say why"
+logs a "has diverged from the cluster's" || fail "its log does not say why"
 within 10 "locks are granted" grants
-eventually "status names the cause" status_says "contradicts"
+eventually "status names the cause" status_says "has diverged"
 eventually "an alert fires" fires PalisadeNodeDiverged
 verdict_is_shared b c
 

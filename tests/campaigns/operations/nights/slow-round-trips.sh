@@ -19,6 +19,6 @@ within 10 "one node may fail" status_says "may fail 1 more node"
 verdict_is_shared a b c
 timeout 20 palisade members transfer >/dev/null || fail "the leadership cannot be transferred"
 round_trip_ms 1300
-within 15 "the log names the setting" logs a "Raise election_timeout_ms"
-within 15 "status names the setting" status_says "raise election_timeout_ms"
+within 15 "the log names the setting" logs a "Increase election_timeout_ms"
+within 15 "status names the setting" status_says "increase election_timeout_ms"
 eventually "an alert names the setting" fires PalisadeStatusWarning timing

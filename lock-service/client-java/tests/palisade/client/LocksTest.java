@@ -117,7 +117,7 @@ class LocksTest {
         eventually("the loss is reported", () -> !reported.isEmpty());
         assertFalse(lock.isHeld());
         String message = assertThrows(LockLostException.class, lock::token).getMessage();
-        assertTrue(message.contains("the cluster ended its lease"), message);
+        assertTrue(message.contains("its lease expired or was revoked"), message);
         assertThrows(LockLostException.class, lock::close);
         lock.close(); // A second call does nothing.
         assertEquals(1, reported.size());
@@ -141,7 +141,7 @@ class LocksTest {
             return ScriptedNodes.Answer.of(200, ScriptedNodes.GRANT);
         })) {
             nodes.client().build().lock(name).onLost(reported::add).acquire();
-            eventuallyUnavailable(nodes.client().timeout(ofSeconds(1)).build(), nodes.urls.get(0) + ": no answer in time");
+            eventuallyUnavailable(nodes.client().timeout(ofSeconds(1)).build(), nodes.urls.get(0) + ": no response in time");
             eventually("the loss is reported", () -> !reported.isEmpty());
         }
         assertTrue(reported.get(0).getMessage().contains("no node confirmed a renewal in time ("), reported.get(0).getMessage());
@@ -375,7 +375,7 @@ class LocksTest {
             assertThrows(IllegalArgumentException.class, () -> PalisadeClient.of(wrong), wrong);
         }
         String tooShort = assertThrows(IllegalArgumentException.class, () -> client.lock(name).ttl(ofSeconds(2)).acquire()).getMessage();
-        assertTrue(tooShort.contains("take 2665 ms or more"), tooShort);
+        assertTrue(tooShort.contains("use 2665 ms or more"), tooShort);
         assertThrows(IllegalArgumentException.class, () -> client.lock(name).shared().permits(1, 2));
         assertThrows(IllegalArgumentException.class, () -> client.lock(name).ttl(ofSeconds(-1)));
         assertThrows(IllegalArgumentException.class, () -> PalisadeClient.builder("a").token("a\nb").build());

@@ -125,7 +125,7 @@ class TlsTest {
     void an_unknown_authority_is_no_outage() {
         LockRequest request = client("127.0.0.1").timeout(ofMillis(10 * TEST_TIMEOUT)).build().lock("a").throughOutages();
         String message = assertThrows(UnavailableException.class, request::acquire).getMessage();
-        assertTrue(message.contains("name the authority that issued it with ca(...)"), message);
+        assertTrue(message.contains("specify the CA that issued it with ca(...)"), message);
     }
 
     @Test

@@ -106,11 +106,11 @@ class FakeCluster:
         with self._mutex:
             secret = self._holder(name)
             if secret is None or secret == SOMEBODY_ELSE:
-                raise RuntimeError(f"cannot lose {name}: the program does not hold it")
+                raise RuntimeError(f"cannot lose {name}: the application does not hold it")
             # A real client learns it from its next renewal.
             for client in self._clients:
                 if lease := client.local.keeper.leases.get(secret):
-                    lease.end_grant("the cluster ended its lease (FakeCluster.lose)")
+                    lease.end_grant("its lease expired or was revoked (FakeCluster.lose)")
             self._end(secret, "lease_revoked_by_id")
 
     def is_held(self, name: str) -> bool:
@@ -155,7 +155,7 @@ class FakeCluster:
             self._leases.setdefault(secret, _Lease(body["owner"], body["ttl_ms"], is_explicit=route == "/leases"))
         lease = self._leases.get(secret)
         if lease is None:
-            return {"code": "lease_ended", "detail": "the lease has ended"}
+            return {"code": "lease_ended", "detail": "the lease is no longer live"}
         if route == "/update":
             return _update(lease, body["token"], body["value"])
         if route == "/start":
@@ -263,7 +263,7 @@ def _update(lease: _Lease, token: int, value: str | None) -> Json:
 
 
 def _not_imitated(what: str) -> Json:
-    return {"code": "not_imitated", "detail": f"FakeCluster does not imitate {what}; use palisade.testing.TestNode"}
+    return {"code": "not_imitated", "detail": f"FakeCluster does not simulate {what}; use palisade.testing.TestNode"}
 
 
 class _Transport(httpx.BaseTransport, httpx.AsyncBaseTransport):

@@ -49,7 +49,7 @@ class FakeJobs:
             hold |= {name: body[name] for name in ("result", "message") if name in body}
             self.end(body["lock"], "release")
         if "result" not in hold:
-            return {"code": "lease_ended", "detail": "the lease has ended"}
+            return {"code": "lease_ended", "detail": "the lease is no longer live"}
         return {"token": hold["token"], "result": hold["result"]}
 
     def history(self, name: str, run: str | None) -> Json:

@@ -85,7 +85,7 @@ class TestNode:
             status = self._process.poll()
             printed = self._log.read_text(errors="replace")
             if status is not None:
-                raise RuntimeError(f"{program} has ended with status {status}. It printed:\n{printed[-2000:]}")
+                raise RuntimeError(f"{program} has exited with status {status}. It printed:\n{printed[-2000:]}")
             if found := re.search(r"^\s*n1\s+(http://\S+).*^ready", printed, re.MULTILINE | re.DOTALL):
                 return found[1]
             if now() > until:

@@ -32,7 +32,7 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
         };
         if let Some(comment) = rest.strip_prefix("--") {
             let length = comment_length(comment)
-                .ok_or_else(|| ScriptError::syntax(line, "a comment has no end"))?;
+                .ok_or_else(|| ScriptError::syntax(line, "unterminated comment"))?;
             line += count_newlines(&comment[..length]);
             rest = &comment[length..];
             continue;
@@ -48,7 +48,7 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
             };
             (Token::Number(number), length)
         } else if first == '"' || first == '\'' {
-            let why = "a string has no end, or an unknown escape";
+            let why = "unterminated string, or unknown escape";
             read_string(rest.as_bytes()).ok_or_else(|| ScriptError::syntax(line, why))?
         } else if let Some(symbol) = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
             (Token::Word(symbol), symbol.len())

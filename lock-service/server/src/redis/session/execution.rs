@@ -19,7 +19,7 @@ use crate::service::{Decision, SeenLock, Taker};
 /// The owner of locks whose client has no name.
 const DEFAULT_OWNER: &str = "redis client";
 const TOO_LATE: &str = "the connection was closed before the command ran, so it was not applied: the client may have \
-                        repeated it elsewhere. Keep the connection open until the reply arrives";
+                        retried it elsewhere. Keep the connection open until the reply arrives";
 const SHA_1_DIGITS: usize = 40;
 /// Each further database that a script selects makes the transaction run once more.
 const MAX_FURTHER_DATABASES: usize = 4;

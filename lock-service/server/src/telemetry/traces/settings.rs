@@ -55,7 +55,7 @@ pub struct TraceConfig {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "expected the address of a collector that accepts OTLP over HTTP or HTTPS, for example http://127.0.0.1:4318. \
-     Credentials belong into OTEL_EXPORTER_OTLP_HEADERS"
+     Credentials belong in OTEL_EXPORTER_OTLP_HEADERS"
 )]
 pub struct InvalidCollector;
 

@@ -60,8 +60,8 @@ class Call {
             "mode_mismatch", "token_stale", "grant_ended", "lease_ended", "wait_timeout", "position_gone", "run_done",
             "run_failed");
 
-    private static final String PEER_PORT_HINT = "nodes use this port for each other";
-    private static final String PROXY_PASSWORD_HINT = "the proxy wants a valid user and password (HTTP 407)";
+    private static final String PEER_PORT_HINT = "this is a peer port";
+    private static final String PROXY_PASSWORD_HINT = "the proxy requires a valid user and password (HTTP 407)";
     private static final String TUNNEL_PASSWORD_HINT =
             ", which Java sends for https only if it is started with -Djdk.http.auth.tunneling.disabledSchemes=";
 
@@ -384,7 +384,7 @@ class Call {
                 .collect(Collectors.joining("; "));
         if (reasons.contains(PEER_PORT_HINT) || failures.keySet().stream().anyMatch(url -> url.matches(".*:7[23]0[123]"))) {
             reasons += "; by default, this client's ports are those from 7101 on; those from 7201 are for nodes, and those from"
-                    + " 7301 for clients of Redis";
+                    + " 7301 for Redis clients";
         }
         return reasons.isEmpty() ? "there was no time left to ask a node" : reasons;
     }
@@ -397,7 +397,7 @@ class Call {
             while (cause.getCause() != null) {
                 cause = cause.getCause();
             }
-            String advice = cause instanceof CertPathBuilderException ? "; name the authority that issued it with ca(...)" : "";
+            String advice = cause instanceof CertPathBuilderException ? "; specify the CA that issued it with ca(...)" : "";
             return "its certificate is not accepted: " + cause.getMessage() + advice;
         }
         if (message.toLowerCase(Locale.ROOT).contains("unrecognized ssl message")) {
@@ -407,17 +407,17 @@ class Call {
             return "the proxy refused to connect to it (" + message + ")";
         }
         if (cause instanceof SSLException && message.matches(".*(certificate_required|bad_certificate|unknown_ca).*")) {
-            return "it wants a valid client certificate: see certificate(...) (" + message + ")";
+            return "it requires a valid client certificate: see certificate(...) (" + message + ")";
         }
         boolean isTimeout = error instanceof HttpTimeoutException || error.getCause() instanceof HttpTimeoutException;
         if (error instanceof Exchange.NotConnected) {
             // The HTTP client gives no message if the connection is refused, or if the name does not resolve.
-            String why = isTimeout ? "no answer in time" : cause instanceof UnresolvedAddressException ? "unknown host"
+            String why = isTimeout ? "no response in time" : cause instanceof UnresolvedAddressException ? "unknown host"
                     : cause.getMessage() == null ? "refused or unreachable" : message;
             return "cannot connect (" + why + ")";
         }
         if (isTimeout) {
-            return "no answer in time";
+            return "no response in time";
         }
         return isCut(error) ? "the connection was closed" : message;
     }

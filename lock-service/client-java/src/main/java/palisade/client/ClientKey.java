@@ -48,7 +48,7 @@ final class ClientKey {
             throw new IllegalArgumentException(
                     "key: " + file + " has no private key in PEM format, or one that needs a password");
         }
-        String problem = "key: the private key in " + file + " is damaged, or does not belong to the certificate";
+        String problem = "key: the private key in " + file + " is corrupt, or does not belong to the certificate";
         try {
             byte[] der = Base64.getMimeDecoder().decode(pem.group(2));
             var encoded = new PKCS8EncodedKeySpec(pem.group(1) == null ? der : toPkcs8(der, publicKey));

@@ -67,7 +67,7 @@ final class Credentials {
         String token = TextFile.trim(text);
         boolean hasScheme = token.regionMatches(true, 0, "Bearer ", 0, 7);
         if (token.isEmpty() || hasScheme || !token.chars().allMatch(character -> character >= ' ' && character <= '~')) {
-            throw new IllegalArgumentException("the access token is empty, or has characters that no access token has");
+            throw new IllegalArgumentException("the access token is empty, or has invalid characters");
         }
         return token;
     }

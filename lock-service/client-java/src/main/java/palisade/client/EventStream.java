@@ -138,7 +138,7 @@ final class EventStream implements AutoCloseable {
             try {
                 ByteBuffer next = pieces.poll(deadline - BootClock.now(), TimeUnit.MILLISECONDS);
                 if (next == null) {
-                    throw new HttpTimeoutException("no answer in time");
+                    throw new HttpTimeoutException("no response in time");
                 }
                 return next;
             } catch (InterruptedException error) {

@@ -84,7 +84,7 @@ final class Exchange {
             response.cancel(true);
             throw error;
         } catch (TimeoutException error) {
-            failure = new HttpTimeoutException("no answer in time");
+            failure = new HttpTimeoutException("no response in time");
         } catch (ExecutionException error) {
             failure = error.getCause();
         }
@@ -113,7 +113,7 @@ final class Exchange {
 
     /** Makes {@link #send} fail, from another thread. */
     void abort() {
-        reply.completeExceptionally(new HttpTimeoutException("no answer in time"));
+        reply.completeExceptionally(new HttpTimeoutException("no response in time"));
     }
 
     private static boolean isConnectError(Throwable error) {
@@ -173,7 +173,7 @@ final class Exchange {
             }
             parsed = null;
             if (bytes.size() > MAX_BODY_BYTES) {
-                onError(new IOException("the answer is too long"));
+                onError(new IOException("the response is too long"));
                 subscription.cancel();
             } else if (mayBeComplete()) {
                 closeIfForeign();
@@ -216,7 +216,7 @@ final class Exchange {
             try (InputStream stream = unpacked(head.headers(), new ByteArrayInputStream(bytes.toByteArray()))) {
                 byte[] text = stream.readNBytes(MAX_BODY_BYTES + 1);
                 if (text.length > MAX_BODY_BYTES) {
-                    throw new IOException("the answer is too long");
+                    throw new IOException("the response is too long");
                 }
                 Map<String, Object> body = readBody(new String(text, StandardCharsets.UTF_8));
                 return new Reply(head.statusCode(), body, content.belongs().test(body), leaderOf(head.headers()));

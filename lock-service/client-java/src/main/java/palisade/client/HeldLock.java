@@ -106,7 +106,7 @@ public final class HeldLock implements AutoCloseable {
             position = Json.text(answer, "position");
         } catch (RefusedException error) {
             if (Lease.hasHoldEnded(error)) {
-                lease.lose("the cluster refused a new value (" + error.getMessage() + ")");
+                lease.lose("the cluster rejected a new value (" + error.getMessage() + ")");
                 lease.check();
             }
             throw error;
@@ -124,7 +124,7 @@ public final class HeldLock implements AutoCloseable {
             T result = work.run();
             // No exception, because the program may need the lock only to start the work.
             if (isUnfinished(result)) {
-                lease.warn("the work has returned an unfinished Future, which goes on without the lock; wait for it in the work");
+                lease.warn("the work has returned an unfinished Future, which continues without the lock; wait for it in the work");
             }
             return result;
         }

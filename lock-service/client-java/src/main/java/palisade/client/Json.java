@@ -179,7 +179,7 @@ final class Json {
                 begin = at + 1;
             }
         }
-        throw syntaxError("the text does not end");
+        throw syntaxError("unterminated string");
     }
 
     private char readEscape() {

@@ -52,7 +52,7 @@ final class JvmProxy {
             check();
         }
         if (!firstCheck.await(limit, TimeUnit.MILLISECONDS)) {
-            throw new Exchange.NotConnected(new IOException("no answer in time, directly or through the JVM's proxy"));
+            throw new Exchange.NotConnected(new IOException("no response in time, directly or through the JVM's proxy"));
         }
         return isNeeded ? proxy : null;
     }

@@ -263,7 +263,7 @@ class Lease {
     private void warnIfForgotten() {
         if (heldLock != null && heldLock.refersTo(null)) {
             heldLock = null;
-            warn("the lock was forgotten, and stays held until the process ends; close it when the work is done");
+            warn("the lock was leaked, and stays held until the process exits; close it when the work is done");
         }
     }
 
@@ -354,7 +354,7 @@ class Lease {
         renewAt = retryAt;
         joinAt = retryAt;
         if (isGone) {
-            markLost("the cluster ended its lease" + failure);
+            markLost("its lease expired or was revoked" + failure);
         }
     }
 

@@ -135,7 +135,7 @@ public final class LockRequest {
      */
     private static long milliseconds(Duration time) {
         if (time.isNegative()) {
-            throw new IllegalArgumentException("a time cannot be negative: " + time);
+            throw new IllegalArgumentException("a duration cannot be negative: " + time);
         }
         return time.getSeconds() < FOREVER / 1_000 ? time.plusNanos(999_999).toMillis() : FOREVER;
     }
@@ -264,7 +264,7 @@ public final class LockRequest {
      */
     public LockRequest traceparent(String parent) {
         if (!parent.matches("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")) {
-            throw new IllegalArgumentException("this is no traceparent: " + parent);
+            throw new IllegalArgumentException("this is not a valid traceparent: " + parent);
         }
         traceparent = parent;
         return this;
@@ -315,7 +315,7 @@ public final class LockRequest {
         long smallest = (long) Math.ceil((750 + stopTime) / (1 - 0.01 - 1.0 / 3));
         if (ttl < smallest) {
             throw new IllegalArgumentException("a ttl of " + ttl + " ms is too short to stop in " + stopTime
-                    + " ms: take " + smallest + " ms or more");
+                    + " ms: use " + smallest + " ms or more");
         }
         if (!options.containsKey("once") && (options.containsKey("max_attempts") || options.containsKey("retry_failed"))) {
             throw new IllegalArgumentException("maxAttempts(...) and retryFailed() work only with once(...)");
@@ -630,7 +630,7 @@ public final class LockRequest {
                     // Watch from the position of the read, so that no change is missed.
                     awaitChange(name, Json.text(view, "position"));
                 } catch (PalisadeException error) {
-                    LOG.log(System.Logger.Level.WARNING, "cannot see who leads " + name + ": " + error.getMessage());
+                    LOG.log(System.Logger.Level.WARNING, "cannot determine the leader of " + name + ": " + error.getMessage());
                     Thread.sleep(1_000);
                 }
             }

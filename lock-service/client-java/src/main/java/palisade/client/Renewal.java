@@ -100,7 +100,7 @@ final class Renewal {
                 } else if (Question.isLater(position, entry.after)) {
                     entry.lease.endRenewal(entry, call.sent(), Json.object(result.get("renewal")), position);
                 } else {
-                    entry.lease.failRenewal(entry, "the answer is older than the last one", false, retryAt());
+                    entry.lease.failRenewal(entry, "the response is older than the last one", false, retryAt());
                 }
             }
         } catch (PalisadeException error) {

@@ -55,7 +55,7 @@ final class RenewalLoop {
                 cluster.nodes.forEach(node -> node.avoidUntil(cluster));
             } catch (RuntimeException | OutOfMemoryError error) {
                 // For example, there are too many threads. All locks depend on this thread, so it must continue.
-                cluster.warn("cannot look after the locks: " + error);
+                cluster.warn("cannot renew the locks: " + error);
             }
             try {
                 Thread.sleep(MIN_PAUSE);

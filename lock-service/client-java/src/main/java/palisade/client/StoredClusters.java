@@ -40,7 +40,7 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
             return new StoredClusters(file, clusters, Json.text(content, "current"));
         } catch (IllegalArgumentException error) {
             // Drop the original error, because its message could quote the access token.
-            throw new IllegalArgumentException(file + " is damaged: remove it, and run `palisade login` again");
+            throw new IllegalArgumentException(file + " is corrupt: remove it, and run `palisade login` again");
         }
     }
 

@@ -27,7 +27,7 @@ final class Trust {
             throw new UncheckedIOException("cannot read the " + option + " file " + file, error);
         } catch (GeneralSecurityException | IllegalArgumentException error) {
             throw new IllegalArgumentException(
-                    "the " + option + " file " + file + " has no certificates in PEM format, or a damaged one", error);
+                    "the " + option + " file " + file + " has no certificates in PEM format, or a corrupt one", error);
         }
     }
 

@@ -15,7 +15,7 @@ public final class UnavailableException extends PalisadeException {
 
     UnavailableException(String reason, boolean maybeApplied, boolean isUntrusted) {
         super("no node could serve the request in time (" + reason + ")"
-                + (maybeApplied ? "; the request may have had its effect" : ""), maybeApplied);
+                + (maybeApplied ? "; the request may have been applied" : ""), maybeApplied);
         this.isUntrusted = isUntrusted;
         this.reason = reason;
     }

@@ -88,7 +88,7 @@ final class FakeLocks {
     /** Returns the secret of the lease that held the lock. */
     synchronized String takeAway(String name) {
         if (!isHeld(name) || holderByName.get(name).lease.equals(SOMEBODY_ELSE)) {
-            throw new IllegalStateException("the program does not hold " + name);
+            throw new IllegalStateException("the application does not hold " + name);
         }
         String lease = holderByName.remove(name).lease;
         history(name).end("lease_expired");
@@ -295,7 +295,7 @@ final class FakeLocks {
     private Map<String, Object> leaseReply(String lease, Map<String, Object> fields) {
         Long ttl = ttlByLease.get(lease);
         if (ttl == null) {
-            return problem("lease_ended", "the lease has ended");
+            return problem("lease_ended", "the lease is no longer live");
         }
         Map<String, Object> reply = reply(fields);
         reply.putAll(Map.of("lease", lease, "lease_id", Internals.leaseId(lease), "ttl_ms", ttl, "remaining_ms", ttl,
@@ -310,7 +310,7 @@ final class FakeLocks {
     }
 
     private static Map<String, Object> notImitated(String what) {
-        return problem("invalid_request", "FakeCluster does not imitate " + what + ": use a real node, with TestNode");
+        return problem("invalid_request", "FakeCluster does not simulate " + what + ": use a real node, with TestNode");
     }
 
     private static Map<String, Object> problem(String code, String detail) {

@@ -92,7 +92,7 @@ public final class TestNode implements AutoCloseable {
                     ready.complete(endpoint);
                 }
             }
-            ready.completeExceptionally(new IOException("the program has ended"));
+            ready.completeExceptionally(new IOException("the process has exited"));
         } catch (IOException error) {
             ready.completeExceptionally(error);
         }
