@@ -2,7 +2,7 @@
 //! names the same lock in all databases, and afterwards it names another lock in each.
 
 use crate::state::LockTable;
-use crate::{LockName, Timestamp, Token};
+use crate::{FencingToken, LockName, Timestamp};
 
 /// A [`Operation::CompareAndChange`](crate::Operation::CompareAndChange) that names this lock is refused from model version
 /// 8 on, as if the lock had changed. This is a name and not a field, because older builds must read the command.
@@ -38,7 +38,7 @@ impl LockTable {
     }
 
     /// Remembers how long a lock is blocked after its grant has ended, if that grant is from before model version 8.
-    pub(crate) fn remember_old_delay(&mut self, token: Token, until: Timestamp) {
+    pub(crate) fn remember_old_delay(&mut self, token: FencingToken, until: Timestamp) {
         let needs = &mut self.restore_needs;
         if token <= needs.first_token {
             needs.old_delays_until = needs.old_delays_until.max(until);

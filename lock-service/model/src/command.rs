@@ -8,9 +8,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Job, LeaseId, LockName, Metadata, Mode, ModelVersion, Moment, Owner, Position,
-    Principal, QuotaChange, Report, RequestId, ResultMessage, RunName, Settings, Timestamp, Token,
-    TokenChange, TokenTerms, Value,
+    ClusterId, FencingToken, Job, LeaseId, LockName, Metadata, Mode, ModelVersion, Moment, Owner,
+    Position, Principal, QuotaChange, Report, RequestId, ResultMessage, RunName, Settings,
+    Timestamp, TokenChange, TokenTerms, Value,
 };
 
 /// The place of a command in the log, and the time at which the leader stamped the command.
@@ -89,7 +89,10 @@ pub enum Operation {
     /// Acquires locks, or waits for them in their queues.
     Acquire(Acquire),
     /// Releases the locks that the lease holds with these fencing tokens. Releases either all these locks or none.
-    Release { lease: LeaseId, tokens: Vec<Token> },
+    Release {
+        lease: LeaseId,
+        tokens: Vec<FencingToken>,
+    },
     /// Cancels an acquire: removes it from its queues, or releases its locks if it has been granted.
     /// If the acquire has not arrived yet, it will be refused. Only the owner of the lease may ask for this. A node
     /// that gives up on a client reports [`AttemptState::Withdrawn`].
@@ -97,7 +100,7 @@ pub enum Operation {
     /// Changes the value that a holder publishes with a lock.
     Update {
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         value: Option<Value>,
     },
     /// Reports that attempts are over. If the last attempt of a waiting request is over, the request is skipped in its
@@ -119,16 +122,16 @@ pub enum Operation {
     Finish {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         report: Report,
-        /// As for [`Self::SetDate`].
+        /// As for [`Self::SetWallClock`].
         unix_ms: u64,
     },
     /// Sets the note of a recorded hold that has no result. The hold goes on, unless it has ended.
     Note {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         note: ResultMessage,
     },
     /// Ends the due date of a job, until its next request with a schedule.
@@ -146,17 +149,17 @@ pub enum Operation {
     /// all match. So the command cannot end the lease of a later holder, or of another holder of a shared lock.
     ForceRelease {
         lock: LockName,
-        token: Token,
+        token: FencingToken,
         lease: LeaseId,
         /// Whether all locks of the lease are free at once. If not, they stay blocked until the lease's deadline and
         /// then their lock delay have passed, because the old holder may not know that it has lost the locks.
-        now: bool,
+        release_immediately: bool,
     },
     /// Ends a lease on behalf of an administrator.
     RevokeById {
         lease: LeaseId,
         /// As for [`Self::ForceRelease`].
-        now: bool,
+        release_immediately: bool,
     },
     /// Ends the delay of a lock, whatever its reason, on behalf of an administrator.
     EndDelay { lock: LockName },
@@ -167,7 +170,7 @@ pub enum Operation {
     /// Changes the quota that each principal has, for later commands.
     ChangeQuota(QuotaChange),
     /// Adds, rotates or removes an access token.
-    ChangeTokens {
+    ChangeAccessToken {
         change: TokenChange,
         /// For the access token that is added or rotated. With `None`, a rotation keeps the terms.
         terms: Option<Box<TokenTerms>>,
@@ -184,24 +187,24 @@ pub enum Operation {
     Bootstrap {
         cluster_id: ClusterId,
         /// Every fencing token will be larger than this.
-        token_floor: Token,
+        token_floor: FencingToken,
         settings: Settings,
         model_version: ModelVersion,
     },
     /// Only moves the clock forward.
     Tick,
     /// Tells the date of this entry. Later dates in histories are counted from here.
-    SetDate { unix_ms: u64 },
+    SetWallClock { unix_ms: u64 },
     /// Makes all later fencing tokens larger than [`raised_token_counter`](crate::LockTable::raised_token_counter), even
     /// those that this entry gives to waiting requests. `floor` is what a new cluster would begin with now.
-    RaiseTokens { floor: Token },
+    AdvanceFencingCounter { floor: FencingToken },
     /// Turns a state from a backup into a new cluster. Ends every lease, wait and delay, and raises the fencing token
     /// counter. A repeat changes nothing. The command is applied offline, before the first snapshot, and is never
     /// replicated.
     Restore {
         cluster_id: ClusterId,
         /// Every new fencing token will be larger than this, and larger than all fencing tokens in the backup.
-        token_floor: Token,
+        token_floor: FencingToken,
         /// How long no lock is granted, in milliseconds of the cluster clock. This is needed because clients may still
         /// hold locks that were granted after the backup.
         hold_ms: u64,
@@ -261,7 +264,7 @@ pub enum AcquireKind {
     Job {
         node: NodeNumber,
         job: Arc<Job>,
-        /// As for [`Operation::SetDate`].
+        /// As for [`Operation::SetWallClock`].
         unix_ms: u64,
     },
 }
@@ -362,7 +365,7 @@ pub struct ComparedLock {
 /// The holder of a lock, as the sender of the command has read it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenHolder {
-    pub token: Token,
+    pub token: FencingToken,
     pub deadline: Timestamp,
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::{BodyHash, LeaseId, Principal, Refusal, RequestId, Timestamp, Token};
+use crate::{BodyHash, FencingToken, LeaseId, Principal, Refusal, RequestId, Timestamp};
 
 /// A request that is over, and the response to a repeat of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,9 +23,9 @@ pub(crate) enum RequestEnd {
     /// The request was granted, and has since released or lost locks.
     GrantEnded {
         /// The fencing token of the lock that was released first. The response to a repeat names this fencing token.
-        first: Token,
+        first: FencingToken,
         /// The fencing tokens of the locks that were released later, if the request was for several locks.
-        more: Vec<Token>,
+        more: Vec<FencingToken>,
     },
     /// The request was refused. This is rare, so the refusal is in a box to keep the enum small.
     Refused(Box<Refusal>),
@@ -41,14 +41,14 @@ impl Decided {
     }
 
     /// Records that a granted request has released one more lock.
-    pub(crate) fn add_token(&mut self, token: Token) {
+    pub(crate) fn add_token(&mut self, token: FencingToken) {
         if let RequestEnd::GrantEnded { more, .. } = &mut self.end {
             more.push(token);
         }
     }
 
     /// The fencing tokens of the locks that the request no longer holds.
-    pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = FencingToken> {
         let (first, more) = match &self.end {
             RequestEnd::GrantEnded { first, more } => (Some(*first), more.as_slice()),
             RequestEnd::Refused(_) => (None, &[][..]),
@@ -117,7 +117,7 @@ impl RecentAnswers {
         &mut self,
         request: RequestId,
         body: BodyHash,
-        token: Token,
+        token: FencingToken,
         max: u64,
     ) -> Vec<Decided> {
         let known = self
@@ -174,11 +174,11 @@ pub(crate) struct OlderAnswer {
 pub(crate) struct OlderAnswers {
     pub(crate) by_request: OrdMap<AnswerKey, Arc<OlderAnswer>>,
     /// How many of these requests have released a fencing token. Derived from `by_request`.
-    pub(crate) by_token: OrdMap<(Token, LeaseId), u64>,
+    pub(crate) by_token: OrdMap<(FencingToken, LeaseId), u64>,
 }
 
 impl OlderAnswers {
-    pub(crate) fn has_released(&self, lease: LeaseId, token: Token) -> bool {
+    pub(crate) fn has_released(&self, lease: LeaseId, token: FencingToken) -> bool {
         self.by_token.contains_key(&(token, lease))
     }
 }

@@ -4,7 +4,9 @@
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use crate::{LeaseId, LockName, Mode, Owner, Position, RequestId, RunOver, Timestamp, Token};
+use crate::{
+    FencingToken, LeaseId, LockName, Mode, Owner, Position, RequestId, RunOver, Timestamp,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
@@ -32,7 +34,7 @@ pub enum EventKind {
         owner: Owner,
         request: RequestId,
         mode: Mode,
-        token: Token,
+        token: FencingToken,
         /// The place of the request in the queue. If the request did not wait, the position of its response.
         queued_position: Position,
         ttl_ms: u64,
@@ -49,20 +51,20 @@ pub enum EventKind {
     Released {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         by: ReleasedBy,
     },
     /// A lock was lost because the holder's lease expired.
     Expired {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
     },
     /// A lock was lost because an administrator ended the holder's lease.
     Forced {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         how: LeaseEnd,
         /// Until when the lock is blocked, in cluster time. If the lock is free at once, this is not in the future.
         held_back_until: Timestamp,
@@ -71,7 +73,7 @@ pub enum EventKind {
     Updated {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
     },
 }
 

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    JobResult, LeaseEnd, LeaseId, Once, Owner, Principal, ReleasedBy, Report, ResultMessage,
-    RunName, RunOver, Schedule, Timestamp, Token,
+    FencingToken, JobResult, LeaseEnd, LeaseId, Once, Owner, Principal, ReleasedBy, Report,
+    ResultMessage, RunName, RunOver, Schedule, Timestamp,
 };
 
 /// How many holds a history keeps. This is a rule of model version 9, so it must not change.
@@ -39,7 +39,7 @@ impl Dated {
 pub struct RecordedHold {
     pub lease: LeaseId,
     pub owner: Owner,
-    pub token: Token,
+    pub token: FencingToken,
     pub attempt: Option<RunAttempt>,
     pub began: Dated,
     /// `None` while the lock is held.
@@ -143,7 +143,7 @@ impl History {
     }
 
     /// Sets the schedule of the hold with this token, unless it has one.
-    pub(crate) fn fill_in_schedule(&mut self, token: Token, schedule: Schedule) {
+    pub(crate) fn fill_in_schedule(&mut self, token: FencingToken, schedule: Schedule) {
         let holds = self.holds.iter_mut().chain(&mut self.last_success);
         for hold in holds.filter(|it| it.token == token) {
             hold.schedule.get_or_insert(schedule);
@@ -202,7 +202,7 @@ impl History {
         self.holds.back().filter(|hold| hold.end.is_none())
     }
 
-    pub fn hold(&self, token: Token) -> Option<&RecordedHold> {
+    pub fn hold(&self, token: FencingToken) -> Option<&RecordedHold> {
         let mut all = self.holds.iter().rev().chain(&self.last_success);
         all.find(|hold| hold.token == token)
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::command::Needs;
 use crate::state::{Due, Lease, Lock, LockTable, Origin, WaitingRequest, change_lock};
 use crate::waiters::{Pool, PoolId};
-use crate::{LeaseId, LockName, LockRequest, Mode, RecordedHold, Token};
+use crate::{FencingToken, LeaseId, LockName, LockRequest, Mode, RecordedHold};
 
 /// The state breaks an invariant. The message says which, for the person who looks for the bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -155,10 +155,13 @@ impl LockTable {
     }
 
     /// Checks that no fencing token is larger than the counter, and that the counter is below 2^53.
-    fn check_tokens(&self, mut tokens: impl Iterator<Item = Token>) -> Result<(), Contradiction> {
+    fn check_tokens(
+        &self,
+        mut tokens: impl Iterator<Item = FencingToken>,
+    ) -> Result<(), Contradiction> {
         let counter = self.token_counter;
-        let above = tokens.find(|token| *token > counter.min(Token::MAX));
-        ensure(above.is_none() && counter <= Token::MAX, || {
+        let above = tokens.find(|token| *token > counter.min(FencingToken::MAX));
+        ensure(above.is_none() && counter <= FencingToken::MAX, || {
             format!("the token counter is {counter}, with a token {above:?}")
         })
     }
@@ -168,7 +171,7 @@ impl LockTable {
         &mut self,
         id: LeaseId,
         lease: &Lease,
-        lock_of: &mut BTreeMap<Token, LockName>,
+        lock_of: &mut BTreeMap<FencingToken, LockName>,
     ) -> Result<(), Contradiction> {
         let ended = lease.decided.iter().flat_map(|request| request.tokens());
         let last = lease.last_grant.iter().flat_map(|grant| grant.tokens());
@@ -282,7 +285,7 @@ impl LockTable {
     /// Checks that no waiting request could be granted. During a restore hold, also checks that no lock is held, and
     /// that each lock with waiters is delayed until the restore hold ends.
     fn check_grants(&self) -> Result<(), Contradiction> {
-        let tokens_left = Token::MAX.0.saturating_sub(self.token_counter.0);
+        let tokens_left = FencingToken::MAX.0.saturating_sub(self.token_counter.0);
         self.waits.iter().try_for_each(|(place, wait)| {
             let has_tokens = wait.needs.count(wait.locks.len()) as u64 <= tokens_left;
             let can_get = |it: &LockRequest| self.grantable_locks(*place, wait, &it.lock).is_some();

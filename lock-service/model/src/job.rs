@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{JobResult, Once, ResultMessage, Token};
+use crate::{FencingToken, JobResult, Once, ResultMessage};
 
 /// How much a good clock can be ahead. This is a rule of model version 11, so it must not change.
 const CLOCK_TOLERANCE_MS: u64 = 15 * 60_000;
@@ -77,7 +77,7 @@ pub struct Report {
 /// How the last attempt of a run has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RunOver {
-    pub token: Token,
+    pub token: FencingToken,
     /// How many attempts the run has had.
     pub attempts: u32,
     /// `None` if the attempt did not finish.

@@ -19,7 +19,7 @@
 //! let mut table = LockTable::new();
 //! let bootstrap = Operation::Bootstrap {
 //!     cluster_id: ClusterId([7; 16]),
-//!     token_floor: Token(100),
+//!     token_floor: FencingToken(100),
 //!     settings: Settings::default(),
 //!     model_version: ModelVersion::LATEST,
 //! };
@@ -40,7 +40,7 @@
 //! });
 //! let outcome = table.apply(Entry { index: 2, now: Timestamp(10) }, &acquire.into());
 //! let Response::Granted(granted) = outcome.response else { return Err("not granted".into()) };
-//! assert_eq!(granted.grants[0].token, Token(101));
+//! assert_eq!(granted.grants[0].token, FencingToken(101));
 //! # Ok(())
 //! # }
 //! ```
@@ -142,8 +142,8 @@ pub use history::{
 pub use invariants::Contradiction;
 pub use job::{Job, Report, RunOver, Schedule, ScheduledStarts};
 pub use lock_api::{
-    ClusterId, FencingToken as Token, JobResult, LeaseId, LockName, LockValue as Value, Metadata,
-    Mode, NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TokenHash,
+    ClusterId, FencingToken, JobResult, LeaseId, LockName, LockValue as Value, Metadata, Mode,
+    NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TokenHash,
 };
 pub use memory::{Growth, HistoryGrowth};
 pub use outcome::{

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Event, LeaseId, LockName, Mode, ModelVersion, Position, Refusal, RequestId,
-    Timestamp, Token,
+    ClusterId, Event, FencingToken, LeaseId, LockName, Mode, ModelVersion, Position, Refusal,
+    RequestId, Timestamp,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub enum Response {
     Restored {
         cluster_id: ClusterId,
         /// Every later fencing token is larger than this.
-        token_counter: Token,
+        token_counter: FencingToken,
         hold_ms: u64,
         repeated: bool,
     },
@@ -78,7 +78,7 @@ pub enum Response {
     QuotaChanged,
     /// Answers `CompareAndChange`: all locks were as expected, and have been changed.
     LocksChanged,
-    /// Answers `ChangeTokens`: the change is in effect.
+    /// Answers `ChangeAccessToken`: the change is in effect.
     TokensChanged {
         repeated: bool,
     },
@@ -108,7 +108,7 @@ pub enum Response {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub lock: LockName,
-    pub token: Token,
+    pub token: FencingToken,
     pub mode: Mode,
 }
 
@@ -158,7 +158,7 @@ pub struct Renewed {
 /// The result of a release for one fencing token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {
-    pub token: Token,
+    pub token: FencingToken,
     /// Whether the lease held a lock with this fencing token until now.
     pub was_held: bool,
 }

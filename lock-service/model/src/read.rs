@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::state::{Delay, DelayCounts, Held, Hold, Lease, Lock, LockTable, Wait};
 use crate::{
-    Attempt, ClusterId, Event, Grant, LeaseId, LockHeldReason, LockName, LockRequest, Metadata,
-    Mode, ModelVersion, NodeNumber, Origin, Owner, Position, Principal, Quota, RequestId, Settings,
-    Timestamp, Token, Usage, Value,
+    Attempt, ClusterId, Event, FencingToken, Grant, LeaseId, LockHeldReason, LockName, LockRequest,
+    Metadata, Mode, ModelVersion, NodeNumber, Origin, Owner, Position, Principal, Quota, RequestId,
+    Settings, Timestamp, Usage, Value,
 };
 
 /// A lock that is held, waited for or delayed.
@@ -46,7 +46,7 @@ pub struct HolderView {
     pub lease: LeaseId,
     pub owner: Owner,
     pub mode: Mode,
-    pub token: Token,
+    pub token: FencingToken,
     pub value: Option<Value>,
     pub granted_at: Timestamp,
     pub deadline: Timestamp,
@@ -224,7 +224,7 @@ impl LockTable {
     }
 
     /// The last fencing token issued, or the `token_floor` if none has been issued yet.
-    pub fn token_counter(&self) -> Token {
+    pub fn token_counter(&self) -> FencingToken {
         self.token_counter
     }
 
@@ -486,7 +486,7 @@ impl LockTable {
             .map(|(id, lease)| self.view_lease(*id, lease))
     }
 
-    pub fn fence(&self, lock: &LockName, token: Token) -> Fence {
+    pub fn fence(&self, lock: &LockName, token: FencingToken) -> Fence {
         if token > self.token_counter {
             return Fence::Unknown;
         }

@@ -6,7 +6,7 @@
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::{LeaseId, LockName, Position, Principal, Timestamp, Token, Value};
+use crate::{FencingToken, LeaseId, LockName, Position, Principal, Timestamp, Value};
 
 /// For how long after its node has read the state a command can run, in milliseconds of the cluster clock. This is a
 /// rule of model version 9, so it must not change.
@@ -33,7 +33,7 @@ pub(crate) enum Subject {
     /// A lock as Redis clients see it.
     Key(LockName),
     /// The value of one hold.
-    Value(LeaseId, Token),
+    Value(LeaseId, FencingToken),
     Delay(LockName),
     Settings,
     Quota,

@@ -6,7 +6,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    LeaseEnd, LeaseId, LockName, Owner, Position, RequestId, RunOver, SettingsError, Token,
+    FencingToken, LeaseEnd, LeaseId, LockName, Owner, Position, RequestId, RunOver, SettingsError,
     TokenRefusal,
 };
 
@@ -77,9 +77,9 @@ pub enum Refusal {
     InvalidSettings(SettingsError),
     #[error(
         "the fencing token floor {given} is larger than the largest fencing token, {}",
-        Token::MAX
+        FencingToken::MAX
     )]
-    TokenFloorTooHigh { given: Token },
+    TokenFloorTooHigh { given: FencingToken },
     #[error("the {field} has {bytes} bytes; at most {max_bytes} are allowed")]
     TooLong {
         field: Field,
@@ -124,7 +124,7 @@ pub enum Refusal {
     },
     /// The lease already holds the lock through another request. Remembered.
     #[error("this lease already holds the lock {lock}, with fencing token {token}")]
-    AlreadyHeld { lock: LockName, token: Token },
+    AlreadyHeld { lock: LockName, token: FencingToken },
     /// The lease already waits for the lock with another request. Remembered.
     #[error("this lease already waits for the lock {lock}, with request {request}")]
     AlreadyWaiting {
@@ -136,7 +136,7 @@ pub enum Refusal {
     #[error(
         "the request was granted with fencing token {token}, and the lock has been released or lost since"
     )]
-    GrantEnded { token: Token },
+    GrantEnded { token: FencingToken },
     /// The request waited until its deadline. Remembered.
     #[error("the request timed out in the queue")]
     WaitTimedOut,
@@ -150,7 +150,7 @@ pub enum Refusal {
     #[error("the lease holds no lock with fencing token {token}; nothing was changed")]
     TokenStale {
         /// The first such fencing token of the command.
-        token: Token,
+        token: FencingToken,
     },
     #[error("the request names the lock {lock} more than once")]
     LockNamedTwice { lock: LockName },
@@ -201,7 +201,7 @@ pub enum Refusal {
     #[error("{0}")]
     RunOver(RunOver),
     #[error("the lock's history has no hold of this lease with fencing token {token}")]
-    HoldNotRecorded { token: Token },
+    HoldNotRecorded { token: FencingToken },
     #[error("a different result is already recorded for this hold")]
     ResultDiffers,
     #[error("a job holds the lock {lock}, or waits for it")]

@@ -2,7 +2,7 @@
 //! are ahead of the wall clock. A backup lacks everything that happened later, so the state also remembers the past.
 
 use crate::state::{LateClock, LockTable, RestoreNeeds};
-use crate::{NEVER_MS, Timestamp, Token};
+use crate::{FencingToken, NEVER_MS, Timestamp};
 
 /// A long hold is remembered until the end of the next period, so for 30 to 60 days of cluster time.
 const PERIOD_MS: u64 = 30 * 24 * 3_600_000;
@@ -73,7 +73,7 @@ impl LockTable {
         }
     }
 
-    /// To what [`Operation::RaiseTokens`](crate::Operation::RaiseTokens) raises the counter of fencing tokens: a quarter of
+    /// To what [`Operation::AdvanceFencingCounter`](crate::Operation::AdvanceFencingCounter) raises the counter of fencing tokens: a quarter of
     /// the way from this cluster's first fencing token to where a restored cluster would begin.
     ///
     /// That is still faster than a cluster issues fencing tokens. But it leaves a restored cluster ahead, even if the old
@@ -81,7 +81,7 @@ impl LockTable {
     ///
     /// If the clock is behind the first fencing token, the way begins where such a clock was first seen. A correct clock
     /// never uses this, so a single date in the past does not put the fencing tokens ahead.
-    pub fn raised_token_counter(&self, floor: Token) -> Token {
+    pub fn raised_token_counter(&self, floor: FencingToken) -> FencingToken {
         let first = self.restore_needs.first_token.0;
         let raised = match self.late_clock {
             Some(late) if self.is_clock_late(floor) => {
@@ -95,28 +95,28 @@ impl LockTable {
         };
         // The floor of a restore can be as high as half of all fencing tokens.
         let highest = if self.rules().always_follows_clock() {
-            Token::MAX.0 / 4 * 3
+            FencingToken::MAX.0 / 4 * 3
         } else {
-            Token::MAX.0 / 2
+            FencingToken::MAX.0 / 2
         };
-        Token(raised.min(highest))
+        FencingToken(raised.min(highest))
     }
 
-    fn is_clock_late(&self, floor: Token) -> bool {
+    fn is_clock_late(&self, floor: FencingToken) -> bool {
         let after_restore = floor.0.saturating_add(self.token_lead());
         after_restore.saturating_add(LATE_BY_TOKENS) < self.restore_needs.first_token.0
     }
 
-    /// Whether the fencing tokens follow the clock that gives `floor` only after a [`RaiseTokens`] with this floor.
+    /// Whether the fencing tokens follow the clock that gives `floor` only after a [`AdvanceFencingCounter`] with this floor.
     ///
-    /// [`RaiseTokens`]: crate::Operation::RaiseTokens
-    pub fn must_learn_of_late_clock(&self, floor: Token) -> bool {
+    /// [`AdvanceFencingCounter`]: crate::Operation::AdvanceFencingCounter
+    pub fn must_learn_of_late_clock(&self, floor: FencingToken) -> bool {
         self.rules().always_follows_clock()
             && self.late_clock.is_none()
             && self.is_clock_late(floor)
     }
 
-    pub(crate) fn raise_tokens_to(&mut self, floor: Token) {
+    pub(crate) fn advance_fencing_counter_to(&mut self, floor: FencingToken) {
         let token_counter = self.token_counter;
         if self.must_learn_of_late_clock(floor) {
             self.late_clock = Some(LateClock {
@@ -129,14 +129,14 @@ impl LockTable {
 
     /// The floor at which the clock has caught up with the fencing tokens: from there on, neither a restore nor the
     /// raise of a new leader depends on anything that the cluster has learned since it began.
-    pub fn caught_up_floor(&self) -> Token {
+    pub fn caught_up_floor(&self) -> FencingToken {
         if !self.rules().remembers_for_restore() {
             return self.token_counter;
         }
         let first = self.restore_needs.first_token.0;
         let issued = self.token_counter.0.saturating_sub(first);
         let floor = first.saturating_add(issued.saturating_mul(RAISE_DIVISOR));
-        Token(floor.saturating_sub(self.token_lead()))
+        FencingToken(floor.saturating_sub(self.token_lead()))
     }
 
     /// See [`Operation::SetTokenLead`](crate::Operation::SetTokenLead).

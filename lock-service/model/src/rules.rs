@@ -57,7 +57,7 @@ rules! {
     /// A full entry leaves further grants, and commands that use overdue items, to later entries.
     V10 limits_work_of_entries;
     /// A renewal, or a command that only continues a live hold or wait, runs even if its overdue items do not fit.
-    V11 continues_beside_overdue_items;
+    V11 live_leases_skip_expiry_backlog;
     /// A success moves the due date even if only another request for its run has the dates.
     V11 shares_dates_of_runs;
     /// A run that a later success has overtaken does not make its job due earlier.

@@ -16,9 +16,9 @@ use crate::memory_use::{MemoryUse, trim};
 use crate::recent_changes::RecentChanges;
 use crate::waiters::{Pool, PoolId, Queue, Waiters};
 use crate::{
-    AccessTokens, BodyHash, ClusterId, Dated, Event, Grant, History, Job, LeaseEnd, LeaseId,
-    LockHeldReason, LockName, LockRequest, Metadata, Mode, ModelVersion, Owner, Position,
-    Principal, Quota, Refusal, RequestId, Settings, Timestamp, Token, TokenHash, Usage, Value,
+    AccessTokens, BodyHash, ClusterId, Dated, Event, FencingToken, Grant, History, Job, LeaseEnd,
+    LeaseId, LockHeldReason, LockName, LockRequest, Metadata, Mode, ModelVersion, Owner, Position,
+    Principal, Quota, Refusal, RequestId, Settings, Timestamp, TokenHash, Usage, Value,
 };
 
 /// The state of the lock service, the same on every node.
@@ -34,7 +34,7 @@ pub struct LockTable {
     pub(crate) quota: Quota,
     pub(crate) clock: Timestamp,
     /// The last fencing token issued, or the `token_floor` if none has been issued yet.
-    pub(crate) token_counter: Token,
+    pub(crate) token_counter: FencingToken,
     /// The position of the last response or event.
     pub(crate) last_position: Position,
     /// The end of the time in which no lock is granted after a restore from a backup.
@@ -94,7 +94,7 @@ pub(crate) struct RestoreNeeds {
     /// See [`Operation::SetTokenLead`](crate::Operation::SetTokenLead).
     pub(crate) token_lead: u64,
     /// The counter of fencing tokens when this cluster began, was restored, or got model version 8.
-    pub(crate) first_token: Token,
+    pub(crate) first_token: FencingToken,
     /// The number of the period of 30 days in which a hold was last remembered.
     pub(crate) period: u64,
     /// The longest hold of that period, and of the period before it.
@@ -107,8 +107,8 @@ pub(crate) struct RestoreNeeds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LateClock {
     /// What a new cluster would have begun with by that clock.
-    pub(crate) floor: Token,
-    pub(crate) token_counter: Token,
+    pub(crate) floor: FencingToken,
+    pub(crate) token_counter: FencingToken,
 }
 
 /// How a lease was created. Every lease ends at its deadline, but some origins also end a lease earlier.
@@ -154,7 +154,7 @@ pub(crate) struct Lease {
 pub(crate) struct Hold {
     pub(crate) lock: LockName,
     pub(crate) mode: Mode,
-    pub(crate) token: Token,
+    pub(crate) token: FencingToken,
     pub(crate) request: RequestId,
     pub(crate) body: BodyHash,
     /// How many locks the request was granted. If the lease now holds fewer of them, the grant has ended.
@@ -215,9 +215,9 @@ pub(crate) struct WaitAdditions {
 pub(crate) struct LastGrant {
     pub(crate) request: RequestId,
     pub(crate) body: BodyHash,
-    pub(crate) token: Token,
+    pub(crate) token: FencingToken,
     /// The other fencing tokens, if the request was for several locks.
-    pub(crate) more: Vec<Token>,
+    pub(crate) more: Vec<FencingToken>,
 }
 
 /// The record of an ended lease, by which the model recognises a repeat of the lease's last request.
@@ -254,7 +254,7 @@ pub(crate) enum Held {
     Exclusive(LeaseId),
     Shared {
         /// The fencing token of the first holder. All later holders get the same fencing token.
-        token: Token,
+        token: FencingToken,
         leases: OrdSet<LeaseId>,
     },
     Permits {
@@ -370,7 +370,7 @@ impl Lease {
     }
 
     /// Whether the lease is known to have held a lock with `token`, and has released or lost it.
-    pub(crate) fn has_released(&self, token: Token) -> bool {
+    pub(crate) fn has_released(&self, token: FencingToken) -> bool {
         let last = self.last_grant.iter().flat_map(LastGrant::tokens);
         let ended = self.decided.iter().flat_map(Decided::tokens);
         last.chain(ended).any(|ended| ended == token)
@@ -408,11 +408,11 @@ impl Wait {
 }
 
 impl LastGrant {
-    pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = FencingToken> {
         self.more.iter().copied().chain([self.token])
     }
 
-    pub(crate) fn has(&self, token: Token) -> bool {
+    pub(crate) fn has(&self, token: FencingToken) -> bool {
         self.token == token || self.more.contains(&token)
     }
 }
@@ -514,7 +514,12 @@ impl Lock {
     }
 
     /// Adds a holder and returns its fencing token. This is `next`, unless the lock is already shared.
-    pub(crate) fn add_holder(&mut self, id: LeaseId, mode: Mode, next: Token) -> Token {
+    pub(crate) fn add_holder(
+        &mut self,
+        id: LeaseId,
+        mode: Mode,
+        next: FencingToken,
+    ) -> FencingToken {
         self.limit = mode.limit();
         match (&mut self.held, mode) {
             (Held::Shared { token, leases }, Mode::Shared) => {

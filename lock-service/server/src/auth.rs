@@ -460,7 +460,9 @@ fn owners<'a>(
 
 #[cfg(test)]
 mod tests {
-    use lock_model::{ClusterId, ModelVersion, Operation, Response, Settings, Timestamp, Token};
+    use lock_model::{
+        ClusterId, FencingToken, ModelVersion, Operation, Response, Settings, Timestamp,
+    };
 
     use super::*;
 
@@ -478,13 +480,13 @@ mod tests {
             assert!(!is_refused, "{outcome:?}");
             auth.update_from(&table);
         };
-        let change = |change| Operation::ChangeTokens {
+        let change = |change| Operation::ChangeAccessToken {
             change,
             terms: None,
         };
         apply(Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
-            token_floor: Token(0),
+            token_floor: FencingToken(0),
             settings: Settings::default(),
             model_version: ModelVersion::V6,
         });

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lock_model::{LockTable, Timestamp, Token};
+use lock_model::{FencingToken, LockTable, Timestamp};
 use parking_lot::Mutex;
 use raft_core::Stamper;
 
@@ -108,14 +108,14 @@ pub fn whole_ms(duration: Duration) -> u64 {
 /// Returns the lower limit for the fencing tokens of a new or restored cluster. The limit grows by 2^20 for each second
 /// since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that it also rises if a
 /// cluster is created and restored within the same second.
-pub fn token_floor() -> Token {
+pub fn token_floor() -> FencingToken {
     token_floor_at(since_1970())
 }
 
 /// Returns what [`token_floor`] gives at this time since 1970.
-pub fn token_floor_at(time: Duration) -> Token {
+pub fn token_floor_at(time: Duration) -> FencingToken {
     let floor = u64::try_from((time.as_micros() << 20) / 1_000_000).unwrap_or(u64::MAX);
-    Token(floor.min(Token::MAX.0 / 2))
+    FencingToken(floor.min(FencingToken::MAX.0 / 2))
 }
 
 /// Returns how long it takes until this node's clock has caught up with the fencing tokens of `table`.

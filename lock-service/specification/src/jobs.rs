@@ -217,7 +217,7 @@ impl Specification {
         &mut self,
         lock: &LockName,
         id: LeaseId,
-        token: Token,
+        token: FencingToken,
         note: &ResultMessage,
     ) -> Answer {
         let history = self.histories.get_mut(lock).into_iter();
@@ -268,7 +268,7 @@ impl Specification {
     }
 
     /// Notes the end of a hold, if it is recorded. Then refuses the waiting requests that must not try their runs.
-    pub(crate) fn end_job(&mut self, lock: &LockName, token: Token, how: HoldEnd) {
+    pub(crate) fn end_job(&mut self, lock: &LockName, token: FencingToken, how: HoldEnd) {
         let now = self.now();
         let Some(history) = self.histories.get_mut(lock) else {
             return;
@@ -310,7 +310,7 @@ impl Specification {
         &mut self,
         lock: &LockName,
         id: LeaseId,
-        token: Token,
+        token: FencingToken,
         report: &Report,
     ) -> Answer {
         let lost = match self.leases.get(&id) {

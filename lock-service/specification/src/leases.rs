@@ -120,7 +120,7 @@ impl Specification {
         &self,
         id: LeaseId,
         lock: &LockName,
-        token: Token,
+        token: FencingToken,
     ) -> Result<(), Refusal> {
         let lease = self.leases.get(&id).ok_or(self.missing_lease(id))?;
         let hold = lease.holds.get(lock);
@@ -128,9 +128,9 @@ impl Specification {
         ensure(is_held, Refusal::TokenStale { token })
     }
 
-    pub(crate) fn revoke_by_id(&mut self, id: LeaseId, now: bool) -> Answer {
+    pub(crate) fn revoke_by_id(&mut self, id: LeaseId, release_immediately: bool) -> Answer {
         self.check_is_known(id)?;
-        Ok(self.end_by_force(id, LeaseEnd::RevokedById, now))
+        Ok(self.end_by_force(id, LeaseEnd::RevokedById, release_immediately))
     }
 
     fn check_is_known(&self, id: LeaseId) -> Result<(), Refusal> {
@@ -138,9 +138,14 @@ impl Specification {
         ensure(is_known, Refusal::LeaseNotFound)
     }
 
-    pub(crate) fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Response {
+    pub(crate) fn end_by_force(
+        &mut self,
+        id: LeaseId,
+        how: LeaseEnd,
+        release_immediately: bool,
+    ) -> Response {
         let released = self.leases.get(&id).map(|lease| grants(&lease.holds));
-        let free_at = self.end_lease(id, how, now);
+        let free_at = self.end_lease(id, how, release_immediately);
         Response::Ended {
             was_live: released.is_some(),
             released: released.unwrap_or_default(),
@@ -149,22 +154,27 @@ impl Specification {
     }
 
     /// Ends a lease with all its holds and waits. Returns when all its locks are free. If an administrator ends the
-    /// lease without `now`, each lock stays blocked until the lease's deadline and then the lock delay have passed.
-    pub(crate) fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Timestamp {
+    /// lease without `release_immediately`, each lock stays blocked until the lease's deadline and then the lock delay have passed.
+    pub(crate) fn end_lease(
+        &mut self,
+        id: LeaseId,
+        how: LeaseEnd,
+        release_immediately: bool,
+    ) -> Timestamp {
         let mut all_free_at = self.clock;
         let Some(lease) = self.leases.remove(&id) else {
             return all_free_at;
         };
         let is_forced = matches!(how, LeaseEnd::Forced | LeaseEnd::RevokedById);
-        let now = now || lease.deadline == NO_DEADLINE;
+        let release_immediately = release_immediately || lease.deadline == NO_DEADLINE;
         for (lock, hold) in lease.holds {
-            if is_forced && now {
+            if is_forced && release_immediately {
                 self.end_minimum_hold(&lock);
             }
             let mut free_at = self.minimum_hold_until(&lock).max(self.clock);
             let reason = match how {
                 LeaseEnd::Expired => Some(DelayReason::LockDelay),
-                _ if is_forced && !now => Some(DelayReason::HeldBack),
+                _ if is_forced && !release_immediately => Some(DelayReason::HeldBack),
                 _ => None,
             };
             if let Some(reason) = reason {

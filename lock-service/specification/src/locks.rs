@@ -137,7 +137,7 @@ impl Specification {
             let other = self.holders(lock).first().map(|hold| hold.token);
             let token = match other.filter(|_| *mode == Mode::Shared) {
                 Some(shared) => shared,
-                None => Token(self.last_token.0 + 1),
+                None => FencingToken(self.last_token.0 + 1),
             };
             self.last_token = self.last_token.max(token);
             let hold = Hold {
@@ -168,7 +168,7 @@ impl Specification {
             Origin::Waiting => (renewed, Origin::Granted),
             other => (lease.deadline.max(renewed), other),
         };
-        let tokens: Vec<Token> = grants.iter().map(|grant| grant.token).collect();
+        let tokens: Vec<FencingToken> = grants.iter().map(|grant| grant.token).collect();
         let token = tokens.last().copied().unwrap_or_default();
         let ended = Refusal::GrantEnded { token };
         lease.last_grant = Some(Decided::new(acquire, tokens, ended));
@@ -198,11 +198,11 @@ impl Specification {
     }
 
     /// Releases the locks that the lease holds with these fencing tokens. Releases either all these locks or none.
-    pub(crate) fn release(&mut self, id: LeaseId, tokens: &[Token]) -> Answer {
+    pub(crate) fn release(&mut self, id: LeaseId, tokens: &[FencingToken]) -> Answer {
         let (given, max) = (tokens.len() as u64, self.settings.locks_per_lease_max);
         let wrong_count = Refusal::TokenCount { given, max };
         ensure((1..=max).contains(&given), wrong_count)?;
-        let released = |held: &[Token]| {
+        let released = |held: &[FencingToken]| {
             let released = tokens.iter().map(|token| Released {
                 token: *token,
                 was_held: held.contains(token),
@@ -219,9 +219,9 @@ impl Specification {
             ensure(remembered.any(had_all), self.missing_lease(id))?;
             return released(&[]);
         };
-        let held: Vec<Token> = lease.holds.values().map(|hold| hold.token).collect();
+        let held: Vec<FencingToken> = lease.holds.values().map(|hold| hold.token).collect();
         let past = || self.decided_of(id).chain(&lease.last_grant);
-        let had = |token: &Token| past().any(|decided| decided.tokens.contains(token));
+        let had = |token: &FencingToken| past().any(|decided| decided.tokens.contains(token));
         tokens.iter().try_for_each(|&token| {
             let is_known = held.contains(&token) || had(&token);
             ensure(is_known, Refusal::TokenStale { token })
@@ -266,7 +266,12 @@ impl Specification {
         grants(&ended)
     }
 
-    pub(crate) fn update(&mut self, id: LeaseId, token: Token, value: &Option<Value>) -> Answer {
+    pub(crate) fn update(
+        &mut self,
+        id: LeaseId,
+        token: FencingToken,
+        value: &Option<Value>,
+    ) -> Answer {
         if let Some(value) = value {
             check_size(Field::Value, value.bytes(), self.settings.value_max_bytes)?;
         }

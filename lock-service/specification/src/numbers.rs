@@ -1,10 +1,10 @@
 //! The largest numbers, and arithmetic with the cluster clock.
 
-use lock_model::{Timestamp, Token};
+use lock_model::{FencingToken, Timestamp};
 
 /// The largest whole number that JSON carries exactly in every language.
 const LARGEST: u64 = 9_007_199_254_740_991;
-pub(crate) const LAST_TOKEN: Token = Token(LARGEST);
+pub(crate) const LAST_TOKEN: FencingToken = FencingToken(LARGEST);
 /// The duration of something that never expires.
 pub(crate) const FOREVER_MS: u64 = LARGEST;
 /// The deadline of something that never expires.

@@ -7,13 +7,13 @@ use crate::quotas::FIRST_QUOTA;
 use crate::settings::check_settings;
 use crate::{Answer, Specification, ensure};
 
-fn check_floor(given: Token) -> Result<(), Refusal> {
+fn check_floor(given: FencingToken) -> Result<(), Refusal> {
     ensure(given <= LAST_TOKEN, Refusal::TokenFloorTooHigh { given })
 }
 
 impl Specification {
     /// The fencing tokens go a quarter of the way that the clock has gone. Many are left for grants.
-    pub(crate) fn raise_tokens(&mut self, floor: Token) {
+    pub(crate) fn raise_tokens(&mut self, floor: FencingToken) {
         let by_clock = floor.0.saturating_add(self.token_lead);
         let mut wanted = self.first_token.0 + by_clock.saturating_sub(self.first_token.0) / 4;
         let mut highest = LAST_TOKEN.0 / 2;
@@ -25,13 +25,13 @@ impl Specification {
                 wanted = token.0 + floor.0.saturating_sub(then.0) / 4;
             }
         }
-        self.last_token = self.last_token.max(Token(wanted.min(highest)));
+        self.last_token = self.last_token.max(FencingToken(wanted.min(highest)));
     }
 
     pub(crate) fn bootstrap(
         &mut self,
         cluster_id: ClusterId,
-        token_floor: Token,
+        token_floor: FencingToken,
         settings: &Settings,
         model_version: ModelVersion,
     ) -> Answer {
@@ -55,7 +55,7 @@ impl Specification {
     pub(crate) fn restore(
         &mut self,
         cluster_id: ClusterId,
-        token_floor: Token,
+        token_floor: FencingToken,
         hold_ms: u64,
     ) -> Answer {
         check_floor(token_floor)?;

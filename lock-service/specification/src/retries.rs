@@ -7,7 +7,7 @@ use crate::numbers::{after, left_ms};
 use crate::state::*;
 
 impl Decided {
-    pub(crate) fn new(acquire: &Acquire, tokens: Vec<Token>, refusal: Refusal) -> Self {
+    pub(crate) fn new(acquire: &Acquire, tokens: Vec<FencingToken>, refusal: Refusal) -> Self {
         Self {
             request: acquire.request,
             body: Some(acquire.body),

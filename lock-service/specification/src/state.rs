@@ -15,12 +15,12 @@ pub struct Specification {
     pub settings: Settings,
     pub quota: Quota,
     pub clock: Timestamp,
-    pub last_token: Token,
+    pub last_token: FencingToken,
     pub token_lead: u64,
     /// `last_token` when the cluster began, was restored, or got model version 8.
-    pub first_token: Token,
+    pub first_token: FencingToken,
     /// The floor and `last_token` when a clock was first behind `first_token`.
-    pub(crate) late_clock: Option<(Token, Token)>,
+    pub(crate) late_clock: Option<(FencingToken, FencingToken)>,
     pub restore_hold_until: Option<Timestamp>,
     /// Live leases, and overdue leases that have not been ended yet.
     pub leases: BTreeMap<LeaseId, Lease>,
@@ -69,7 +69,7 @@ pub struct Lease {
 #[derive(Debug)]
 pub struct Hold {
     pub mode: Mode,
-    pub token: Token,
+    pub token: FencingToken,
     /// The request that was granted the lock. Its `value` is the value that the holder publishes now.
     pub acquire: Acquire,
     /// The position at which the request was queued. If the request did not wait, the position of its response.
@@ -121,7 +121,7 @@ pub struct Decided {
     /// `None` if the request was cancelled before it arrived.
     pub(crate) body: Option<BodyHash>,
     /// The fencing tokens of the locks that the request was granted and no longer holds.
-    pub(crate) tokens: Vec<Token>,
+    pub(crate) tokens: Vec<FencingToken>,
     /// The response to a repeat.
     pub(crate) refusal: Refusal,
 }
@@ -153,5 +153,5 @@ pub(crate) enum Thing {
     Key(LockName),
     Quota,
     Settings,
-    Value(LeaseId, Token),
+    Value(LeaseId, FencingToken),
 }

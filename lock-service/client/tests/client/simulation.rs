@@ -10,9 +10,9 @@ use lock_client::{
     BootTime, Check, Clock, Endpoint, Exchange, NoReply, Timer, WireReply, WireRequest,
 };
 use lock_model::{
-    Acquire, AcquireKind, BodyHash, ClusterId, Entry, EntryOutcome, Grant, LockName, LockRequest,
-    LockTable, Mode, ModelVersion, Operation, Owner, Refusal, RequestId, Response, Settings,
-    Timestamp, Token,
+    Acquire, AcquireKind, BodyHash, ClusterId, Entry, EntryOutcome, FencingToken, Grant, LockName,
+    LockRequest, LockTable, Mode, ModelVersion, Operation, Owner, Refusal, RequestId, Response,
+    Settings, Timestamp,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -193,7 +193,7 @@ impl Server {
         };
         server.apply(Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
-            token_floor: Token(0),
+            token_floor: FencingToken(0),
             settings: Settings::default(),
             model_version: ModelVersion::LATEST,
         });
@@ -236,7 +236,7 @@ impl Server {
             },
             path::RELEASE => Operation::Release {
                 lease: lease_id,
-                tokens: vec![Token(body["token"].as_u64().unwrap())],
+                tokens: vec![FencingToken(body["token"].as_u64().unwrap())],
             },
             path::CANCEL => Operation::Cancel {
                 lease: lease_id,

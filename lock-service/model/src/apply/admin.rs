@@ -3,17 +3,17 @@
 use super::Transition;
 use crate::state::{Cluster, LockTable};
 use crate::{
-    ClusterId, Command, LeaseEnd, LeaseId, LockName, ModelVersion, Operation, QuotaChange, Refusal,
-    Response, Settings, Token,
+    ClusterId, Command, FencingToken, LeaseEnd, LeaseId, LockName, ModelVersion, Operation,
+    QuotaChange, Refusal, Response, Settings,
 };
 
 impl LockTable {
-    /// Carries out [`Operation::RaiseTokens`]. This must happen before anything is granted to a waiting request.
-    pub(super) fn raise_tokens(&mut self, command: &Command) {
-        if let Operation::RaiseTokens { floor } = command.operation
+    /// Carries out [`Operation::AdvanceFencingCounter`]. This must happen before anything is granted to a waiting request.
+    pub(super) fn advance_fencing_counter(&mut self, command: &Command) {
+        if let Operation::AdvanceFencingCounter { floor } = command.operation
             && self.has_version(command.version_of_operation())
         {
-            self.raise_tokens_to(floor);
+            self.advance_fencing_counter_to(floor);
         }
     }
 }
@@ -22,7 +22,7 @@ impl Transition<'_> {
     pub(super) fn bootstrap(
         &mut self,
         cluster_id: ClusterId,
-        token_floor: Token,
+        token_floor: FencingToken,
         settings: &Settings,
         model_version: ModelVersion,
     ) -> Result<Response, Refusal> {
@@ -113,7 +113,7 @@ impl Transition<'_> {
     pub(super) fn restore(
         &mut self,
         cluster_id: ClusterId,
-        token_floor: Token,
+        token_floor: FencingToken,
         hold_ms: u64,
     ) -> Result<Response, Refusal> {
         check_floor(token_floor)?;
@@ -165,8 +165,8 @@ impl Transition<'_> {
     }
 }
 
-fn check_floor(given: Token) -> Result<(), Refusal> {
-    if given > Token::MAX {
+fn check_floor(given: FencingToken) -> Result<(), Refusal> {
+    if given > FencingToken::MAX {
         Err(Refusal::TokenFloorTooHigh { given })
     } else {
         Ok(())

@@ -46,7 +46,7 @@ impl Transition<'_> {
         }
         let is_renewal = matches!(command.operation, Operation::Renew { .. });
         let is_bounded = command.conditions.unchanged_since.is_some()
-            || (is_renewal && self.table.rules().continues_beside_overdue_items());
+            || (is_renewal && self.table.rules().live_leases_skip_expiry_backlog());
         let mut used = Overdue {
             room: self.room_in_entry().filter(|_| is_bounded),
             ..Overdue::default()
@@ -75,7 +75,7 @@ impl Transition<'_> {
 
     /// Whether the command must not run before later entries have ended the overdue items that it uses.
     pub(super) fn must_wait_for_expiry(&self, operation: &Operation) -> bool {
-        let may_continue = self.table.rules().continues_beside_overdue_items();
+        let may_continue = self.table.rules().live_leases_skip_expiry_backlog();
         self.meets_overdue_items && !(may_continue && self.only_continues(operation))
     }
 
@@ -158,10 +158,10 @@ impl Transition<'_> {
             | Operation::ChangeQuota(_)
             | Operation::RaiseModelVersion { .. }
             | Operation::Restore { .. }
-            | Operation::ChangeTokens { .. }
+            | Operation::ChangeAccessToken { .. }
             | Operation::SetTokenLead { .. }
-            | Operation::RaiseTokens { .. }
-            | Operation::SetDate { .. }
+            | Operation::AdvanceFencingCounter { .. }
+            | Operation::SetWallClock { .. }
             | Operation::Note { .. }
             | Operation::Retire { .. }
             | Operation::EndRestoreHold => {}

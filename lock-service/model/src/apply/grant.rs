@@ -10,8 +10,8 @@ use crate::recent_changes::Subject;
 use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Origin, Wait, change_lock};
 use crate::{
-    BodyHash, EventKind, Grant, Job, LeaseId, LockName, LockRequest, Position, RequestId, Token,
-    Value, WaitEnd,
+    BodyHash, EventKind, FencingToken, Grant, Job, LeaseId, LockName, LockRequest, Position,
+    RequestId, Value, WaitEnd,
 };
 
 /// The parts of a request that are needed to grant it.
@@ -157,7 +157,7 @@ impl Transition<'_> {
             lease.holds.reserve_exact(request.locks.len());
         }
         for LockRequest { lock, mode } in request.locks {
-            let next = Token(table.token_counter.0.saturating_add(1));
+            let next = FencingToken(table.token_counter.0.saturating_add(1));
             let token = change_lock(&mut table.locks, lock, |lock| {
                 lock.add_holder(id, *mode, next)
             });

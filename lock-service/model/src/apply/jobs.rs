@@ -11,20 +11,20 @@ use crate::history::{HOLDS_MAX, History, RUNS_MAX, RecordedHold, RunAttempt};
 use crate::recent_changes::Subject;
 use crate::state::LockTable;
 use crate::{
-    Acquire, AcquireKind, Command, Dated, DueDate, HoldEnd, Job, JobResult, LeaseId, Limit,
-    LockName, LockRequest, Mode, Operation, Owner, Position, Principal, Refusal, ReleasedBy,
-    Report, Response, ResultMessage, RunName, RunOver, Schedule, Token, WaitEnd,
+    Acquire, AcquireKind, Command, Dated, DueDate, FencingToken, HoldEnd, Job, JobResult, LeaseId,
+    Limit, LockName, LockRequest, Mode, Operation, Owner, Position, Principal, Refusal, ReleasedBy,
+    Report, Response, ResultMessage, RunName, RunOver, Schedule, WaitEnd,
 };
 
 impl LockTable {
     /// Takes the date from a command. This comes before the first step, so that an expiry gets this date too.
-    pub(super) fn set_date(&mut self, command: &Command) {
+    pub(super) fn set_wall_clock(&mut self, command: &Command) {
         if let Operation::Acquire(Acquire {
             kind: AcquireKind::Job { unix_ms, .. },
             ..
         })
         | Operation::Finish { unix_ms, .. }
-        | Operation::SetDate { unix_ms } = command.operation
+        | Operation::SetWallClock { unix_ms } = command.operation
             && self.has_version(command.version_of_operation())
         {
             let clock = self.clock;
@@ -187,7 +187,7 @@ impl Transition<'_> {
         job: &Job,
         lock: &LockName,
         (lease, owner): (LeaseId, &Owner),
-        token: Token,
+        token: FencingToken,
     ) {
         let shares_dates = self.table.rules().shares_dates_of_runs();
         let began = self.table.date.at(self.table.clock);
@@ -251,7 +251,7 @@ impl Transition<'_> {
         &mut self,
         lock: &LockName,
         id: LeaseId,
-        token: Token,
+        token: FencingToken,
         report: &Report,
     ) -> Result<Response, Refusal> {
         let hold = self.table.history(lock).and_then(|it| it.hold(token));
@@ -279,7 +279,7 @@ impl Transition<'_> {
         &mut self,
         lock: &LockName,
         id: LeaseId,
-        token: Token,
+        token: FencingToken,
         note: &ResultMessage,
     ) -> Result<Response, Refusal> {
         let set = self.table.change_history(lock, |history| {

@@ -4,8 +4,8 @@ use super::{Transition, WAIT_WITHOUT_CLIENT_MS};
 use crate::attempts::Attempts;
 use crate::state::{Lease, Origin};
 use crate::{
-    Field, Grant, LeaseEnd, LeaseId, Limit, LockName, Metadata, Owner, Position, Principal,
-    Refusal, Renewal, Renewed, Response, Token,
+    FencingToken, Field, Grant, LeaseEnd, LeaseId, Limit, LockName, Metadata, Owner, Position,
+    Principal, Refusal, Renewal, Renewed, Response,
 };
 
 impl Transition<'_> {
@@ -136,7 +136,7 @@ impl Transition<'_> {
 
     pub(super) fn check_token_limit(&self, new: u64) -> Result<(), Refusal> {
         let last = self.table.token_counter.0 + new;
-        check_limit(Limit::Tokens, last, Token::MAX.0)
+        check_limit(Limit::Tokens, last, FencingToken::MAX.0)
     }
 
     pub(super) fn renew(&mut self, leases: &[LeaseId], first: Position) -> Response {
@@ -209,9 +209,9 @@ impl Transition<'_> {
     pub(super) fn force_release(
         &mut self,
         lock: &LockName,
-        token: Token,
+        token: FencingToken,
         id: LeaseId,
-        now: bool,
+        release_immediately: bool,
     ) -> Result<Response, Refusal> {
         let Some(lease) = self.table.leases.get(&id) else {
             return Err(self.missing_lease(id));
@@ -219,17 +219,21 @@ impl Transition<'_> {
         if lease.hold(lock).is_none_or(|hold| hold.token != token) {
             return Err(Refusal::TokenStale { token });
         }
-        Ok(self.end_by_force(id, LeaseEnd::Forced, now))
+        Ok(self.end_by_force(id, LeaseEnd::Forced, release_immediately))
     }
 
-    pub(super) fn revoke_by_id(&mut self, id: LeaseId, now: bool) -> Result<Response, Refusal> {
+    pub(super) fn revoke_by_id(
+        &mut self,
+        id: LeaseId,
+        release_immediately: bool,
+    ) -> Result<Response, Refusal> {
         self.check_known(id)?;
-        Ok(self.end_by_force(id, LeaseEnd::RevokedById, now))
+        Ok(self.end_by_force(id, LeaseEnd::RevokedById, release_immediately))
     }
 
-    fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Response {
+    fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, release_immediately: bool) -> Response {
         let released = self.table.leases.get(&id).map(|lease| grants_of(lease));
-        let all_free_at = self.end_lease(id, how, now);
+        let all_free_at = self.end_lease(id, how, release_immediately);
         Response::Ended {
             was_live: released.is_some(),
             released: released.unwrap_or_default(),

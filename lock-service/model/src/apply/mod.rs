@@ -56,8 +56,8 @@ impl LockTable {
         }
         self.clock = self.clock.max(at.now);
         self.leave_version_1(command);
-        self.raise_tokens(command);
-        self.set_date(command);
+        self.advance_fencing_counter(command);
+        self.set_wall_clock(command);
         self.recent_changes.forget_old(self.clock);
         let continues_entry = at.index == last.index;
         let mut transition = Transition::new(self, at.index, command.principal.clone());
@@ -222,14 +222,19 @@ impl<'a> Transition<'a> {
                 lock,
                 token,
                 lease,
-                now,
-            } => self.force_release(lock, *token, *lease, *now),
-            RevokeById { lease, now } => self.revoke_by_id(*lease, *now),
+                release_immediately,
+            } => self.force_release(lock, *token, *lease, *release_immediately),
+            RevokeById {
+                lease,
+                release_immediately,
+            } => self.revoke_by_id(*lease, *release_immediately),
             EndDelay { lock } => self.end_delay(lock),
             EndRestoreHold => Ok(self.end_restore_hold()),
             ChangeSettings { settings } => self.change_settings(settings),
             ChangeQuota(change) => Ok(self.change_quota(*change)),
-            ChangeTokens { change, terms } => self.change_tokens(change, terms.as_deref()),
+            ChangeAccessToken { change, terms } => {
+                self.change_access_token(change, terms.as_deref())
+            }
             RaiseModelVersion { model_version } => self.raise_model_version(*model_version),
 
             Bootstrap {
@@ -246,8 +251,8 @@ impl<'a> Transition<'a> {
             SetTokenLead { lead } => Ok(self.set_token_lead(*lead)),
             // These three have had their effects before the first step.
             Tick => Ok(Response::Ticked),
-            SetDate { .. } => Ok(Response::DateSet),
-            RaiseTokens { .. } => Ok(Response::TokensRaised),
+            SetWallClock { .. } => Ok(Response::DateSet),
+            AdvanceFencingCounter { .. } => Ok(Response::TokensRaised),
         }
     }
 
@@ -313,15 +318,15 @@ impl<'a> Transition<'a> {
 
     /// Ends a lease with all its holds and waits, and leaves a tombstone. Returns when all its locks can be acquired.
     /// If an administrator ends the lease, its locks stay blocked until the lease would have expired. They are not
-    /// blocked if `now` is set, or if the lease never expires.
-    fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Timestamp {
+    /// blocked if `release_immediately` is set, or if the lease never expires.
+    fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, release_immediately: bool) -> Timestamp {
         let mut all_free_at = self.table.clock;
         let Some(lease) = self.table.take_lease(id) else {
             return all_free_at;
         };
-        let now = now || lease.deadline == Timestamp::NEVER;
+        let release_immediately = release_immediately || lease.deadline == Timestamp::NEVER;
         for hold in &lease.holds {
-            let free_at = self.lose_lock(id, &lease, hold, how, now);
+            let free_at = self.lose_lock(id, &lease, hold, how, release_immediately);
             all_free_at = all_free_at.max(free_at);
             self.record_end(&hold.lock, HoldEnd::LeaseEnded(how));
         }
@@ -349,7 +354,7 @@ impl<'a> Transition<'a> {
         lease: &Lease,
         hold: &Hold,
         how: LeaseEnd,
-        now: bool,
+        release_immediately: bool,
     ) -> Timestamp {
         let lock = &hold.lock;
         if self.table.unlink_holder(id, lock, hold.mode) {
@@ -357,7 +362,7 @@ impl<'a> Transition<'a> {
         }
         let reason = match how {
             LeaseEnd::Expired => Some(DelayReason::LockDelay),
-            LeaseEnd::Forced | LeaseEnd::RevokedById if now => {
+            LeaseEnd::Forced | LeaseEnd::RevokedById if release_immediately => {
                 self.end_minimum_hold(lock);
                 None
             }

@@ -4,7 +4,8 @@ use super::Transition;
 use crate::recent_changes::Subject;
 use crate::state::{Hold, LockTable};
 use crate::{
-    ComparedLock, LeaseId, LockChange, Mode, Moment, Operation, Refusal, Response, Rules, Token,
+    ComparedLock, FencingToken, LeaseId, LockChange, Mode, Moment, Operation, Refusal, Response,
+    Rules,
 };
 
 impl LockTable {
@@ -17,12 +18,12 @@ impl LockTable {
 
     /// Whether the lease holds a lock with each of these fencing tokens, and can never get one of them again. A lease that
     /// joins a shared lock again can get the same fencing token.
-    pub fn is_release_safe_to_replay(&self, id: LeaseId, tokens: &[Token]) -> bool {
+    pub fn is_release_safe_to_replay(&self, id: LeaseId, tokens: &[FencingToken]) -> bool {
         let holds = self.holds_with(id, tokens);
         holds.filter(|hold| hold.mode != Mode::Shared).count() == tokens.len()
     }
 
-    fn holds_with(&self, id: LeaseId, tokens: &[Token]) -> impl Iterator<Item = &Hold> {
+    fn holds_with(&self, id: LeaseId, tokens: &[FencingToken]) -> impl Iterator<Item = &Hold> {
         let holds = self.leases.get(&id).into_iter().flat_map(|it| &it.holds);
         holds.filter(|hold| tokens.contains(&hold.token))
     }
@@ -56,7 +57,7 @@ fn subjects(operation: &Operation, rules: Rules) -> Vec<Subject> {
         Operation::ForgetAll { locks } => locks.iter().cloned().map(Subject::History).collect(),
         Operation::ChangeSettings { .. } => vec![Subject::Settings],
         Operation::ChangeQuota(_) => vec![Subject::Quota],
-        Operation::ChangeTokens { change, .. } => {
+        Operation::ChangeAccessToken { change, .. } => {
             vec![Subject::AccessToken(change.name().clone())]
         }
         _ => Vec::new(),
@@ -70,7 +71,7 @@ impl Transition<'_> {
         since: Moment,
     ) -> Result<(), Refusal> {
         let table = &*self.table;
-        let is_joined_again = |lease: &LeaseId, tokens: &[Token]| {
+        let is_joined_again = |lease: &LeaseId, tokens: &[FencingToken]| {
             let mut holds = table.holds_with(*lease, tokens);
             holds.any(|hold| hold.mode == Mode::Shared && hold.queued_position > since.position)
         };

@@ -8,12 +8,16 @@ use crate::decided_requests::{Decided, RequestEnd};
 use crate::memory_use::trim;
 use crate::state::{Hold, LastGrant};
 use crate::{
-    Cancelled, EventKind, Field, Grant, HoldEnd, LeaseEnd, LeaseId, Refusal, Released, ReleasedBy,
-    RequestId, Response, Token, Value,
+    Cancelled, EventKind, FencingToken, Field, Grant, HoldEnd, LeaseEnd, LeaseId, Refusal,
+    Released, ReleasedBy, RequestId, Response, Value,
 };
 
 impl Transition<'_> {
-    pub(super) fn release(&mut self, id: LeaseId, tokens: &[Token]) -> Result<Response, Refusal> {
+    pub(super) fn release(
+        &mut self,
+        id: LeaseId,
+        tokens: &[FencingToken],
+    ) -> Result<Response, Refusal> {
         let (given, max) = (tokens.len() as u64, self.table.settings.locks_per_lease_max);
         if given == 0 || given > max {
             return Err(Refusal::TokenCount { given, max });
@@ -26,14 +30,14 @@ impl Transition<'_> {
             wanted.to_mut().sort_unstable();
         }
         let is_wanted = |hold: &Hold| wanted.binary_search(&hold.token).is_ok();
-        let mut held: Vec<Token> = lease
+        let mut held: Vec<FencingToken> = lease
             .holds
             .iter()
             .filter(|hold| is_wanted(hold))
             .map(|hold| hold.token)
             .collect();
         held.sort_unstable();
-        let is_held = |token: &Token| held.binary_search(token).is_ok();
+        let is_held = |token: &FencingToken| held.binary_search(token).is_ok();
         for &token in tokens {
             let is_known = is_held(&token)
                 || lease.has_released(token)
@@ -55,14 +59,18 @@ impl Transition<'_> {
     }
 
     /// Answers a release whose lease has ended. Most often, this is a repeat of the release that ended the lease.
-    fn release_after_lease_end(&self, id: LeaseId, tokens: &[Token]) -> Result<Response, Refusal> {
+    fn release_after_lease_end(
+        &self,
+        id: LeaseId,
+        tokens: &[FencingToken],
+    ) -> Result<Response, Refusal> {
         let tombstone = self.table.tombstones.get(&id);
         let last_grant = tombstone.and_then(|tombstone| tombstone.last_grant.as_ref());
         let has_all = |grant: &LastGrant| tokens.iter().all(|token| grant.has(*token));
         if !last_grant.is_some_and(has_all) {
             return Err(self.missing_lease(id));
         }
-        let not_held = |token: &Token| Released {
+        let not_held = |token: &FencingToken| Released {
             token: *token,
             was_held: false,
         };
@@ -122,7 +130,7 @@ impl Transition<'_> {
     pub(super) fn update(
         &mut self,
         id: LeaseId,
-        token: Token,
+        token: FencingToken,
         value: &Option<Value>,
     ) -> Result<Response, Refusal> {
         if let Some(value) = value {

@@ -19,14 +19,14 @@ const OLD_TOKENS_MAX: usize = 8;
 const OVERLAP_MAX_MS: u64 = 30 * 24 * 3_600_000;
 
 impl Transition<'_> {
-    pub(super) fn change_tokens(
+    pub(super) fn change_access_token(
         &mut self,
         change: &TokenChange,
         terms: Option<&TokenTerms>,
     ) -> Result<Response, Refusal> {
         let changed = self
             .table
-            .change_tokens(change, terms)
+            .change_access_token(change, terms)
             .map_err(Refusal::Tokens);
         changed.map(|repeated| Response::TokensChanged { repeated })
     }
@@ -39,7 +39,7 @@ impl LockTable {
 
     /// Changes the access tokens. Returns `true` if the change was already in effect, so that nothing had to be done.
     /// A rotation without `terms` keeps those that the access token has.
-    pub(crate) fn change_tokens(
+    pub(crate) fn change_access_token(
         &mut self,
         change: &TokenChange,
         terms: Option<&TokenTerms>,

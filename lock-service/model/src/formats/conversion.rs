@@ -54,9 +54,9 @@ impl From<Stored> for Command {
                 Self::new(principal, Operation::CompareAndChange { owner, locks }),
             Stored::ChangeQuota { quota } => read_quota(quota, None),
             Stored::ChangeCompleteQuota { quota } => read_quota(quota, Some(quota.locks_max)),
-            Stored::ChangeTokens(change) => Operation::ChangeTokens { change, terms: None }.into(),
+            Stored::ChangeTokens(change) => Operation::ChangeAccessToken { change, terms: None }.into(),
             Stored::ChangeTokensWithTerms { change, terms } =>
-                Operation::ChangeTokens { change, terms: Some(terms) }.into(),
+                Operation::ChangeAccessToken { change, terms: Some(terms) }.into(),
 
             Stored::Renew { leases } => Operation::Renew { leases }.into(),
             Stored::Revoke { lease } => Operation::Revoke { lease }.into(),
@@ -70,8 +70,8 @@ impl From<Stored> for Command {
             Stored::Forget { lock, run } => Operation::Forget { lock, run }.into(),
             Stored::ForgetAll { locks } => Operation::ForgetAll { locks }.into(),
             Stored::ForceRelease { lock, token, lease, now } =>
-                Operation::ForceRelease { lock, token, lease, now }.into(),
-            Stored::RevokeById { lease, now } => Operation::RevokeById { lease, now }.into(),
+                Operation::ForceRelease { lock, token, lease, release_immediately: now }.into(),
+            Stored::RevokeById { lease, now } => Operation::RevokeById { lease, release_immediately: now }.into(),
             Stored::EndDelay { lock } => Operation::EndDelay { lock }.into(),
             Stored::EndRestoreHold => Operation::EndRestoreHold.into(),
             Stored::ChangeSettings { settings } => Operation::ChangeSettings { settings }.into(),
@@ -79,8 +79,8 @@ impl From<Stored> for Command {
             Stored::Bootstrap { cluster_id, token_floor, settings, model_version } =>
                 Operation::Bootstrap { cluster_id, token_floor, settings, model_version }.into(),
             Stored::Tick => Operation::Tick.into(),
-            Stored::SetDate { unix_ms } => Operation::SetDate { unix_ms }.into(),
-            Stored::RaiseTokens { floor } => Operation::RaiseTokens { floor }.into(),
+            Stored::SetDate { unix_ms } => Operation::SetWallClock { unix_ms }.into(),
+            Stored::RaiseTokens { floor } => Operation::AdvanceFencingCounter { floor }.into(),
             Stored::Restore { cluster_id, token_floor, hold_ms } =>
                 Operation::Restore { cluster_id, token_floor, hold_ms }.into(),
             Stored::SetTokenLead { lead } => Operation::SetTokenLead { lead }.into(),
@@ -108,8 +108,8 @@ impl From<Command> for Stored {
                 None => Self::ChangeQuota { quota: change.over(Quota::default()) },
                 Some(_) => Self::ChangeCompleteQuota { quota: change.over(Quota::default()) },
             },
-            Operation::ChangeTokens { change, terms: None } => Self::ChangeTokens(change),
-            Operation::ChangeTokens { change, terms: Some(terms) } => Self::ChangeTokensWithTerms { change, terms },
+            Operation::ChangeAccessToken { change, terms: None } => Self::ChangeTokens(change),
+            Operation::ChangeAccessToken { change, terms: Some(terms) } => Self::ChangeTokensWithTerms { change, terms },
 
             Operation::Renew { leases } => Self::Renew { leases },
             Operation::Revoke { lease } => Self::Revoke { lease },
@@ -122,8 +122,9 @@ impl From<Command> for Stored {
             Operation::Retire { lock } => Self::Retire { lock },
             Operation::Forget { lock, run } => Self::Forget { lock, run },
             Operation::ForgetAll { locks } => Self::ForgetAll { locks },
-            Operation::ForceRelease { lock, token, lease, now } => Self::ForceRelease { lock, token, lease, now },
-            Operation::RevokeById { lease, now } => Self::RevokeById { lease, now },
+            Operation::ForceRelease { lock, token, lease, release_immediately: now } =>
+                Self::ForceRelease { lock, token, lease, now },
+            Operation::RevokeById { lease, release_immediately: now } => Self::RevokeById { lease, now },
             Operation::EndDelay { lock } => Self::EndDelay { lock },
             Operation::EndRestoreHold => Self::EndRestoreHold,
             Operation::ChangeSettings { settings } => Self::ChangeSettings { settings },
@@ -131,8 +132,8 @@ impl From<Command> for Stored {
             Operation::Bootstrap { cluster_id, token_floor, settings, model_version } =>
                 Self::Bootstrap { cluster_id, token_floor, settings, model_version },
             Operation::Tick => Self::Tick,
-            Operation::SetDate { unix_ms } => Self::SetDate { unix_ms },
-            Operation::RaiseTokens { floor } => Self::RaiseTokens { floor },
+            Operation::SetWallClock { unix_ms } => Self::SetDate { unix_ms },
+            Operation::AdvanceFencingCounter { floor } => Self::RaiseTokens { floor },
             Operation::Restore { cluster_id, token_floor, hold_ms } =>
                 Self::Restore { cluster_id, token_floor, hold_ms },
             Operation::SetTokenLead { lead } => Self::SetTokenLead { lead },

@@ -42,8 +42,8 @@ use crate::attempts::Attempts;
 use crate::command::Needs;
 use crate::state::{Cluster, Lease, Lock, LockTable, Tombstone, Wait, WaitAdditions};
 use crate::{
-    AccessToken, ClusterId, Event, EventKind, LeaseId, LockName, ModelVersion, Position, Principal,
-    Quota, Settings, Timestamp, Token, UnknownModelVersion,
+    AccessToken, ClusterId, Event, EventKind, FencingToken, LeaseId, LockName, ModelVersion,
+    Position, Principal, Quota, Settings, Timestamp, UnknownModelVersion,
 };
 
 const MAGIC: [u8; 8] = *b"PALISADE";
@@ -65,7 +65,7 @@ struct Header {
     settings: Settings,
     loosest_settings: Settings,
     clock: Timestamp,
-    token_counter: Token,
+    token_counter: FencingToken,
     last_position: Position,
     restore_hold_until: Option<Timestamp>,
     /// The position of the last event that is no longer kept.

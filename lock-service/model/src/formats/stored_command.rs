@@ -8,16 +8,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    Attempt, AttemptState, BodyHash, ClusterId, ComparedLock, Job, LeaseId, LockName, LockRequest,
-    Metadata, ModelVersion, Moment, NodeNumber, Owner, Principal, Quota, Report, RequestId,
-    ResultMessage, RunName, Settings, Token, TokenChange, TokenTerms, Value,
+    Attempt, AttemptState, BodyHash, ClusterId, ComparedLock, FencingToken, Job, LeaseId, LockName,
+    LockRequest, Metadata, ModelVersion, Moment, NodeNumber, Owner, Principal, Quota, Report,
+    RequestId, ResultMessage, RunName, Settings, TokenChange, TokenTerms, Value,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoredCommand {
     Bootstrap {
         cluster_id: ClusterId,
-        token_floor: Token,
+        token_floor: FencingToken,
         settings: Settings,
         model_version: ModelVersion,
     },
@@ -34,7 +34,7 @@ pub enum StoredCommand {
     },
     Release {
         lease: LeaseId,
-        tokens: Vec<Token>,
+        tokens: Vec<FencingToken>,
     },
     Cancel {
         lease: LeaseId,
@@ -45,12 +45,12 @@ pub enum StoredCommand {
     },
     Update {
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         value: Option<Value>,
     },
     ForceRelease {
         lock: LockName,
-        token: Token,
+        token: FencingToken,
         lease: LeaseId,
         now: bool,
     },
@@ -66,7 +66,7 @@ pub enum StoredCommand {
     },
     Restore {
         cluster_id: ClusterId,
-        token_floor: Token,
+        token_floor: FencingToken,
         hold_ms: u64,
     },
     AcquireFor {
@@ -117,7 +117,7 @@ pub enum StoredCommand {
         lead: u64,
     },
     RaiseTokens {
-        floor: Token,
+        floor: FencingToken,
     },
     AcquireOneOf {
         node: NodeNumber,
@@ -140,7 +140,7 @@ pub enum StoredCommand {
     Finish {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         report: Report,
         unix_ms: u64,
     },
@@ -163,7 +163,7 @@ pub enum StoredCommand {
     Note {
         lock: LockName,
         lease: LeaseId,
-        token: Token,
+        token: FencingToken,
         note: ResultMessage,
     },
     Retire {

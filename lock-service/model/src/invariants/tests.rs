@@ -84,7 +84,7 @@ const WRONG: &[(&str, Break)] = &[
     }),
     // The holders of a shared lock have the same fencing token, and no other holder has it.
     ("cannot hold shared", |table| {
-        lease(table, 'C').holds[0].token = Token(0);
+        lease(table, 'C').holds[0].token = FencingToken(0);
     }),
     ("cannot hold shared", |table| {
         lease(table, 'A').holds[0].token = lease(table, 'B').holds[0].token;
@@ -94,7 +94,7 @@ const WRONG: &[(&str, Break)] = &[
     }),
     // No fencing token is above the counter.
     ("token counter", |table| {
-        table.token_counter = Token(Token::MAX.0 + 1);
+        table.token_counter = FencingToken(FencingToken::MAX.0 + 1);
     }),
     ("token counter", |table| {
         lease(table, 'A').holds[0].token.0 += 1_000;
@@ -109,8 +109,8 @@ const WRONG: &[(&str, Break)] = &[
     ("token counter", |table| {
         let (request, body) = (RequestId::new("s").unwrap(), BodyHash([0; 16]));
         let decided = &mut lease(table, 'A').decided;
-        decided.push_ended(request, body, Token(0), 64);
-        decided.push_ended(request, body, Token(1_000), 64);
+        decided.push_ended(request, body, FencingToken(0), 64);
+        decided.push_ended(request, body, FencingToken(1_000), 64);
     }),
     // Each waiting request names its lease, and that lease lists the request.
     ("cannot wait", |table| wait(table).lease = id('I')),

@@ -227,7 +227,7 @@ fn attempt(words: &[&str]) -> Attempt {
 /// `LOCK SEEN [CHANGE]`
 fn compared(words: &[&str]) -> ComparedLock {
     let seen = |(token, deadline): (&str, &str)| SeenHolder {
-        token: Token(number(token)),
+        token: FencingToken(number(token)),
         deadline: ms(deadline).map_or(Timestamp::NEVER, Timestamp),
     };
     ComparedLock {
@@ -265,7 +265,7 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
     Some(match plain[..] {
         ["bootstrap"] => StoredCommand::Bootstrap {
             cluster_id: words.cluster_id(1),
-            token_floor: Token(words.number("floor").unwrap_or(0)),
+            token_floor: FencingToken(words.number("floor").unwrap_or(0)),
             model_version: words
                 .number("version")
                 .map_or(ModelVersion::LATEST, model_version),
@@ -300,7 +300,7 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
         ["finish", id, name, token, result, ref message @ ..] => StoredCommand::Finish {
             lock: lock(name),
             lease: lease(id),
-            token: Token(number(token)),
+            token: FencingToken(number(token)),
             report: Report {
                 result: serde_json::from_value(json!(result)).unwrap(),
                 message: message.first().map(|it| ResultMessage::shortened(it)),
@@ -317,7 +317,7 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
         ["note", id, name, token, note] => StoredCommand::Note {
             lock: lock(name),
             lease: lease(id),
-            token: Token(number(token)),
+            token: FencingToken(number(token)),
             note: ResultMessage::shortened(note),
         },
         ["retire", name] => StoredCommand::Retire { lock: lock(name) },
@@ -329,7 +329,10 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
         },
         ["release", id, ref tokens @ ..] => StoredCommand::Release {
             lease: lease(id),
-            tokens: tokens.iter().map(|token| Token(number(token))).collect(),
+            tokens: tokens
+                .iter()
+                .map(|token| FencingToken(number(token)))
+                .collect(),
         },
         ["cancel", id, request] => {
             let (lease, request) = (lease(id), RequestId::new(request).unwrap());
@@ -345,12 +348,12 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
         ["revoke", id] => StoredCommand::Revoke { lease: lease(id) },
         ["update", id, token] => StoredCommand::Update {
             lease: lease(id),
-            token: Token(number(token)),
+            token: FencingToken(number(token)),
             value: words.value(),
         },
         ["force-release", name, token, id, ref now @ ..] => StoredCommand::ForceRelease {
             lock: lock(name),
-            token: Token(number(token)),
+            token: FencingToken(number(token)),
             lease: lease(id),
             now: now == ["now"],
         },
@@ -388,12 +391,12 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
         },
         ["restore-cluster"] => StoredCommand::Restore {
             cluster_id: words.cluster_id(2),
-            token_floor: Token(words.number("floor").unwrap_or(0)),
+            token_floor: FencingToken(words.number("floor").unwrap_or(0)),
             hold_ms: words.number("hold").unwrap_or(0),
         },
         ["token-lead", lead] => StoredCommand::SetTokenLead { lead: number(lead) },
         ["raise-tokens", floor] => StoredCommand::RaiseTokens {
-            floor: Token(number(floor)),
+            floor: FencingToken(number(floor)),
         },
         ["end-restore-hold"] => StoredCommand::EndRestoreHold,
         ["attempts", state, ref attempts @ ..] => StoredCommand::ReportAttempts {

@@ -81,7 +81,7 @@ impl Runner {
             }
             ["leases"] => table.leases(None).map(|lease| words(&lease)).collect(),
             ["fence", name, token] => {
-                let token = Token(token.parse().unwrap());
+                let token = FencingToken(token.parse().unwrap());
                 vec![format!("{:?}", table.fence(&lock(name), token))]
             }
             ["due", name] => vec![format!("{:?}", table.history(&lock(name)).unwrap().due)],
@@ -111,7 +111,7 @@ impl Runner {
                 .collect(),
             ["needed-restore-hold"] => vec![format!("{} ms", table.needed_restore_hold_ms())],
             ["safe-to-replay", id, token] => {
-                let tokens = [Token(token.parse().unwrap())];
+                let tokens = [FencingToken(token.parse().unwrap())];
                 let is_safe = table.is_release_safe_to_replay(lease(id), &tokens);
                 vec![is_safe.to_string()]
             }

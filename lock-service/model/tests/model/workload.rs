@@ -3,7 +3,7 @@
 //! same seed gives the same commands.
 
 use lock_model::{
-    Entry, LeaseId, LockName, LockTable, ModelVersion, StoredCommand, Timestamp, Token,
+    Entry, FencingToken, LeaseId, LockName, LockTable, ModelVersion, StoredCommand, Timestamp,
 };
 
 use crate::commands::{Words, command};
@@ -276,7 +276,7 @@ impl Workload {
     }
 
     /// Returns a lease, a lock and a fencing token. If the lease holds locks, the three usually belong together.
-    fn held(&mut self, table: &LockTable) -> (char, String, Token) {
+    fn held(&mut self, table: &LockTable) -> (char, String, FencingToken) {
         let lease = self.lease();
         let holds = table.lease(id(lease)).map_or(Vec::new(), |it| it.holds);
         let some = self.below(holds.len().max(1));
@@ -284,7 +284,7 @@ impl Workload {
             Some(hold) if !self.random.one_in(15) => (lease, hold.lock.to_string(), hold.token),
             _ => {
                 let lowest = table.token_counter().0.saturating_sub(12);
-                let token = Token(lowest + self.random.below(14));
+                let token = FencingToken(lowest + self.random.below(14));
                 (lease, self.lock(), token)
             }
         }
@@ -485,7 +485,7 @@ impl Workload {
             919 => {
                 self.clusters += self.random.below(2);
                 let floor = match self.random.below(4) {
-                    0 => Token::MAX.0 + 1,
+                    0 => FencingToken::MAX.0 + 1,
                     _ => table.token_counter().0 + self.random.below(9),
                 };
                 let (cluster, hold) = (self.clusters, self.random.from(&[0, 1_000, 5_000]));

@@ -1,6 +1,6 @@
 use lock_model::{
-    Acquire, AcquireKind, BodyHash, ClusterId, Entry, LeaseId, LockRequest, Mode, ModelVersion,
-    Operation, Owner, RequestId, Settings, Timestamp, Token,
+    Acquire, AcquireKind, BodyHash, ClusterId, Entry, FencingToken, LeaseId, LockRequest, Mode,
+    ModelVersion, Operation, Owner, RequestId, Settings, Timestamp,
 };
 
 use super::*;
@@ -25,7 +25,7 @@ impl Node {
         };
         node.apply(Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
-            token_floor: Token(0),
+            token_floor: FencingToken(0),
             settings,
             model_version: ModelVersion::LATEST,
         });

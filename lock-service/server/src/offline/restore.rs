@@ -11,7 +11,7 @@ use anyhow::bail;
 use clap::Args;
 use humantime::format_rfc3339_millis;
 use lock_api::END_EARLIER;
-use lock_model::{ClusterId, LockTable, NEVER_MS, Operation, Response, Token};
+use lock_model::{ClusterId, FencingToken, LockTable, NEVER_MS, Operation, Response};
 use raft_core::{BackupInfo, EntryContext, StartError, StateMachine};
 
 use crate::cluster_clock::{token_floor, token_floor_at, unix_ms};
@@ -23,7 +23,7 @@ use crate::settings::config::data_directory;
 use crate::settings::setting_values as values;
 
 /// Half of the highest fencing token. The default floor reaches this value in the year 2106.
-const HIGHEST_TOKEN_FLOOR: Token = Token(Token::MAX.0 / 2);
+const HIGHEST_TOKEN_FLOOR: FencingToken = FencingToken(FencingToken::MAX.0 / 2);
 /// If the fencing tokens of a backup are ahead of the clock for a reason that the backup does not store, the old cluster
 /// is assumed to have issued fewer than this many before the backup was dated. That is 30 hours at 10,000 a second.
 const UNSEEN_TOKENS_MAX: u64 = 1 << 30;
@@ -71,7 +71,7 @@ pub struct RestoreArgs {
 /// Restores, and logs what to do next. Returns how long the new cluster will grant no locks. Blocking.
 pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     let lowest = token_floor();
-    let floor = args.token_floor.map_or(lowest, Token);
+    let floor = args.token_floor.map_or(lowest, FencingToken);
     if floor < lowest {
         return Err(StartError::Configuration(format!(
             "--token-floor {floor} is too low: the cluster could issue tokens that guarded resources have \
@@ -106,7 +106,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         // End all leases, and grant no locks for a while, because their old holders may still work.
         let operation = Operation::Restore {
             cluster_id: ClusterId(cluster.0.to_be_bytes()),
-            token_floor: Token(lowest.0.saturating_add(lead)),
+            token_floor: FencingToken(lowest.0.saturating_add(lead)),
             hold_ms: args.hold_ms.unwrap_or(needed_hold_ms),
         };
         match state.apply(entry, operation.into())?.response {
@@ -124,7 +124,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         let operations = tokens
             .iter()
             .flat_map(|tokens| tokens.changes())
-            .map(|change| Operation::ChangeTokens {
+            .map(|change| Operation::ChangeAccessToken {
                 change,
                 terms: None,
             })

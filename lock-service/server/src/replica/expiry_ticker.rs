@@ -86,7 +86,10 @@ impl Ticker {
                 .then(|| table.moment())
         })?;
         let (change, terms) = (self.auth.initial_admin_change()?, None);
-        Some(Command::from(Operation::ChangeTokens { change, terms }).if_unchanged_since(moment))
+        Some(
+            Command::from(Operation::ChangeAccessToken { change, terms })
+                .if_unchanged_since(moment),
+        )
     }
 
     async fn propose_ticks(&self, wall_clock: &mut WallClockWatch, must_raise: &mut bool) {
@@ -122,7 +125,7 @@ impl Ticker {
             }
             match proposed {
                 Ok(_) if command.operation == Operation::Tick => counter!(TICKS).increment(1),
-                Ok(_) if matches!(command.operation, Operation::RaiseTokens { .. }) => {
+                Ok(_) if matches!(command.operation, Operation::AdvanceFencingCounter { .. }) => {
                     *must_raise = false
                 }
                 Ok(_) => {}
@@ -164,7 +167,7 @@ impl Ticker {
             return Action::Wait(IDLE_INTERVAL);
         };
         if self.is_date_wrong() {
-            return Action::propose(Operation::SetDate { unix_ms: unix_ms() });
+            return Action::propose(Operation::SetWallClock { unix_ms: unix_ms() });
         }
         let due_in = Duration::from_millis(self.clock.estimate().ms_until(next_deadline));
         let silent = self.clock.last_applied_at().elapsed();

@@ -130,7 +130,7 @@ impl StateMachine for LockMachine {
             Operation::Bootstrap { .. }
             | Operation::Restore { .. }
             | Operation::Tick
-            | Operation::SetDate { .. }
+            | Operation::SetWallClock { .. }
             | Operation::Renew { .. } => Priority::Critical,
             Operation::Release { .. }
             | Operation::Finish { .. }
@@ -162,7 +162,7 @@ impl StateMachine for LockMachine {
     /// tokens above theirs.
     fn after_election(&self) -> Option<Command> {
         let floor = token_floor();
-        let command = Command::from(Operation::RaiseTokens { floor });
+        let command = Command::from(Operation::AdvanceFencingCounter { floor });
         self.table
             .has_version(command.needed_version())
             .then_some(command)

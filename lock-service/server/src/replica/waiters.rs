@@ -171,7 +171,7 @@ impl Drop for Waiter {
 
 #[cfg(test)]
 mod tests {
-    use lock_model::{LockName, Mode, Owner, Token};
+    use lock_model::{FencingToken, LockName, Mode, Owner};
 
     use super::*;
 
@@ -217,7 +217,7 @@ mod tests {
                 owner: Owner::new("").unwrap(),
                 request,
                 mode: Mode::Exclusive,
-                token: Token(u64::from(ordinal)),
+                token: FencingToken(u64::from(ordinal)),
                 queued_position: Position::default(),
                 ttl_ms: 1,
                 remaining_ms: 1,

@@ -188,7 +188,10 @@ pub async fn revoke(call: Call<RevokeLeaseRequest>) -> Reply<RevokeLeaseResponse
         (None, Some(lease)) => {
             call.caller.check_somewhere(Role::Admin)?;
             let now = request.now.unwrap_or(false);
-            let operation = Operation::RevokeById { lease, now };
+            let operation = Operation::RevokeById {
+                lease,
+                release_immediately: now,
+            };
             end_by_id(&call, &operation, "revoke by id", lease, now).await
         }
         (None, None) | (Some(_), Some(_)) => {

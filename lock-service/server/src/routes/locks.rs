@@ -103,7 +103,7 @@ pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLease
         lock: request.lock.clone(),
         token: request.token,
         lease,
-        now,
+        release_immediately: now,
     };
     let what = format!(
         "force release of {}, fencing token {}",

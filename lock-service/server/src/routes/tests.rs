@@ -10,7 +10,7 @@ use lock_api::{
     AcquireRequest, GrantedResponse, JSON_CONTENT_TYPE, LockName, LockValue, TIMEOUT_HEADER,
     TokenHash,
 };
-use lock_model::{ClusterId, ModelVersion, Operation, Token};
+use lock_model::{ClusterId, FencingToken, ModelVersion, Operation};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
@@ -83,7 +83,7 @@ impl Served {
     async fn restore(&self) {
         let restore = Operation::Restore {
             cluster_id: ClusterId([2; 16]),
-            token_floor: Token(0),
+            token_floor: FencingToken(0),
             hold_ms: 60_000,
         };
         let deadline = Instant::now() + PATIENCE;

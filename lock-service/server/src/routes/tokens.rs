@@ -93,7 +93,7 @@ pub async fn add(call: Call<NewTokenRequest>) -> Reply<TokensChangedResponse> {
         role,
         prefixes: request.prefixes.clone().unwrap_or_default(),
     };
-    change_tokens(&call, change, |_| Ok(terms.clone())).await
+    change_access_token(&call, change, |_| Ok(terms.clone())).await
 }
 
 fn check_expiry(unix_ms: u64) -> Result<u64, Failure> {
@@ -197,7 +197,7 @@ pub async fn rotate(call: Call<ReplaceTokenRequest>) -> Reply<TokensChangedRespo
             expiry_terms(known.map(AsRef::as_ref), hash, request.expires_unix_ms)
         }
     };
-    change_tokens(&call, change, terms).await
+    change_access_token(&call, change, terms).await
 }
 
 /// The terms of a secret that gets this `hash`, and perhaps a new date. The secrets that it replaces keep their dates.
@@ -220,10 +220,10 @@ fn expiry_terms(
 
 pub async fn remove_token(call: Call<RemoveTokenRequest>) -> Reply<TokensChangedResponse> {
     let name = call.request.name.clone();
-    change_tokens(&call, TokenChange::Remove { name }, |_| Ok(None)).await
+    change_access_token(&call, TokenChange::Remove { name }, |_| Ok(None)).await
 }
 
-async fn change_tokens<T>(
+async fn change_access_token<T>(
     call: &Call<T>,
     change: TokenChange,
     terms: impl Fn(&LockTable) -> Result<Option<TokenTerms>, Failure>,
@@ -260,7 +260,7 @@ async fn change_and_confirm<T>(
 ) -> Result<TokensChangedResponse, Failure> {
     let proposed = call.propose_from(|table| {
         let (change, terms) = (change.clone(), terms(table)?.map(Box::new));
-        Ok(Operation::ChangeTokens { change, terms })
+        Ok(Operation::ChangeAccessToken { change, terms })
     });
     let (response, position) = proposed.await?;
     let Response::TokensChanged { repeated } = response else {

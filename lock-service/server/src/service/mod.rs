@@ -229,7 +229,7 @@ pub fn ttl_warning(ttl_ms: u64) -> Option<String> {
 #[cfg(test)]
 pub mod tests {
     use lock_api::{LeaseSecret, Metadata};
-    use lock_model::{ClusterId, Owner, Settings, Token};
+    use lock_model::{ClusterId, FencingToken, Owner, Settings};
     use raft_core::{Config, Member, Start};
     use tokio::net::TcpListener;
 
@@ -252,7 +252,7 @@ pub mod tests {
         let node = Node::start(config, listener, machine, clock).await.unwrap();
         let bootstrap = Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
-            token_floor: Token(0),
+            token_floor: FencingToken(0),
             settings: Settings::default(),
             model_version,
         };

@@ -9,7 +9,7 @@ use crate::jobs::start::Dates;
 const TTL_MS: u64 = 4 * 3_600_000;
 
 pub(super) enum Answer {
-    Granted(LeaseId, Token),
+    Granted(LeaseId, FencingToken),
     Held,
     Done,
     Failed,
@@ -30,7 +30,7 @@ impl Cluster {
         };
         let bootstrap = Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
-            token_floor: Token(0),
+            token_floor: FencingToken(0),
             settings: Settings {
                 ttl_max_ms: TTL_MS,
                 ..Settings::default()
@@ -96,7 +96,13 @@ impl Cluster {
         }
     }
 
-    pub(super) fn finish(&mut self, now: u64, lease: LeaseId, token: Token, result: JobResult) {
+    pub(super) fn finish(
+        &mut self,
+        now: u64,
+        lease: LeaseId,
+        token: FencingToken,
+        result: JobResult,
+    ) {
         let finish = Operation::Finish {
             lock: self.lock.clone(),
             lease,

@@ -1,5 +1,5 @@
 use itertools::Itertools;
-use lock_model::{SeenHolder, Timestamp, Token};
+use lock_model::{FencingToken, SeenHolder, Timestamp};
 
 use super::super::protocol::Version;
 use super::*;
@@ -18,7 +18,7 @@ fn lock(text: &str) -> SeenLock {
         Holder {
             lease: LEASE,
             seen: SeenHolder {
-                token: Token(7),
+                token: FencingToken(7),
                 deadline: Timestamp(1),
             },
             value: Some(LockValue::new(value).unwrap()),

@@ -61,7 +61,7 @@ impl Upgrading {
             lock,
             token,
             lease,
-            now: false,
+            release_immediately: false,
         })
         .await;
     }

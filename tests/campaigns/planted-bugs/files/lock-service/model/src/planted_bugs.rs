@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use crate::state::{LockTable, change_lock};
 use crate::{
     Command, Entry, EntryOutcome, Frozen, JobResult, LeaseId, LockName, Operation, Position,
-    Released, RequestId, Response, Timestamp, Token,
+    Released, RequestId, Response, Timestamp, FencingToken,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,10 +106,10 @@ fn release_everything(
     table: &mut LockTable,
     at: Entry,
     lease: LeaseId,
-    tokens: &[Token],
+    tokens: &[FencingToken],
 ) -> EntryOutcome {
     let holds = table.leases.get(&lease).map(|lease| &lease.holds);
-    let held: Vec<Token> = holds.into_iter().flatten().map(|hold| hold.token).collect();
+    let held: Vec<FencingToken> = holds.into_iter().flatten().map(|hold| hold.token).collect();
     let given = if held.is_empty() {
         tokens.to_vec()
     } else {
@@ -121,7 +121,7 @@ fn release_everything(
     };
     let mut outcome = table.apply(at, &release.into());
     if let Response::Released(released) = &mut outcome.response {
-        let answer = |token: &Token| Released {
+        let answer = |token: &FencingToken| Released {
             token: *token,
             was_held: held.contains(token),
         };
