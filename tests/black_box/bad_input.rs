@@ -294,7 +294,10 @@ async fn headers_are_refused_by_name() {
 async fn unknown_paths_and_methods_are_refused() {
     let mut tried = Fixture::start().await;
     let body = b"{\"lock\":\"new\"}";
-    for path in ["/", "/v1/acquire/", "/v2/acquire", "/v1/locks/held"] {
+    tried
+        .refused(&post_json("/", body), 404, "not_found", None)
+        .await;
+    for path in ["/v1/acquire/", "/v2/acquire", "/v1/locks/held"] {
         for request in [get(path, ""), post_json(path, body)] {
             tried.refused(&request, 404, "not_found", None).await;
         }

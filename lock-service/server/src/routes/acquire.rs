@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use lock_api::{
-    AcquireRequest, BlockReason, CancelRequest, CancelResponse, CancelResult, ErrorCode,
-    GrantedResponse, LockName, MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse,
-    ReleasedToken, UpdateRequest, UpdateResponse,
+    AcquireRequest, BlockReason, CancelRequest, CancelResult, ErrorCode, GrantedResponse, LockName,
+    MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse, ReleasedToken,
+    UpdateRequest, UpdateResponse,
 };
 use lock_model::{Cancelled, Job, ModelVersion, Operation, Response};
 use tracing::Span;
@@ -13,6 +13,7 @@ use tracing::Span;
 use super::Reply;
 use super::extract::Call;
 use super::locks::obstacle_to;
+use super::schema::CancelResponse;
 use crate::auth::{Caller, Role};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, blocked, invalid_field};
@@ -61,6 +62,10 @@ pub(super) async fn acquire_for(
         }
     };
     let wait_ms = request.wait_ms;
+    let warning = request
+        .lease
+        .as_ref()
+        .and_then(|it| app.warn_of_lease_id(it));
     let expired = app.check_not_expired(&caller).err();
     let asker = Asker {
         may_only_repeat: expired.is_some(),
@@ -72,6 +77,10 @@ pub(super) async fn acquire_for(
     service
         .acquire(asker, request, targets.clone(), job, denial)
         .await
+        .map(|granted| GrantedResponse {
+            warning: warning.or(granted.warning),
+            ..granted
+        })
         .map_err(|failure| {
             expired
                 .filter(|why| why.0.code == failure.0.code)
@@ -150,7 +159,8 @@ pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
         lease: call.request.lease.id(),
         tokens: tokens.to_vec(),
     };
-    let (Response::Released(released), position) = call.propose(&operation).await? else {
+    let proposed = call.propose_on_lease(&call.request.lease, &operation);
+    let (Response::Released(released), position) = proposed.await? else {
         return Err(unexpected(&operation));
     };
     let tokens: Vec<_> = released
@@ -175,7 +185,8 @@ pub async fn update(call: Call<UpdateRequest>) -> Reply<UpdateResponse> {
         token: call.request.token,
         value: call.request.value.clone(),
     };
-    let (Response::Updated { lock }, position) = call.propose(&operation).await? else {
+    let proposed = call.propose_on_lease(&call.request.lease, &operation);
+    let (Response::Updated { lock }, position) = proposed.await? else {
         return Err(unexpected(&operation));
     };
     Ok(Json::at(position, &UpdateResponse { lock, position }))
@@ -194,5 +205,10 @@ pub async fn cancel(call: Call<CancelRequest>) -> Reply<CancelResponse> {
         Cancelled::Decided => CancelResult::AlreadyEnded,
         Cancelled::Unknown => CancelResult::Recorded,
     };
-    Ok(Json::at(position, &CancelResponse { result, position }))
+    let body = CancelResponse {
+        result,
+        position,
+        warning: call.app.warn_of_lease_id(&call.request.lease),
+    };
+    Ok(Json::at(position, &body))
 }

@@ -4,7 +4,7 @@
 //! only the page's own script, and does not let the script turn text into markup.
 
 use axum::extract::State;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get};
 use axum::{Json, Router};
@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 
 use super::cross_origin::member_addresses;
 use super::extract::{Call, UrlQuery};
+use super::hints::not_found;
 use super::jobs::now;
 use super::locks::delay_reason;
-use super::{App, console_jobs, not_found};
+use super::{App, console_jobs};
 use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 
@@ -24,6 +25,8 @@ const PAGE: &str = include_str!("../console/index.html");
 const SCRIPT: &str = include_str!("../console/console.js");
 const STYLE: &str = include_str!("../console/console.css");
 const ICON: &str = include_str!("../console/icon.svg");
+/// What `/` shows to clients other than browsers, such as curl.
+const INTRODUCTION: &str = include_str!("../console/introduction.txt");
 
 /// The maximum number of locks, leases or jobs in a response. To see other rows, people narrow their search.
 const MAX_ROWS: usize = 200;
@@ -59,12 +62,17 @@ fn file(kind: &'static str, content: &'static str) -> MethodRouter<App> {
     get(move || async move { (headers, content) })
 }
 
-async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
+async fn page(State(app): State<App>, method: Method, uri: Uri, headers: HeaderMap) -> Response {
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok());
     if !accept.is_some_and(|accept| accept.contains("text/html")) {
-        return not_found().await.into_response();
+        return match method {
+            Method::GET | Method::HEAD => {
+                ([(header::VARY, "accept")], INTRODUCTION).into_response()
+            }
+            _ => not_found(uri).await.into_response(),
+        };
     }
     // If this node fails, the page reads its data from another member, so the policy must allow the members' addresses.
     // But if the node requires access tokens, the header must not show these addresses to anonymous visitors. The

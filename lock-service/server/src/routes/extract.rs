@@ -11,8 +11,9 @@ use axum::http::{HeaderMap, Uri, header};
 use futures::StreamExt;
 use lock_api::{
     DEFAULT_REQUEST_TIMEOUT_MS, ErrorCode, EventPosition, EventsQuery, FenceQuery, HistoriesQuery,
-    HistoryQuery, InvalidRequest, JSON_CONTENT_TYPE, LeaseQuery, LeasesQuery, LocksQuery,
-    MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody, TIMEOUT_HEADER, path,
+    HistoryQuery, InvalidRequest, JSON_CONTENT_TYPE, LeaseQuery, LeaseSecret, LeasesQuery,
+    LocksQuery, MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody,
+    TIMEOUT_HEADER, path,
 };
 use lock_model::{Command, LockTable, ModelVersion, Operation, Position, Response};
 use percent_encoding::percent_decode_str;
@@ -62,6 +63,16 @@ impl<T> Call<T> {
     /// Proposes an operation for the caller, and waits until it is applied. Fails if the lock table refuses it.
     pub async fn propose(&self, operation: &Operation) -> Result<(Response, Position), Failure> {
         self.propose_from(|_| Ok(operation.clone())).await
+    }
+
+    /// Like [`Self::propose`], for an operation on the existing lease that has this secret.
+    pub async fn propose_on_lease(
+        &self,
+        secret: &LeaseSecret,
+        operation: &Operation,
+    ) -> Result<(Response, Position), Failure> {
+        let proposed = self.propose(operation).await;
+        proposed.map_err(|failure| self.app.explain_lease_id(secret, failure))
     }
 
     /// Like [`Self::propose`], for an operation that depends on the lock table. `make` can be called more than once.

@@ -112,7 +112,8 @@ pub async fn finish(call: Call<FinishRequest>) -> Reply<FinishResponse> {
         },
         unix_ms: unix_ms(),
     };
-    let (Response::Finished, position) = call.propose(&operation).await? else {
+    let proposed = call.propose_on_lease(&request.lease, &operation);
+    let (Response::Finished, position) = proposed.await? else {
         return Err(unexpected(&operation));
     };
     let body = FinishResponse {
@@ -132,7 +133,8 @@ pub async fn note(call: Call<NoteRequest>) -> Reply<NoteResponse> {
         token: request.token,
         note: request.note.clone(),
     };
-    let (Response::Noted, position) = call.propose(&operation).await? else {
+    let proposed = call.propose_on_lease(&request.lease, &operation);
+    let (Response::Noted, position) = proposed.await? else {
         return Err(unexpected(&operation));
     };
     Ok(Json::at(position, &NoteResponse { position }))

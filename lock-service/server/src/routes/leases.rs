@@ -77,9 +77,14 @@ fn answer_renewals(
     let Some(position) = renewals.first().map(|renewal| renewal.position) else {
         return Err(Failure::internal(&"a renewal has no result"));
     };
-    let mut answers = renewals
-        .into_iter()
-        .map(|renewal| (renewal.lease, renewal_result(pace, renewal)));
+    let secrets = call.request.targets().unwrap_or_default();
+    let mut answers = renewals.into_iter().zip(secrets).map(|(renewal, secret)| {
+        let explain = |failure| call.app.explain_lease_id(secret, failure);
+        (
+            renewal.lease,
+            renewal_result(pace, renewal).map_err(explain),
+        )
+    });
     if call.request.lease.is_some()
         && let Some((lease_id, renewal)) = answers.next()
     {
@@ -156,10 +161,11 @@ pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedRespons
     else {
         return Err(unexpected(&operation));
     };
+    let warning = call.app.warn_of_lease_id(&secret);
     let body = LeaseCreatedResponse {
         lease: secret,
         lease_id: lease,
-        warning: ttl_warning(ttl_ms),
+        warning: warning.or_else(|| ttl_warning(ttl_ms)),
         ttl_ms,
         renew_after_ms: call.service()?.renewal_pace().renew_after_ms(ttl_ms),
         remaining_ms,
@@ -179,7 +185,7 @@ pub async fn revoke(call: Call<RevokeLeaseRequest>) -> Reply<RevokeLeaseResponse
             }
             let lease = secret.id();
             let operation = Operation::Revoke { lease };
-            let (revoked, position) = call.propose(&operation).await?;
+            let (revoked, position) = call.propose_on_lease(secret, &operation).await?;
             let Response::Revoked { was_live, released } = revoked else {
                 return Err(unexpected(&operation));
             };

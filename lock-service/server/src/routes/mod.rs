@@ -18,6 +18,7 @@ mod cross_origin;
 mod events;
 mod extract;
 mod fence;
+mod hints;
 mod jobs;
 mod leases;
 mod locks;
@@ -264,7 +265,7 @@ pub fn router(app: App, sampling: Option<Sampling>) -> Router {
         .merge(authenticated)
         .merge(public)
         .method_not_allowed_fallback(method_not_allowed)
-        .fallback(not_found)
+        .fallback(hints::not_found)
         .layer(cross_origin::allow_member_pages(app.clone()))
         .merge(locking)
         .layer(from_fn_with_state((app.clone(), sampling), observe_request))
@@ -305,13 +306,6 @@ fn document() -> utoipa::openapi::OpenApi {
         .merge_from(locking_api().document)
         .merge_from(authenticated_api().document);
     document.merge_from(public_api().document)
-}
-
-async fn not_found() -> Failure {
-    Failure::new(
-        ErrorCode::NotFound,
-        "there is no such path; all paths of the API begin with /v1",
-    )
 }
 
 async fn method_not_allowed() -> Failure {

@@ -1,6 +1,8 @@
 //! Types that describe headers, paths and responses in the OpenAPI document, and that no client needs.
 
-use lock_api::{LockPage, LockResponse, RenewManyResponse, RenewResponse};
+use lock_api::{
+    CancelResult, LockPage, LockResponse, Position, RenewManyResponse, RenewResponse, ResponseBody,
+};
 use utoipa::{IntoParams, ToSchema};
 
 /// Headers of every request; [`RequestOptions`](super::extract::RequestOptions) decodes them.
@@ -75,3 +77,26 @@ pub struct PathOfLease {
 #[schema(value_type = Object)]
 #[expect(dead_code, reason = "only describes the response")]
 pub struct Document(serde_json::Value);
+
+// `lock_api::CancelResponse` is exhaustive, so a new field there would break released users.
+/// 200 response of `POST /v1/cancel`. With every `result`, the cancelled request now holds no lock and does not wait.
+#[derive(serde::Serialize, serde::Deserialize, ToSchema)]
+pub struct CancelResponse {
+    /// What the cancel did.
+    pub result: CancelResult,
+    /// Position of the cancel.
+    pub position: Position,
+    /// A human-readable warning, if `lease` was a lease's id instead of its secret. That lease is not affected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+impl ResponseBody for CancelResponse {
+    fn to_json(&self) -> serde_json::Result<String> {
+        serde_json::to_string(self)
+    }
+
+    fn decode(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+}

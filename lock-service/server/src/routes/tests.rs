@@ -430,3 +430,106 @@ async fn each_secret_keeps_its_date_when_rotations_meet() {
     }
     served.service.node().stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn the_root_introduces_the_api_to_clients_that_are_not_browsers() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    for (accept, kind, text) in [
+        ("*/*", "text/plain", "POST /v1/acquire"),
+        ("text/html", "text/html", "<title>"),
+    ] {
+        let request = Request::get("/").header("accept", accept);
+        let request = request.body(Body::empty()).unwrap();
+        let response = served.router.clone().oneshot(request).await.unwrap();
+        assert_eq!(response.status(), 200);
+        assert!(
+            response.headers()[CONTENT_TYPE]
+                .to_str()
+                .unwrap()
+                .starts_with(kind)
+        );
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(String::from_utf8_lossy(&body).contains(text), "{body:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_unknown_path_names_the_route_that_was_probably_meant() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    for (path, hint) in [
+        ("/v1/locks/billing", "GET /v1/locks?name=NAME"),
+        ("/v1/locks/jobs/billing", "GET /v1/locks?name=NAME"),
+        ("/locks/billing", "GET /v1/locks?name=NAME"),
+        ("/v1/acquire/billing", "POST /v1/acquire"),
+        ("/v1/acquire/", "no trailing slash"),
+        ("/v1/leases/1/renew", "POST /v1/renew"),
+        ("/v1/history/billing", "GET /v1/history?lock=NAME"),
+        ("/v1/events/billing", "GET /v1/events?lock=NAME"),
+        ("/v1/fence/billing/7", "GET /v1/fence?lock=NAME"),
+        ("/v1/tokens/admin", "GET /v1/tokens"),
+        ("/v1/members", "GET /v1/cluster"),
+        ("/v1", "GET /openapi.json"),
+        ("/v2/other", "GET /openapi.json"),
+    ] {
+        let (status, problem) = served.get(path, 1_000).await;
+        assert_eq!((status, &problem["code"]), (404, &json!("not_found")));
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.contains(hint), "{path}: {detail}");
+        assert_eq!(
+            detail.contains("begin with /v1"),
+            !path.starts_with("/v1"),
+            "{path}: {detail}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn every_route_explains_a_lease_id_in_place_of_the_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve(folder.path()).await;
+    let has_hint = |response: &Value| response.to_string().contains("in place of its secret");
+    let cases = [
+        ("/v1/release", r#"{"lease":LEASE,"token":TOKEN}"#),
+        ("/v1/update", r#"{"lease":LEASE,"token":TOKEN,"value":"v"}"#),
+        ("/v1/renew", r#"{"lease":LEASE}"#),
+        ("/v1/renew", r#"{"leases":[LEASE]}"#),
+        ("/v1/leases/revoke", r#"{"lease":LEASE}"#),
+        (
+            "/v1/finish",
+            r#"{"lease":LEASE,"lock":LOCK,"token":TOKEN,"result":"failed"}"#,
+        ),
+        (
+            "/v1/history/note",
+            r#"{"lease":LEASE,"lock":LOCK,"token":TOKEN,"note":"n"}"#,
+        ),
+        ("/v1/cancel", r#"{"lease":LEASE,"request_id":"r"}"#),
+        ("/v1/leases", r#"{"lease":LEASE}"#),
+        ("/v1/acquire", r#"{"lease":LEASE,"lock":LEASE}"#),
+        ("/v1/start", r#"{"lease":LEASE,"lock":LEASE}"#),
+    ];
+    for (number, (path, body)) in cases.into_iter().enumerate() {
+        let job = json!({"lock": number.to_string(), "ttl_ms": 600_000});
+        let held = served.post("/v1/start", &job).await;
+        let send = async |lease: &Value| {
+            let body = body
+                .replace("LEASE", &lease.to_string())
+                .replace("LOCK", &held["lock"].to_string())
+                .replace("TOKEN", &held["token"].to_string());
+            served.post(path, &body.parse().unwrap()).await
+        };
+        let mistaken = send(&held["lease_id"]).await;
+        assert!(has_hint(&mistaken), "{path}: {mistaken}");
+        let unknown = send(&json!(format!("{number:032x}"))).await;
+        assert!(!has_hint(&unknown), "{path}: {unknown}");
+        assert_eq!(mistaken["code"], unknown["code"], "{path}");
+
+        let renewed = served
+            .post("/v1/renew", &json!({"lease": held["lease"]}))
+            .await;
+        assert_eq!(renewed["holds"][0]["token"], held["token"], "{path}");
+        let correct = send(&held["lease"]).await;
+        assert!(!has_hint(&correct), "{path}: {correct}");
+    }
+}
