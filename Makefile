@@ -6,9 +6,9 @@ DATA ?= ./palisade-data
 # Of `make campaigns` and `make release`: only these parts, and the seed to repeat.
 PARTS ?=
 SEED ?=
-# Of `make release` and `make bench-peers`: a folder of programs, instead of compiling those of the package.
+# Of `make release` and the benchmarks: a directory of binaries to use instead of compiling them.
 PROGRAMS ?=
-# Of `make bench-peers`: see `tests/benchmarks/peers/run --help`.
+# Of the benchmarks: see `tests/benchmarks/peers/run --help` and `tests/benchmarks/fleet/run --help`.
 OPTIONS ?=
 
 # rustup installs cargo there, and a shell that was open before does not know yet.
@@ -46,6 +46,7 @@ help:
 	@echo '  make test-platforms   a cluster with emulated aarch64 nodes, and all stages of the Dockerfile; make release runs it'
 	@echo '  make package-test     installs the optimised package in an empty system'
 	@echo '  make bench-peers      compares Palisade with PostgreSQL and etcd on this machine, and writes docs/performance.md'
+	@echo '  make bench-fleet      finds how many idle clients survive a failover, for Palisade and etcd; needs root'
 	@echo 'Record what must keep working:'
 	@echo '  make interfaces       adds new commands, fields and functions to the lists'
 	@echo '  make stored-data      adds data of this commit to those that later builds must open'
@@ -97,7 +98,7 @@ check: lint
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --no-deps --locked --quiet --features raft-core/simulation
 lint:
-	@scripts/set-up test
+	@scripts/set-up test clients
 	scripts/lint
 fix: set-up
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
@@ -178,6 +179,12 @@ bench-peers:
 	@scripts/set-up bench
 	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
 	TMPDIR=/var/tmp tests/clients/test-clients peers '$(or $(PROGRAMS),$(target_dir)/dist)' $(OPTIONS)
+
+.PHONY: bench-fleet
+bench-fleet:
+	@scripts/set-up test bench
+	$(if $(PROGRAMS),,$(build_to_run))
+	tests/benchmarks/fleet/run '$(or $(PROGRAMS),$(target_dir)/release)' $(OPTIONS)
 
 .PHONY: interfaces
 interfaces: programs
