@@ -85,6 +85,7 @@ async function call(library, { clients, locks }, { f, key, value, node }) {
     const ttlMs = library.fixedTtlMs ?? value.ttl_ms;
     const request = { name: key, ttlMs, waitMs: value.wait_ms, shared: value.mode === "shared", limit: value.limit };
     const lock = await library.acquire(clients.get(node), request);
+    if (lock === true) exit("acquire() returned true: return the lock object, which release() needs");
     // Not `lock_held`, which claims that there is a holder: libraries give up for other reasons too.
     if (!lock) return { type: "fail", error: "not_acquired" };
     locks.set(value.lease, { lock, ttlMs });

@@ -13,7 +13,7 @@ def info():
 
     Optional: "nodes": 1, if it always has this many; "one_port": True, if it serves clients and other nodes on one
     port; "peer_ports": 2, if it needs several for other nodes: that in `listen_peer` and in `peers`, and the next ones;
-    "some_nodes_refuse": True, if healthy nodes refuse all requests, for example because only the leader serves.
+    "some_nodes_refuse": True, if healthy nodes reject all requests, for example because only the leader serves.
     """
     return {
         "version": "kv_server 1",
@@ -23,12 +23,12 @@ def info():
 
 
 def node(spec):
-    """Becomes the node, also again after a kill.
+    """Starts the node, or restarts it after a kill.
 
-    SIGTERM must end it within 20 s. If it ends without a signal, that is a finding.
+    It must exit within 20 s of SIGTERM. An exit without a signal is reported as a crash.
 
     It serves clients at `listen` and other nodes at `listen_peer`. It must advertise its address in `peers`, so that
-    the others dial it there, where the harness breaks the network. `data` is its folder, which may not exist yet.
+    the others connect there, where the tester injects network faults. `data` is its directory, which may not exist yet.
 
     `exec` replaces this process by the server. Otherwise the server's connections to `peers` would be closed.
     """
@@ -40,9 +40,9 @@ def node(spec):
 
 
 def call(request):
-    """Makes one attempt at one node. Switch off what repeats requests or chooses another node in your library.
+    """Makes one attempt at one node. Disable your library's retries and failover.
 
-    "ok" means that it had its effect, and "fail" that it had none and never will. Without an answer, that is certain
+    "ok" means that it took effect, and "fail" that it did not and never will. Without a response, that is certain
     only if the request was never sent. Everything else is "info". Numbers must come back as they were written.
     """
     message = {"do": request["f"], "key": request["key"], "value": request["value"]}
@@ -57,7 +57,7 @@ def call(request):
             connection.sendall(json.dumps(message).encode() + b"\n")
             answer = json.loads(connection.makefile().readline())
     except (OSError, ValueError) as error:
-        return {"type": "info", "error": f"no answer: {error}"}
+        return {"type": "info", "error": f"no response: {error}"}
     if "error" in answer:
         return {"type": "fail", "error": answer["error"]}
     return {"type": "ok", "value": answer["value"]}

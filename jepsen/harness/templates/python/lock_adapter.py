@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import shutil
 import sys
+import threading
 import traceback
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -42,14 +44,18 @@ def serve(
     """Runs the adapter. Set `fixed_ttl` if the library ignores the requested TTL, as with a session timeout."""
     clients: dict[str, Any] = {}
     locks: dict[str, tuple[Any, int]] = {}
+    run = _start_event_loop() if inspect.iscoroutinefunction(acquire) else _run_directly
 
     def call(f: str, key: str, value: dict[str, Any], node: str) -> dict[str, Any]:
         if f == "acquire":
             if node not in clients:
-                clients[node] = connect(*_split(node))
+                clients[node] = run(connect, *_split(node))
             ttl, shared = fixed_ttl or value["ttl_ms"] // 1000, value.get("mode") == "shared"
-            lock = acquire(clients[node], Request(key, ttl, value["wait_ms"] / 1000, shared, value.get("limit")))
-            if lock is None or lock is False:
+            request = Request(key, ttl, value["wait_ms"] / 1000, shared, value.get("limit"))
+            lock = run(acquire, clients[node], request)
+            if lock is True:
+                sys.exit("acquire() returned True: return the lock object, which release() needs")
+            if lock is None or (isinstance(lock, int) and not lock):
                 # Not `lock_held`, which claims that there is a holder: libraries give up for other reasons too.
                 return {"type": "fail", "error": "not_acquired"}
             locks[value["lease"]] = lock, ttl
@@ -58,15 +64,15 @@ def serve(
             return {"type": "fail", "error": "already_released"}
         lock, ttl = locks[value["lease"]]
         if f == "renew" and renew:
-            if renew(lock, ttl) == 0:  # False too, but not None.
+            if run(renew, lock, ttl) == 0:  # False too, but not None.
                 return {"type": "fail", "error": "not_renewed"}
             return {"type": "ok", "value": {"ttl_ms": ttl * 1000}}
         if f == "check" and is_held:
-            return {"type": "ok"} if is_held(lock) else {"type": "fail", "error": "lost"}
+            return {"type": "ok"} if run(is_held, lock) else {"type": "fail", "error": "lost"}
         if f != "release":
             sys.exit(f"serve() has no function for the request `{f}`: remove its feature")
         del locks[value["lease"]]
-        release(lock)
+        run(release, lock)
         return {"type": "ok"}
 
     if sys.argv[1:] == ["info"]:
@@ -81,6 +87,28 @@ def serve(
         _respond(call)
     else:
         sys.exit(f"usage: palisade-jepsen run --system {sys.argv[0]}")
+
+
+def _run_directly(function: Callable[..., Any], *arguments: Any) -> Any:
+    result = function(*arguments)
+    if inspect.iscoroutine(result):
+        result.close()
+        sys.exit("the library returned a coroutine: define acquire() with `async def`")
+    return result
+
+
+def _start_event_loop() -> Callable[..., Any]:
+    """The loop has its own thread, so that background renewals continue between requests."""
+    import asyncio  # Slow to import, and clients restart often.
+
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+
+    async def run(function: Callable[..., Any], *arguments: Any) -> Any:
+        result = function(*arguments)
+        return await result if asyncio.iscoroutine(result) or asyncio.isfuture(result) else result
+
+    return lambda *call: asyncio.run_coroutine_threadsafe(run(*call), loop).result()
 
 
 def _split(address: str) -> tuple[str, int]:
