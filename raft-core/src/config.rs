@@ -12,7 +12,8 @@ use crate::timing::{DEFAULT_ELECTION_TIMEOUT, DEFAULT_HEARTBEAT_INTERVAL};
 use crate::trace::Tracer;
 use crate::types::Member;
 
-/// How a node with an empty data directory gets into a cluster. Ignored if the node already belongs to a cluster.
+/// How a node with an empty data directory gets into a cluster. A node that already belongs to one uses only the
+/// addresses, to find members that have moved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Fail if the data directory is empty, unless the node [remembers other members](Config::remembered_peers). It

@@ -102,7 +102,7 @@ fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> 
             "nodes"
         };
         text.push_str(&format!(
-            "may fail {} more {nodes}: {} of {} voters work\n",
+            "may fail {} more {nodes}: {} of {} voters are healthy\n",
             verdict.may_fail, verdict.working_voters, verdict.voters
         ));
     }

@@ -198,8 +198,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_TRACE_RATIO", value_name = "RATIO", value_parser = values::ratio)]
     pub trace_ratio: Option<f64>,
 
-    /// Raft election timeout, in milliseconds. On fast machines, a leader that hangs is replaced after three to four
-    /// times this value. The nodes extend the timeout automatically while disks or networks are slow. Increase the
+    /// Raft election timeout, in milliseconds. Replacing a hung leader takes several times this value, about a second
+    /// by default. The nodes extend the timeout automatically while disks or networks are slow. Increase the
     /// value only if `palisade status` says so, and lower it again afterwards. Allowed values are 50 to 60000. Use the
     /// same value on every node [default: 200]
     #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", help_heading = RARE, value_name = "MS", value_parser = values::whole_number::<u64>)]

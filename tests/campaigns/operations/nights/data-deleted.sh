@@ -12,7 +12,7 @@ for node in b c; do
     palisade members remove $node --yes >/dev/null
     eventually "$node has ended" has_ended $node
     start $node
-    eventually "$node is a voter again" status_says "of 3 voters work"
+    eventually "$node is a voter again" status_says "of 3 voters are healthy"
 done
-eventually "all nodes work" status_says "3 of 3 voters work"
+eventually "all nodes work" status_says "3 of 3 voters are healthy"
 verdict_is_shared a b c
