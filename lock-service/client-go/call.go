@@ -211,7 +211,11 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	if a.wait > 0 {
 		waiting, end = n.beginWait(ctx)
 	}
+	// A wait lasts half of the TTL, and slack extends it to at most three quarters.
+	extended := minTime(limit+c.slack.get(), minTime(a.wait*3/2, left))
+	waiting, cancel := context.WithTimeout(waiting, maxTime(limit, extended))
 	answer, err := c.send(waiting, n, &a.request, a.json, limit, bearer)
+	cancel()
 	end()
 
 	if err == nil && (answer.Code == "unauthenticated" || answer.Code == "issuer_unavailable") {

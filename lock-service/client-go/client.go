@@ -99,10 +99,10 @@ type Client struct {
 	observer    func(context.Context, Observation)
 	waitContext func(context.Context) context.Context
 	// It is nil unless the client belongs to a fake cluster.
-	fake         fakelink.Cluster
-	leader       leader
-	probeTimeout probeTimeout
-	budget       budget
+	fake   fakelink.Cluster
+	leader leader
+	slack  slack
+	budget budget
 	// A semaphore with room for maxRequests.
 	requests chan struct{}
 	renewer  *renewer

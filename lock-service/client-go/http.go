@@ -180,10 +180,8 @@ func (c *Client) explainFailure(err error, p *progress) *noReply {
 
 const proxyPasswordHint = "the proxy requires a valid user and password (HTTP status 407); set them in Config.Proxy"
 
-// send sends a request and reads the whole answer. Nothing here retries.
+// send sends a request and reads the whole response, until ctx ends. It tells the node the limit, and never retries.
 func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, limit time.Duration, token string) (*reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
 	response, discard, err := c.open(ctx, n, r.path, body, limit, token)
 	if err != nil {
 		return nil, err

@@ -22,19 +22,22 @@ const (
 	probeInterval = time.Second
 	longestProbe  = 8 * time.Second
 	healthPath    = "/healthz"
+	// The slack shrinks by one second in this many seconds.
+	slackDecay = 4
 )
 
-// probeTimeout grows when probes are slow or time out, because moving the waits again and again would add load to a
-// cluster that is only slow. All nodes share it.
-type probeTimeout struct{ nanoseconds atomic.Int64 }
+// slack is extra time for probes and waits on a slow cluster, because moving the waits again and again would add load.
+// Slow probes increase it, and it shrinks with time. All nodes share it.
+type slack struct{ zeroAt atomic.Int64 }
 
-func (p *probeTimeout) get() time.Duration {
-	return minTime(maxTime(time.Duration(p.nanoseconds.Load()), probeInterval), longestProbe)
+func (s *slack) get() time.Duration {
+	return maxTime(time.Duration(s.zeroAt.Load())-now(), 0) / slackDecay
 }
 
 // record takes the duration of a probe, whether it has succeeded or not.
-func (p *probeTimeout) record(took time.Duration) {
-	p.nanoseconds.Store(int64(maxTime(3*took, p.get()*3/4)))
+func (s *slack) record(took time.Duration) {
+	needed := minTime(3*took, longestProbe) - probeInterval
+	s.zeroAt.Store(int64(now() + slackDecay*maxTime(needed, s.get())))
 }
 
 // node is one node of the cluster, and what the client knows of it.
@@ -165,8 +168,8 @@ func (n *node) probeDuringWaits() {
 		}
 		n.mutex.Unlock()
 		began := now()
-		isAlive := n.isAlive(n.client.probeTimeout.get())
-		n.client.probeTimeout.record(now() - began)
+		isAlive := n.isAlive(probeInterval + n.client.slack.get())
+		n.client.slack.record(now() - began)
 		if isAlive {
 			continue
 		}

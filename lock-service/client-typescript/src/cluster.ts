@@ -198,7 +198,9 @@ export class Cluster {
         // Later rounds give a node that hangs many seconds, which would keep the process alive after `close`.
         const nextClose = this.hasClosed(closing) ? closing : this.closing;
         const ending = needsTurn && round > 0 ? nextClose : undefined;
-        const request = { path, body, headers, limit, isWait: wait > 0, isBackground, question };
+        // A wait lasts half of the TTL, and slack extends it to at most three quarters.
+        const maxLimit = Math.min(until - sent, 1.5 * wait);
+        const request = { path, body, headers, limit, maxLimit, isWait: wait > 0, isBackground, question };
         const { status, reply } = await node.request({ ...request, signal: signal ?? ending });
         if (isFinal(reply)) {
           this.recordSuccess(node);

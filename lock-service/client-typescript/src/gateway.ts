@@ -4,7 +4,7 @@ import http from "node:http";
 
 import { warn } from "./log.js";
 import { createLookup } from "./names.js";
-import { HealthCheckTimeout, Node } from "./node.js";
+import { Node, Slack } from "./node.js";
 import { parseProxy } from "./proxy.js";
 import { readClientCertificate, type Endpoint } from "./settings.js";
 import { HttpTransport, type Transport } from "./transport.js";
@@ -35,10 +35,10 @@ export function createNodes(
   const lookup = createLookup((proxy ? [proxy] : endpoints).map(({ host }) => host));
   const headers = parseHeaders(options.headers ?? {}, hasToken);
   const pathPrefix = parsePathPrefix(options.pathPrefix ?? "");
-  const healthCheckTimeout = new HealthCheckTimeout();
+  const slack = new Slack();
   return endpoints.map((endpoint) => {
     const transport = options[FAKE_TRANSPORT] ?? new HttpTransport(endpoint, { agent, proxy, secure, lookup });
-    return new Node(endpoint, transport, pathPrefix, headers, healthCheckTimeout);
+    return new Node(endpoint, transport, pathPrefix, headers, slack);
   });
 }
 

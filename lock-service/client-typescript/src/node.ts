@@ -15,6 +15,8 @@ const CONNECT_TIMEOUT = 1000;
 /** The pause between two health checks of a node at which requests wait. It is also their shortest timeout. */
 const HEALTH_CHECK_INTERVAL = 1000;
 const MAX_HEALTH_CHECK_TIMEOUT = 8000;
+/** The slack shrinks by one second in this many seconds. */
+const SLACK_DECAY = 4;
 /** For how long the client prefers other nodes after a node has failed. The time grows with each failure. */
 const MIN_AVOID_TIME = 500;
 const MAX_AVOID_TIME = 5000;
@@ -48,6 +50,8 @@ export interface Request {
   readonly headers?: Readonly<Record<string, string>>;
   /** How long the node may take to answer, after the connection is open. */
   readonly limit: number;
+  /** Slack can extend the limit up to this time. The node is not told. */
+  readonly maxLimit?: number;
   /** Whether the request waits in a queue of the cluster. */
   readonly isWait?: boolean;
   /** After a reply that does not answer this question, the connection is reset. */
@@ -66,15 +70,20 @@ export type EventsResponse =
   | { readonly status: number; readonly reply: Json };
 
 /**
- * The timeout for health checks of a node at which requests wait. All nodes share it. It grows, because moving the waits
- * again and again would add load to a cluster that is only slow.
+ * Extra time for health checks and waits on a slow cluster, because moving the waits again and again would add load.
+ * Slow health checks increase it, and it shrinks with time. All nodes share it.
  */
-export class HealthCheckTimeout {
-  value = HEALTH_CHECK_INTERVAL;
+export class Slack {
+  private endsAt = -Infinity;
+
+  get value(): number {
+    return Math.max(this.endsAt - now(), 0) / SLACK_DECAY;
+  }
 
   /** Takes the duration of a health check, whether it has succeeded or not. */
   record(took: number): void {
-    this.value = Math.min(Math.max(3 * took, 0.75 * this.value, HEALTH_CHECK_INTERVAL), MAX_HEALTH_CHECK_TIMEOUT);
+    const needed = Math.min(3 * took, MAX_HEALTH_CHECK_TIMEOUT) - HEALTH_CHECK_INTERVAL;
+    this.endsAt = Math.max(this.endsAt, now() + SLACK_DECAY * needed);
   }
 }
 
@@ -99,7 +108,7 @@ export class Node {
     readonly transport: Transport,
     private readonly pathPrefix: string,
     private readonly headers: Readonly<Record<string, string>>,
-    private readonly healthCheckTimeout: HealthCheckTimeout,
+    private readonly slack: Slack,
   ) {}
 
   recordSuccess(): void {
@@ -153,7 +162,7 @@ export class Node {
 
   /** Sends a request, and returns as soon as the response begins. */
   private async send(request: Request, attempt: Attempt): Promise<HttpResponse> {
-    const { path, body, headers, limit, isWait, isBackground } = request;
+    const { path, body, headers, limit, maxLimit = limit, isWait, isBackground } = request;
     attempt.allow(Math.min(limit, CONNECT_TIMEOUT));
     if (isWait) this.startHealthChecks(attempt);
     try {
@@ -174,7 +183,7 @@ export class Node {
         },
         onConnected: () => {
           attempt.isConnected = true;
-          attempt.allow(limit);
+          attempt.allow(Math.max(limit, Math.min(limit + this.slack.value, maxLimit)));
         },
       });
       // Idle clients stay spread over the nodes.
@@ -233,12 +242,12 @@ export class Node {
       this.isCheckingHealth = waits.length > 0;
       if (!this.isCheckingHealth) return;
       const began = now();
-      void this.request({ ...HEALTH_CHECK, limit: this.healthCheckTimeout.value })
+      void this.request({ ...HEALTH_CHECK, limit: HEALTH_CHECK_INTERVAL + this.slack.value })
         .catch(() => {
           for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node is unresponsive"));
         })
         .then(() => {
-          this.healthCheckTimeout.record(now() - began);
+          this.slack.record(now() - began);
           inBackground(HEALTH_CHECK_INTERVAL, check);
         });
     };

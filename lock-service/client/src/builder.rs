@@ -291,6 +291,7 @@ impl ClientBuilder {
             attempt_timeout: self.attempt_timeout,
             trace_parent: None,
             observers: self.observers.into(),
+            is_periodic: false,
         })
     }
 }

@@ -36,6 +36,8 @@ pub struct Client {
     pub(crate) attempt_timeout: Duration,
     pub(crate) trace_parent: Option<TraceParent>,
     pub(crate) observers: Arc<[Observer]>,
+    /// Whether this clone polls. Its calls then start no search for the cluster's leader.
+    pub(crate) is_periodic: bool,
 }
 
 impl fmt::Debug for Client {
@@ -136,7 +138,9 @@ impl Client {
             trace_parent: self.trace_parent,
             ..request
         };
-        Call::new(&self.transport, request, effect, ids, self.request_timeout)
+        let mut call = Call::new(&self.transport, request, effect, ids, self.request_timeout);
+        call.is_periodic = self.is_periodic;
+        call
     }
 
     /// Sends a request that does not wait in a queue. See [`Call::finish`].

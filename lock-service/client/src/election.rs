@@ -148,13 +148,12 @@ impl Election {
             .chain(events)
             .chain(stream::pending())
             .boxed();
-        stream::unfold(
-            (self.clone(), news),
-            move |(election, mut news)| async move {
-                let _ = tokio::time::timeout(period, news.next()).await;
-                Some((election.leader().await, (election, news)))
-            },
-        )
+        let mut election = self.clone();
+        election.client.is_periodic = true;
+        stream::unfold((election, news), move |(election, mut news)| async move {
+            let _ = tokio::time::timeout(period, news.next()).await;
+            Some((election.leader().await, (election, news)))
+        })
     }
 }
 

@@ -14,11 +14,13 @@ const REPLIES_BEFORE_SEARCH: u32 = 3;
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) const MIN_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The slack shrinks by one second in this many seconds.
+const SLACK_DECAY: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct Nodes {
-    /// The timeout for probes of a node at which requests wait.
-    pub(crate) probe_timeout: Duration,
+    /// When [`Self::slack`] reaches zero.
+    slack_ends_at: BootTime,
     /// When any node last served a request.
     pub(crate) served_at: BootTime,
     /// How long the nodes usually take for a request that does not wait in a queue.
@@ -43,7 +45,7 @@ struct Failure {
 impl Nodes {
     pub(crate) fn new(count: usize, first: usize, now: BootTime) -> Self {
         Self {
-            probe_timeout: MIN_PROBE_TIMEOUT,
+            slack_ends_at: now,
             served_at: now,
             usual_time: Duration::ZERO,
             first,
@@ -72,11 +74,15 @@ impl Nodes {
         is_due
     }
 
-    /// Records the duration of a probe, whether it has succeeded or not. The timeout grows, because moving the waits
-    /// again and again would add load to a cluster that is only slow.
-    pub(crate) fn record_probe(&mut self, took: Duration) {
-        let timeout = (3 * took).max(self.probe_timeout * 3 / 4);
-        self.probe_timeout = timeout.clamp(MIN_PROBE_TIMEOUT, MAX_PROBE_TIMEOUT);
+    /// Extra time for probes and waits on a slow cluster, because moving the waits again and again would add load.
+    pub(crate) fn slack(&self, now: BootTime) -> Duration {
+        self.slack_ends_at.saturating_since(now) / SLACK_DECAY
+    }
+
+    /// Records the duration of a probe, whether it has succeeded or not.
+    pub(crate) fn record_probe(&mut self, took: Duration, now: BootTime) {
+        let needed = (3 * took).clamp(MIN_PROBE_TIMEOUT, MAX_PROBE_TIMEOUT) - MIN_PROBE_TIMEOUT;
+        self.slack_ends_at = self.slack_ends_at.max(now + SLACK_DECAY * needed);
     }
 
     /// Records that the node works. Returns whether it had failed before.
@@ -137,6 +143,16 @@ mod tests {
 
     fn fail(nodes: &mut Nodes, node: usize, ms: u64) {
         nodes.record_failure(node, "gone".to_owned(), at(ms));
+    }
+
+    #[test]
+    fn slack_follows_slow_probes_and_ends_without_further_probes() {
+        let mut nodes = Nodes::new(3, 1, at(0));
+        for (took_ms, slack_ms) in [(300, 0), (1_000, 2_000), (1, 2_000), (60_000, 7_000)] {
+            nodes.record_probe(Duration::from_millis(took_ms), at(0));
+            assert_eq!(nodes.slack(at(0)).as_millis(), slack_ms);
+        }
+        assert_eq!(nodes.slack(at(28_000)), Duration::ZERO);
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl AttemptLimit {
             return (local, server);
         }
         // A node uses all its time for a wait, so only a longer local limit leaves more time for the response.
-        let extended = local + call.transport.probe_delay();
+        let extended = local + call.transport.slack();
         (extended.min(self.longest).max(local), server)
     }
 }
@@ -145,6 +145,8 @@ pub(crate) struct Call<'a> {
     request: WireRequest,
     effect: Effect,
     ids: Ids,
+    /// Whether even an idle client makes this call regularly.
+    pub(crate) is_periodic: bool,
     /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
     /// once a node has answered.
     timeout: Duration,
@@ -223,6 +225,7 @@ impl<'a> Call<'a> {
             request,
             effect,
             ids,
+            is_periodic: false,
             timeout,
             began: None,
             delayed: Duration::ZERO,
@@ -350,7 +353,7 @@ impl<'a> Call<'a> {
                     Ok(reply) => {
                         self.contacted = true;
                         let is_routine =
-                            self.effect == Effect::Renewal || (self.waits() && reply.status != 200);
+                            self.is_periodic || self.effect == Effect::Renewal || self.waits();
                         self.transport.follow_leader(endpoint, is_routine);
                         self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
                         match self.interpret_reply(&reply, accepted, local) {

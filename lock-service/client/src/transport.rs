@@ -336,8 +336,8 @@ impl Transport {
     }
 
     /// How much more time than usual the probes need. A client that only waits has no other measure of slowness.
-    pub(crate) fn probe_delay(&self) -> Duration {
-        self.nodes.lock().probe_timeout - MIN_PROBE_TIMEOUT
+    pub(crate) fn slack(&self) -> Duration {
+        self.nodes.lock().slack(self.clock.now())
     }
 
     pub(crate) fn record_recovery(&self, endpoint: usize) {
@@ -394,10 +394,10 @@ impl Transport {
             let _asking = liveness.asking.lock().await;
             loop {
                 tokio::time::sleep(LIVENESS_INTERVAL).await;
-                let (began, timeout) = (self.clock.now(), self.nodes.lock().probe_timeout);
+                let (began, timeout) = (self.clock.now(), MIN_PROBE_TIMEOUT + self.slack());
                 let is_alive = self.passes_check(endpoint, Check::Lives, timeout).await;
                 let took = self.clock.now().saturating_since(began);
-                self.nodes.lock().record_probe(took);
+                self.nodes.lock().record_probe(took, began + took);
                 if !is_alive {
                     return;
                 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 
 from cases import ACQUIRE, LOCK_HELD, LONG_TTL_MS, RENEW, RENEWED_TTL_MS, STILL_WAITING, User, always, case, healthy
@@ -33,3 +34,20 @@ def standby_keeps_its_connection_if_health_checks_are_slow(user: User) -> None:
     user.open(always(ACQUIRE, keep_waiting))
     user.program.send("lock", name="a", ttl_ms=LONG_TTL_MS)
     eventually("three health checks use one connection", is_connection_reused)
+
+
+@case(nodes=3)
+def standby_stays_at_its_node_if_all_responses_are_slow(user: User) -> None:
+    polled: list[int] = []
+
+    def respond_late(request: Request, answer: Json) -> Answer:
+        if not request.body.get("wait_ms"):
+            return LOCK_HELD
+        polled.append(request.node)
+        time.sleep(request.timeout_ms / 1000 + user.nodes.health_check_seconds)
+        return STILL_WAITING
+
+    user.nodes.health_check_seconds = 1.2
+    user.open(always(ACQUIRE, respond_late))
+    user.program.send("lock", name="a", ttl_ms=10_000)
+    eventually("three polls in a row go to one node", lambda: len(polled) >= 3 and len(set(polled[-3:])) == 1)

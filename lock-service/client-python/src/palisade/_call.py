@@ -107,7 +107,10 @@ class Call:
         node, self._next_node = self._next_node or nodes.choose(self._asked), None
         self._token = self._token_header(node)
         headers = {**self._headers, "authorization": self._token} if self._token else self._headers
-        return Attempt(nodes, node, self._request, headers, limit)
+        attempt = Attempt(nodes, node, self._request, headers, limit)
+        # A wait lasts half of the TTL, and slack extends it to at most three quarters. The node is not told.
+        attempt.limit = max(limit, min(limit + nodes.slack(), 1.5 * self._request.wait, self._ends_at - time))
+        return attempt
 
     def record_response(self, attempt: Attempt, response: Response) -> Json | None:
         """Returns the answer, or None if another attempt is needed. `granted: false` means that the request waits."""

@@ -31,7 +31,7 @@ from ._call import LONGEST_PAUSE
 from ._connections import close_idle_connections
 from ._errors import PalisadeError, Refused, Unavailable
 from ._lease import Lease, Retry, Ticket
-from ._nodes import NoAnswer, Node, Nodes
+from ._nodes import SHORTEST_PROBE, NoAnswer, Node, Nodes
 from ._renewal import Renewal, count_full_requests, gather_batches
 from ._request import LEASE_IS_GONE, Request
 from ._threads import Threads
@@ -181,8 +181,8 @@ class Keeper:
 
     def _probe(self, node: Node) -> None:
         """Nothing else detects a hung node, whose connections stay open."""
-        attempt = Attempt(self._nodes, node, Request(PROBE), {}, self._nodes.probe_timeout)
-        node.probing_until = attempt.began + attempt.limit
+        attempt = Attempt(self._nodes, node, Request(PROBE), {}, SHORTEST_PROBE + self._nodes.slack())
+        node.probing_until = attempt.began + 2 * attempt.limit  # Connecting has its own timeout.
         try:
             self._background.send(attempt)
             self._nodes.record_leader(node, attempt.leader)

@@ -30,6 +30,8 @@ RETRIES_PER_SECOND = 10.0
 RESPONSES_BEFORE_SEARCH = 3
 SEARCH_INTERVAL = 1.0
 SHORTEST_PROBE, LONGEST_PROBE = 1.0, 8.0
+# The slack shrinks by one second in this many seconds.
+SLACK_DECAY = 4
 
 
 class NoAnswer(Exception):
@@ -108,8 +110,7 @@ class Nodes:
         self._preferred = random.randrange(len(self.all))
         self._follower_responses, self._searched_at = 0, -math.inf
         self._retries_left, self._refilled_at = MAX_RETRY_BURST, now()
-        # The timeout for probes of a node at which requests wait.
-        self.probe_timeout = SHORTEST_PROBE
+        self._slack_ends_at = 0.0
 
     def choose(self, asked: list[Node]) -> Node:
         """Returns the node to ask next, which is not in `asked`. Prefers the nodes that are not in backoff."""
@@ -139,9 +140,13 @@ class Nodes:
         if self.all[self._preferred] is node:
             self._preferred = (self._preferred + 1) % len(self.all)
 
+    def slack(self) -> float:
+        """Extra time for probes and waits on a slow cluster, where moving the waits again and again would add load."""
+        return max(self._slack_ends_at - now(), 0) / SLACK_DECAY
+
     def record_probe(self, took: float) -> None:
-        """The timeout grows, because moving the waits again and again would add load to a cluster that is only slow."""
-        self.probe_timeout = min(max(3 * took, 0.75 * self.probe_timeout, SHORTEST_PROBE), LONGEST_PROBE)
+        needed = min(3 * took, LONGEST_PROBE) - SHORTEST_PROBE
+        self._slack_ends_at = max(self._slack_ends_at, now() + SLACK_DECAY * needed)
 
     def record_leader(self, node: Node, leader: str | None) -> None:
         """`leader` is what a response of this node says about the leader."""

@@ -279,7 +279,9 @@ class Call {
         }
         try {
             var request = new Transport.Request(path, headers, body, wait > 0, this::isAnsweredBy);
-            Exchange.Reply reply = cluster.transport.send(node, request, limit);
+            // A wait lasts half of the TTL, and slack extends it to at most three quarters.
+            long extended = Math.min(limit + cluster.slack.get(), Math.min(wait * 3 / 2, until - sent));
+            Exchange.Reply reply = cluster.transport.send(node, request, Math.max(limit, extended));
             cluster.leader.noteCall(node, reply.leader(), isRenewal || wait > 0);
             if (!reply.isExpected() && (isAnswer(reply.body()) || reply.body().containsKey("code"))) {
                 throw new IOException("its reply belongs to another request");

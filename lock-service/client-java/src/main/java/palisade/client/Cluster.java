@@ -48,8 +48,7 @@ final class Cluster {
     /** When a node last served a request, and when a node last served a request or passed a health check. */
     volatile long servedAt = Long.MIN_VALUE;
     volatile long aliveAt = Long.MIN_VALUE;
-    /** The timeout for health checks of a node at which requests wait. */
-    volatile long healthCheckTimeout = Node.HEALTH_CHECK_INTERVAL;
+    final Slack slack = new Slack();
     volatile boolean isClosed;
     /** Whether {@link #close} has stopped waiting for releases. From then on, a release asks each node only once. */
     volatile boolean hasEndedRetries;

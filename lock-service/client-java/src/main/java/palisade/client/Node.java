@@ -21,7 +21,6 @@ final class Node {
     private static final long MAX_AVOID_TIME = 5_000;
     /** The pause between two health checks of a node at which requests wait. It is also their shortest timeout. */
     static final long HEALTH_CHECK_INTERVAL = 1_000;
-    private static final long MAX_HEALTH_CHECK_TIMEOUT = 8_000;
 
     final String url;
     final String host;
@@ -112,7 +111,7 @@ final class Node {
     private void checkHealth(Cluster cluster) {
         boolean isAlive = true;
         boolean isForWaits = hasWaits();
-        long timeout = isForWaits ? cluster.healthCheckTimeout : HEALTH_CHECK_INTERVAL;
+        long timeout = HEALTH_CHECK_INTERVAL + (isForWaits ? cluster.slack.get() : 0);
         long began = now();
         try {
             Exchange.Reply reply = cluster.transport.send(this, Transport.HEALTH_CHECK, timeout);
@@ -125,9 +124,7 @@ final class Node {
             closeWaits();
         }
         if (isForWaits) {
-            // The timeout grows, because moving the waits again and again would add load to a cluster that is only slow.
-            long next = Math.max(3 * (now() - began), timeout * 3 / 4);
-            cluster.healthCheckTimeout = Math.min(Math.max(next, HEALTH_CHECK_INTERVAL), MAX_HEALTH_CHECK_TIMEOUT);
+            cluster.slack.record(now() - began);
         }
         synchronized (this) {
             isCheckingHealth = false;

@@ -103,7 +103,7 @@ public final class Watch implements AutoCloseable {
         EventStream current = connection;
         if (route != null && current != null) {
             cluster.transport.recordFirstRead(route, current, isFromNode);
-            cluster.leader.noteCall(node, current.leader());
+            cluster.leader.noteCall(node, current.leader(), false);
         }
         route = null;
     }
