@@ -83,7 +83,7 @@ pub enum ProposeError {
     #[error("the command cannot be encoded ({0}); it was not applied")]
     Encoding(String),
     /// Not applied: its encoding cannot be decoded again, so it would stop every node. The text names the cause.
-    #[error("the command cannot be read back: {0}. It was not applied")]
+    #[error("the command cannot be decoded again: {0}. It was not applied")]
     Unreadable(String),
     /// Not applied: the cluster has not used this [version](crate::StateMachine::version_of) of commands yet, and a
     /// member has not confirmed that it understands it. Upgrade, start or remove that member.

@@ -238,7 +238,7 @@ pub enum MembershipError {
     },
     /// The leader has not heard from the member recently, or the member is [unhealthy](crate::Sickness).
     #[error(
-        "the leader has not heard from {node} lately, or it does not store and apply new entries; check \
+        "the leader has no recent response from {node}, or it does not store and apply new entries; check \
          that it runs and can be reached, and its disk"
     )]
     Silent {
@@ -300,7 +300,7 @@ pub enum MembershipError {
         why: String,
     },
     /// No other voter can become the leader.
-    #[error("no other voter is alive and caught up, so the leadership stays where it is")]
+    #[error("no other voter is alive and caught up, so leadership was not transferred")]
     NoSuccessor,
     /// openraft rejected the change.
     #[error("raft rejected the change: {0}")]

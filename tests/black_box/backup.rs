@@ -95,7 +95,10 @@ async fn restore_continues_with_higher_fencing_tokens() {
     let backup = back_up(&cluster.http(0), folder.path()).await;
     let directory = folder.path().join("new");
     let largest = (1_u64 << 53) - 1;
-    for (floor, why) in [(1, "have already seen"), (largest, "run out of tokens")] {
+    for (floor, why) in [
+        (1, "have already seen"),
+        (largest, "run out of fencing tokens"),
+    ] {
         let floor = format!("--token-floor {floor}");
         let said = restore(&backup, &directory, &floor, 1).await;
         assert!(said.contains(why), "{said}");

@@ -292,7 +292,7 @@ async fn force_release_ends_the_leases_of_a_prefix_or_an_access_token() {
 
     let (_, said) = run("--prefix leak/", 2).await;
     let beyond = "1 lock outside the prefix: \"outside\"";
-    for words in ["30 leases with 30 locks", beyond, "add --yes"] {
+    for words in ["30 leases with 30 locks", beyond, "pass --yes"] {
         assert!(said.contains(words), "{said}");
     }
     leaked[0].assert_held(&http).await;

@@ -364,7 +364,7 @@ async fn zone_of_a_variable_is_doubted_if_the_machines_zone_fits_better() {
         command.args([LEAP_DAY, "--", "true"]);
         let (_, said) = run_to_end(command.env("TZ", "Pacific/Kiritimati"), 0).await;
         assert_eq!(
-            said.contains("fits the machine's zone"),
+            said.contains("matches the machine's zone"),
             is_doubted,
             "{said}"
         );

@@ -258,7 +258,7 @@ async fn token_add_prints_only_the_access_token() {
     assert_eq!((first.len(), first.trim().len()), (65, 64), "{first}");
     assert_eq!(statuses(&cluster, first.trim()).await, [200]);
     let (_, said) = run(&cluster, add, 75).await;
-    assert!(said.contains("already an access token"), "{said}");
+    assert!(said.contains("already exists"), "{said}");
 
     let (second, _) = run(&cluster, "token rotate billing --overlap 1h", 0).await;
     assert_eq!(statuses(&cluster, second.trim()).await, [200]);

@@ -99,8 +99,8 @@ pub enum TokenRefusal {
     )]
     LastAdministrator { name: Principal },
     #[error(
-        "there is already an access token with the name `{name}`; choose another name, or give it a new secret \
-         with `palisade token rotate`, or new keys with `palisade token rotate --keys`"
+        "access token `{name}` already exists; choose another name, rotate its secret \
+         with `palisade token rotate`, or replace its OIDC signing keys with `palisade token rotate --keys`"
     )]
     NameTaken { name: Principal },
     #[error("`{name}` has, or recently had, the same access token; make a new one")]

@@ -447,7 +447,7 @@ fn owners<'a>(
         if let Some(TokenTerms::Workload { workload, keys }) = &token.terms {
             let keys = keys.as_deref().map(|keys| {
                 Arc::new(KeySet::from_stored(keys).unwrap_or_else(|error| {
-                    tracing::error!(%name, "cannot use the keys of an access token: {error:#}");
+                    tracing::error!(%name, "cannot use an access token's signing keys: {error:#}");
                     KeySet::default()
                 }))
             });

@@ -126,7 +126,7 @@ struct TokenArgs {
 /// Parses a prefix. Removes spaces around it and `*` at its end, because people often type these.
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
     match text.trim() {
-        "" => Err("a prefix is empty; omit --prefixes to allow all names"),
+        "" => Err("a prefix is empty; omit --prefixes to allow all locks"),
         prefix => Ok(prefix.trim_end_matches('*').to_owned()),
     }
 }

@@ -197,7 +197,7 @@ impl SelfMembership {
                     tracing::info!(member = %self.member, "the membership has this node's new addresses")
                 }
                 Err(error) => self.problems.warn(&format!(
-                    "the others still know this node as {known}, not as {}: {error}",
+                    "the membership still lists this node as {known}, not as {}: {error}",
                     self.member
                 )),
             }

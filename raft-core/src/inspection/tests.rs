@@ -31,7 +31,7 @@ async fn verify_describes_a_data_directory() {
 
     fs::remove_dir_all(folder.join("snapshots")).unwrap();
     let seen = retry_while_in_use(inspect_folder).await.unwrap();
-    let gone = "that snapshot is gone";
+    let gone = "a snapshot, which is missing";
     assert!(seen.problems[0].contains(gone), "{seen:?}");
     let restarted = place.try_start::<Register>().await;
     let error = restarted.err().unwrap().to_string();

@@ -27,7 +27,7 @@ pub(crate) fn encode_readable<T: Serialize + DeserializeOwned>(
         (Ok(0), None | Some(SkippedField { is_last: true, .. })) => return Ok(bytes),
         // Decoding may even succeed, by taking the next field for the missing one.
         (_, Some(SkippedField { name, .. })) => format!(
-            "`skip_serializing_if` leaves out the field `{name}`, and the encoding has no names of fields"
+            "`skip_serializing_if` leaves out the field `{name}`, and the encoding does not store field names"
         ),
         (Err(postcard::Error::WontImplement), None) => {
             "it has a type that needs a self-describing format, such as `serde_json::Value` or an enum with \

@@ -56,8 +56,9 @@ pub(crate) fn decode_command<M: StateMachine>(
             tracing::error!(
                 entry.index,
                 entry.ordinal,
-                "this build ignores the end of a command, and may compute another state than the build that wrote \
-                 it. Add a variant instead of changing the fields of an old one. This is logged only once"
+                "this build ignores trailing bytes of a command, so its state may diverge from that of the \
+                 build that wrote it. Add an enum variant instead of changing the fields of an existing one. \
+                 This is logged only once"
             );
         });
     }
@@ -187,6 +188,6 @@ mod tests {
         });
         assert_eq!(decoded, Ok(Some(7)));
         let logged = std::fs::read_to_string(log.path()).unwrap();
-        assert!(logged.contains("ignores the end of a command"), "{logged}");
+        assert!(logged.contains("ignores trailing bytes"), "{logged}");
     }
 }

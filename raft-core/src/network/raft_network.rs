@@ -305,7 +305,7 @@ async fn send_snapshot(
         Ok(other) => {
             // Check the file. Without this check, a damaged file would be sent and rejected forever.
             if let Err(error) = blocking(move || file.verify()).await {
-                tracing::error!("{error}; a new one is taken. Check this node's disk");
+                tracing::error!("{error}; taking a new snapshot. Check this node's disk");
                 transfers.report_damage();
             }
             Err(unexpected_reply(other))

@@ -293,7 +293,9 @@ impl Replies {
             return;
         };
         if self.0.try_send(frame).is_err() {
-            tracing::debug!("cannot tell a peer that its proposal is in no log; it will time out");
+            tracing::debug!(
+                "cannot tell a peer that its proposal was not appended; it will time out"
+            );
         }
     }
 }

@@ -135,7 +135,7 @@ async fn handshake_explains_a_refusal_on_both_sides() {
     let (cluster, certificate) = ("belongs to cluster", "give the caller a certificate");
     for (server, caller, expected_here, expected_there) in [
         (&tls, dialer(stranger), "", other_ca),
-        (&tls, dialer(open(half)), other_ca, "rejects this node's"),
+        (&tls, dialer(open(half)), other_ca, "rejected this node's"),
         (&elsewhere, dialer(tls.clone()), "", "db1.example"),
         (&tls, dialer(plain.clone()), certificate, certificate),
         (&plain, dialer(tls.clone()), "give this", "give every node"),

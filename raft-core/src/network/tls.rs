@@ -275,8 +275,8 @@ fn explain_tls_error(error: &rustls::Error) -> String {
         }
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateExpired => {
-                "the peer rejects this node's certificate, which is not valid according to the peer's clock. If that \
-                 clock is wrong, set it; otherwise renew the certificate"
+                "the peer rejected this node's certificate, which is not valid according to the peer's clock. \
+                 If that clock is wrong, set it; otherwise renew the certificate"
                     .to_owned()
             }
             AlertDescription::UnknownCA
@@ -285,10 +285,10 @@ fn explain_tls_error(error: &rustls::Error) -> String {
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::AccessDenied => {
-                format!("the peer rejects this node's certificate ({alert:?}); its log says why")
+                format!("the peer rejected this node's certificate ({alert:?}); see the peer's log")
             }
             other => {
-                format!("the peer aborted the TLS handshake ({other:?}); its log says why")
+                format!("the peer aborted the TLS handshake ({other:?}); see the peer's log")
             }
         },
         rustls::Error::InvalidMessage(_) => {

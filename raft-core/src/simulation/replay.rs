@@ -28,8 +28,8 @@ const TWIN_ROUNDS: usize = 24;
 const SHOWN_COMMANDS: usize = 10;
 const DETERMINISM_ADVICE: &str = "Look for a clock, random numbers, the order of a hash map, or data that is shared \
                                   between machines";
-const STAMP_ADVICE: &str = "A new leader's clock can be behind, and a clock can be set back. Keep the highest stamp in \
-                            your state, and use that as the time";
+const STAMP_ADVICE: &str = "A new leader's clock can be behind, and a clock can be set back. Keep the highest \
+    timestamp in your state, and use that as the time";
 
 pub(super) type Invariant<M> = Arc<dyn Fn(&M) -> Result<(), String> + Send + Sync>;
 pub(super) type Judge<M> = Box<

@@ -11,8 +11,8 @@ use super::replay::{compare_responses, is_compared, last_steps};
 use super::violation::{Cause, Violation, catch, show};
 use crate::machine::{EntryContext, StateMachine};
 
-const COMMAND_ADVICE: &str = "Never change the fields or the order of old commands. Append a variant, and give it a \
-                              higher version in `version_of` and `COMMAND_VERSION`";
+const COMMAND_ADVICE: &str = "Never change the fields or the order of old commands. Append an enum variant, and \
+    give it a higher version in `version_of` and `COMMAND_VERSION`";
 const UPGRADE_ADVICE: &str = "The new `restore` must read old snapshots. Old commands must do what they did, and new \
                               state must stay empty until the first new command";
 const GOING_BACK_ADVICE: &str =
@@ -70,7 +70,7 @@ where
             explain(wrong, what, UPGRADE_ADVICE)
         };
         let going_back = |wrong| {
-            let what = "the old build cannot go on from a snapshot of the new build";
+            let what = "the old build cannot resume from a snapshot of the new build";
             explain(wrong, what, GOING_BACK_ADVICE)
         };
         let change_builds = |old: &mut Pair<Old>, new: &mut Pair<New>| {

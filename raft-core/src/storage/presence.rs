@@ -64,8 +64,8 @@ impl Presence {
         };
         if !self.is_lost.swap(is_lost, Ordering::Relaxed) && is_lost {
             tracing::error!(
-                "the data directory {}, or a part of it, was deleted or replaced. What this node stores is gone when it \
-                 stops. Make a backup of the cluster now, and then replace this node",
+                "the data directory {}, or a part of it, was deleted or replaced. This node's data will be lost \
+                 when it stops. Make a backup of the cluster now, and then replace this node",
                 self.directory.display()
             );
         }

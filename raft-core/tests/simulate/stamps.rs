@@ -82,7 +82,7 @@ fn each_scenario_finds_a_subtraction_of_the_previous_stamp() {
 #[test]
 fn run_blames_a_stamp_that_fell_before_the_failure() {
     let simulation = simulation(Stopwatch::count_time_twice);
-    expect(simulation, Cause::Judge, "Keep the highest stamp");
+    expect(simulation, Cause::Judge, "Keep the highest timestamp");
 }
 
 #[test]

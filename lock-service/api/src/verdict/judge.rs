@@ -267,7 +267,8 @@ impl Judge<'_> {
         causes.into_iter().map(|(issuer, cause)| {
             let members = self.select_by_facts(|it| it.failing_issuers.contains_key(issuer));
             let text = format!(
-                "{} cannot fetch the keys of {issuer}: {cause}. Tokens that are signed with a new key are rejected",
+                "{} cannot fetch the signing keys of {issuer}: {cause}. Tokens that are signed with a new key \
+                 are rejected",
                 names(&members, " and ")
             );
             warning("issuer", text, &members)

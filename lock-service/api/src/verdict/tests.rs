@@ -101,7 +101,7 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("ok", |_, it| it.expiring_tokens = Some((2, "noon".into())), true, 0, &["tokens expire: the first of 2"]),
         ("ok ok ok", |_, it| of(it, 0xa).requires_token = Some(false), true, 1, &[]),
         ("ok ok ok", |_, it| (0xa..=0xc).for_each(|id| of(it, id).requires_token = Some(id != 0xa)), true, 1, &["access open: authentication is disabled on a,"]),
-        ("ok ok ok", |_, it| of(it, 0xb).failing_issuers = [("x".into(), "404".into())].into(), true, 1, &["issuer b cannot fetch the keys of x: 404"]),
+        ("ok ok ok", |_, it| of(it, 0xb).failing_issuers = [("x".into(), "404".into())].into(), true, 1, &["issuer b cannot fetch the signing keys of x: 404"]),
     ];
     for (members, change, can_grant, may_fail, beginnings) in table {
         let verdict = judge(members, change);

@@ -140,7 +140,7 @@ fn parse_token_prefix(text: &str) -> anyhow::Result<LockName> {
     let prefix = text.trim().trim_end_matches('*');
     ensure!(
         !prefix.is_empty(),
-        "the prefix is empty; omit --prefixes to allow all names"
+        "the prefix is empty; omit --prefixes to allow all locks"
     );
     Ok(LockName::new(prefix)?)
 }
@@ -274,7 +274,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
                 (&new, expires, old.and_then(|old| old.expires_unix_ms))
             {
                 let message = format_args!(
-                    "`{}` expires at {}; say with --expires how long the new token is valid, at most 365d",
+                    "`{}` expires at {}; set the new secret's lifetime with --expires, at most 365d",
                     request.name,
                     date(end)
                 );
@@ -285,7 +285,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
             match new {
                 Some(new) => new.show(output),
                 None => output.show(&changed, |_| {
-                    format!("replaced the keys of `{}`\n", request.name)
+                    format!("replaced the signing keys of `{}`\n", request.name)
                 }),
             }
         }
@@ -361,7 +361,7 @@ async fn check_keys(client: &Client, name: &Principal) {
         tokio::time::sleep(FETCH_POLL_INTERVAL).await;
     }
     say(
-        "warning: it is not known yet whether the nodes have the issuer's keys; see `palisade token list`",
+        "warning: it is not known yet whether the nodes have the issuer's signing keys; see `palisade token list`",
     );
 }
 
@@ -377,12 +377,12 @@ fn warn_of_missing_keys(tokens: &[TokenView]) {
         let effect = match count {
             Some(1..) => "It uses its cached keys",
             _ => {
-                "It accepts none of its tokens until it can. If the nodes cannot reach this issuer, give them its keys \
-                 with `palisade token rotate NAME --keys FILE`"
+                "Until it can, it rejects this issuer's tokens. If the nodes cannot reach the issuer, supply \
+                 its signing keys with `palisade token rotate NAME --keys FILE`"
             }
         };
         say(format_args!(
-            "warning: a node cannot fetch the keys of {issuer}: {problem}. {effect}"
+            "warning: a node cannot fetch the signing keys of {issuer}: {problem}. {effect}"
         ));
     }
 }

@@ -69,14 +69,14 @@ pub(crate) async fn run(
     }
     exit::say(describe_consequences(&leases, prefix, arguments.now));
     if !arguments.yes && !is_interactive() {
-        let message = "nothing was changed. Without a terminal, add --yes to revoke these leases";
+        let message = "nothing was changed. Cannot prompt without a terminal: pass --yes to revoke these leases";
         return Err(Failure::usage(message));
     }
     confirm(arguments.yes, "Revoke these leases?")?;
     let report = end_leases(client, &leases, prefix, arguments.now).await;
     if !report.unlisted_locks.is_empty() {
         exit::say(format_args!(
-            "the revoked leases also lost locks that they acquired at the last moment: {}",
+            "the revoked leases also lost locks that they acquired after being listed: {}",
             list_names(report.unlisted_locks.iter())
         ));
     }

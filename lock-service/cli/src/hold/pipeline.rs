@@ -209,8 +209,8 @@ fn find_secret(hold: &HoldArguments) -> Result<LeaseSecret, Failure> {
         (Some(path), _) => read_secret(path),
         (None, Ok(text)) => parse_secret(&text).context(VARIABLE),
         (None, Err(_)) => Err(anyhow::anyhow!(
-            "specify the hold from `palisade acquire`, with --file or {VARIABLE}. To release another client's lock, \
-             use `palisade force-release`"
+            "specify the secret from `palisade acquire`, with --file or {VARIABLE}. To release another client's \
+             lock, use `palisade force-release`"
         )),
     };
     found.map_err(Failure::usage)

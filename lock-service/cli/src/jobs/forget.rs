@@ -127,7 +127,7 @@ async fn forget_old(
             format!("Deleted runs can be executed again. Delete {count} histories {what}?");
         if !is_interactive() {
             return Err(Failure::usage(format_args!(
-                "{question} Without a terminal, add --yes; nothing was changed"
+                "{question} Cannot prompt without a terminal: pass --yes to confirm; nothing was changed"
             )));
         }
         confirm(false, &question)?;
@@ -135,8 +135,8 @@ async fn forget_old(
     let old = send_all(client, request(false)).await?;
     if let rest @ 1.. = count.saturating_sub(old.forgotten.len()) {
         say(format_args!(
-            "{rest} more were old. They are in use now, or were deleted by a request whose response was lost: \
-             see the audit log"
+            "{rest} more histories matched. They are in use now, or were deleted by a request whose response \
+             was lost: see the audit log"
         ));
     }
     output.show(&old, |old| {
@@ -177,8 +177,6 @@ pub(crate) async fn retire(client: &Client, lock: LockName, output: Output) -> O
         return Err(unknown(&what));
     }
     output.show(&retired, |_| {
-        format!(
-            "{what} is retired: its overdue alert is off until it next starts with a schedule\n"
-        )
+        format!("{what} is retired: its overdue alert is off until it runs with a schedule again\n")
     })
 }

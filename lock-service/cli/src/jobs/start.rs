@@ -146,7 +146,7 @@ impl ScheduledStart {
         }
         if !self.is_near_its_time {
             return Some(format!(
-                "This start is {} after the scheduled time. If it was scheduled, check --schedule and --time-zone",
+                "This invocation is {} after the scheduled time. If it was scheduled, check --schedule and --time-zone",
                 time(self.started.saturating_sub(self.dates.scheduled))
             ));
         }

@@ -17,7 +17,7 @@ pub(super) fn find_problem(program: &OsStr) -> Option<String> {
     let file = File::open(&path).ok()?;
     file.take(MAX_LINE_BYTES).read_to_end(&mut start).ok()?;
     let Some(line) = start.strip_prefix(b"#!") else {
-        return Some("its loader is missing; was it built for another system?".to_owned());
+        return Some("its dynamic loader is missing; was it built for another system?".to_owned());
     };
     let line = line.split(|byte| *byte == b'\n').next()?;
     if line.ends_with(b"\r") {

@@ -93,9 +93,9 @@ fn guess_zone(schedule: &Schedule, now: Timestamp) -> anyhow::Result<TimeZone> {
     };
     if schedule.run_at(now, &machine_zone())?.start > schedule.run_at(now, &zone)?.start {
         say(
-            "warning: the schedule is evaluated in the time zone of CRON_TZ or TZ, but this start fits the machine's \
-             zone better. Runs can be skipped. Give the scheduler's zone with --time-zone: for Debian's cron, that is \
-             the machine's",
+            "warning: the schedule is evaluated in the time zone of CRON_TZ or TZ, but the start time matches \
+             the machine's zone better. Runs can be skipped. Give the scheduler's zone with --time-zone: for \
+             Debian's cron, that is the machine's",
         );
     }
     Ok(zone)

@@ -379,7 +379,7 @@ async fn campaign_while_healthy(
     loop {
         let is_healthy = health.wait_for(HealthState::Healthy);
         if timeout(REPORTED_AFTER, is_healthy).await.is_err() {
-            say("not running for election until the app passes its health check");
+            say("not campaigning until the app passes its health check");
             health.wait_for(HealthState::Healthy).await;
         }
         tokio::select! {

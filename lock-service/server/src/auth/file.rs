@@ -118,8 +118,8 @@ fn read_entry(record: Record) -> anyhow::Result<TokenOwner> {
     }
     for prefix in prefixes.iter().filter(|prefix| prefix.ends_with('*')) {
         tracing::warn!(
-            "[[token]] `{name}`: the prefix `{prefix}` allows only lock names that contain the `*` itself; omit it to \
-             allow all names that begin so"
+            "[[token]] `{name}`: the prefix `{prefix}` allows only lock names that contain the `*` itself; omit \
+             it to allow all locks with that prefix"
         );
     }
     let hash: TokenHash = record.sha256.to_ascii_lowercase().parse().map_err(|_| { anyhow!(

@@ -87,7 +87,7 @@ impl Issuer {
         let mut stored = on_disk(&path, load).await.unwrap_or_else(|error| {
             tracing::warn!(
                 issuer = name,
-                "cannot use the stored keys of an issuer: {error:#}"
+                "cannot use an issuer's stored signing keys: {error:#}"
             );
             Arc::default()
         });
@@ -108,7 +108,7 @@ impl Issuer {
                     Ok(()) => stored = keys.clone(),
                     Err(error) => tracing::warn!(
                         issuer = name,
-                        "cannot store the keys of an issuer: {error:#}"
+                        "cannot store an issuer's signing keys: {error:#}"
                     ),
                 }
             }
@@ -118,11 +118,11 @@ impl Issuer {
                     tracing::warn!(
                         issuer = name,
                         known_keys = count,
-                        "cannot fetch the keys of an issuer: {why}"
+                        "cannot fetch the signing keys of an issuer: {why}"
                     );
                 }
                 None if keys != self.keys() || self.problem().is_some() => {
-                    tracing::info!(issuer = name, count, "fetched the keys of an issuer");
+                    tracing::info!(issuer = name, count, "fetched an issuer's signing keys");
                 }
                 _ => {}
             }

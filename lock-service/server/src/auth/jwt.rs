@@ -52,7 +52,9 @@ pub enum Rejection {
     Algorithm,
     #[error("its signature is invalid")]
     Signature,
-    #[error("its start (`nbf`) is in the future; compare the clocks of its issuer and this node")]
+    #[error(
+        "its not-before time (`nbf`) is in the future; compare the clocks of its issuer and this node"
+    )]
     NotYetValid,
 }
 

@@ -62,7 +62,7 @@ pub enum VerifyError {
     #[error(transparent)]
     Rejected(#[from] Rejection),
     #[error(
-        "this node does not know the key (`kid`) of this token, and cannot fetch the keys of its issuer now; \
+        "this node does not know the key (`kid`) of this token, and cannot fetch the signing keys of its issuer now; \
          `palisade token list` says why"
     )]
     IssuerUnavailable,

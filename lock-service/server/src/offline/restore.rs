@@ -74,14 +74,14 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     let floor = args.token_floor.map_or(lowest, FencingToken);
     if floor < lowest {
         return Err(StartError::Configuration(format!(
-            "--token-floor {floor} is too low: the cluster could issue tokens that guarded resources have \
+            "--token-floor {floor} is too low: the cluster could issue fencing tokens that guarded resources have \
              already seen. Omit it, or give at least {lowest}"
         )));
     }
     if floor > HIGHEST_TOKEN_FLOOR {
         return Err(StartError::Configuration(format!(
-            "--token-floor {floor} is too high: the cluster could run out of tokens, and then grants no lock. Omit \
-             it, or give at most {HIGHEST_TOKEN_FLOOR}"
+            "--token-floor {floor} is too high: the cluster could run out of fencing tokens, and then grants no \
+             lock. Omit it, or give at most {HIGHEST_TOKEN_FLOOR}"
         )));
     }
     let (mut hold, mut without_expiry, mut tokens) = (Duration::ZERO, 0, None);
@@ -179,14 +179,14 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         );
     } else {
         tracing::warn!(
-            "the backup cannot know of locks that were acquired after it, and that last longer than this wait: through \
+            "locks acquired after the backup can outlast this wait if they were acquired through \
              a Redis port without --redis-limit-ttl, after ttl_max_ms was increased, or with a lock delay or a minimum \
              hold. If there may be such locks, stop their holders, or restore again with a larger --hold-ms"
         );
     }
     if has_new_lead {
         tracing::warn!(
-            "the new fencing tokens are further ahead of the clock than older backups know. Make a new backup as soon as \
+            "the new fencing tokens are further ahead of the clock than older backups record. Make a new backup as soon as \
              the cluster runs, after `palisade members finish-upgrade`: restoring an older one needs a --token-floor above \
              all fencing tokens that this cluster has issued"
         );

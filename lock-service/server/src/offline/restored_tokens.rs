@@ -109,7 +109,7 @@ impl RestoredTokens {
         if !self.kept.is_empty() {
             tracing::warn!(
                 "these access tokens are valid as in the backup: {}. If one was replaced since, its old secret is \
-                 valid again: `palisade token rotate NAME --overlap 0s`. So are a workload's old keys: replace them \
+                 valid again: `palisade token rotate NAME --overlap 0s`. So are old OIDC signing keys: replace them \
                  with `--keys`",
                 self.kept.iter().join(", ")
             );

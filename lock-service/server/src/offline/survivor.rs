@@ -86,7 +86,7 @@ fn explain(
     if voters > 1 {
         writeln!(
             out,
-            "What only the other {} voters have stored is missing: the last changes, or all since this node fell \
+            "Entries stored only on the other {} voters are missing: the last changes, or all since this node fell \
              behind. If another data directory is left, use the one whose last entry has the larger term, then the \
              larger index.",
             voters - 1

@@ -34,7 +34,7 @@ pub enum CommandError {
     TooManyKeys,
     #[error("Number of keys can't be negative")]
     NegativeKeyCount,
-    #[error("a client that has subscribed can only change that, or send PING, QUIT or RESET")]
+    #[error("a subscribed client can only subscribe, unsubscribe, or send PING, QUIT or RESET")]
     Subscribed,
     #[error("Unsupported option {0}")]
     UnknownExpireCondition(String),

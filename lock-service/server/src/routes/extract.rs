@@ -171,7 +171,8 @@ async fn read_json(headers: &HeaderMap, body: Body) -> Result<Vec<u8>, Failure> 
     {
         let encoding = String::from_utf8_lossy(encoding.as_bytes());
         let problem = format!(
-            "the body is compressed (`content-encoding: {encoding}`), which this API does not support; send it as it is"
+            "the body is compressed (`content-encoding: {encoding}`), which this API does not support; send it \
+             uncompressed"
         );
         return Err(Failure::new(ErrorCode::UnsupportedMediaType, problem));
     }

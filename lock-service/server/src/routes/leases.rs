@@ -35,7 +35,8 @@ const RENEWAL_ENTRIES: u64 = 1 << 18;
 pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     call.caller.check_somewhere(Role::Lock)?;
     let secrets = call.request.targets().ok_or_else(|| {
-        let expected = format!("send either `lease`, or `leases` with 1 to {MAX_BATCH} secrets");
+        let expected =
+            format!("send either `lease`, or `leases` with 1 to {MAX_BATCH} lease secrets");
         invalid_field("lease", expected)
     })?;
     let service = call.service()?;
@@ -180,7 +181,7 @@ pub async fn revoke(call: Call<RevokeLeaseRequest>) -> Reply<RevokeLeaseResponse
         (Some(secret), None) => {
             call.caller.check_somewhere(Role::Lock)?;
             if request.now.is_some() {
-                let why = "only allowed with `lease_id`; with the secret, locks are always free immediately";
+                let why = "only allowed with `lease_id`; revoking by lease secret always frees the locks immediately";
                 return Err(invalid_field("now", why));
             }
             let lease = secret.id();

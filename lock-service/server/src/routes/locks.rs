@@ -226,7 +226,7 @@ pub(super) fn obstacle_to(
         && other.lock != found.lock
     {
         found.detail = format!(
-            "{} is kept for the first request in its queue (lease {}), which also waits for another lock",
+            "{} is reserved for the first waiter (lease {}), which is also waiting for another lock",
             found.lock, first.lease
         );
         if caller.may(Role::Read, other.lock.as_str()) {

@@ -309,7 +309,7 @@ async fn acquire_explains_what_blocks_a_lock() {
     };
     assert_eq!(refused["code"], "lock_held", "{refused}");
     let detail = refused["detail"].to_string();
-    let expected = "also waits for another lock: busy is held by";
+    let expected = "also waiting for another lock: busy is held by";
     assert!(detail.contains(expected), "{detail}");
 
     served.restore().await;

@@ -238,7 +238,7 @@ async fn change_access_token<T>(
     let changed = log_if_abandoned(by, &what, change_and_confirm(call, &change, terms)).await;
     match &changed {
         Ok(TokensChangedResponse { repeated: true, .. }) => {
-            tracing::info!(target: "audit", by, ?change, terms = shown_terms, "the access tokens already were as requested: nothing changed");
+            tracing::info!(target: "audit", by, ?change, terms = shown_terms, "the access tokens already match the request: nothing changed");
         }
         Ok(_) => {
             tracing::warn!(target: "audit", by, ?change, terms = shown_terms, "changed the access tokens")

@@ -650,8 +650,7 @@ fn advertised_address(
     match given {
         Some(address) => host_port(&address).with_context(|| flag.to_owned()),
         None if listen.ip().is_unspecified() => bail!(
-            "{flag} is required, because others cannot connect to {listen}. Set it to an address at which \
-             they can reach this host"
+            "{flag} is required, because {listen} is a wildcard address. Set it to a reachable address of this host"
         ),
         None => Ok(listen.to_string()),
     }

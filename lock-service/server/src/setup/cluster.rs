@@ -176,8 +176,8 @@ impl Cluster {
             .partition(|host| is_loopback(host));
         match loopback_hosts.first() {
             Some(host) if !network_hosts.is_empty() => bail!(
-                "the nodes on other machines cannot reach `{host}`, which means their own machine. Give an address of the \
-                 network"
+                "the nodes on other machines cannot reach `{host}`, which is a loopback address. Specify a \
+                 reachable address"
             ),
             _ => Ok(()),
         }

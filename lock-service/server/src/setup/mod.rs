@@ -254,8 +254,8 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
                  loss of one.\n\n";
     }
     text += &format!(
-        "{folder}/{OPERATOR} has the keys of the CAs and an administrator's access token. Keep it safe, and copy it to no \
-         node: with these keys, anybody can join the cluster or impersonate it.\n\n\
+        "{folder}/{OPERATOR} has the CAs' private keys and an administrator's access token. Keep it safe, and \
+         copy it to no node: with these keys, anybody can join the cluster or impersonate it.\n\n\
          Copy each node's directory to its machine:\n"
     );
     for NodeHosts { name, hosts } in &args.nodes {

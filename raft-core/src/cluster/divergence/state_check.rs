@@ -28,7 +28,7 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(100);
 
 const SUSPECT_THE_CODE: &str = "Both run the same build. Suspect the state machine first: `apply` or \
     `freeze_for_comparison` may not be deterministic, or its state may depend on when a node was upgraded. A corrected \
-    build may start with this data directory. The rest applies only if the code is right";
+    build may start with this data directory. The remaining advice applies only if the code is correct";
 
 /// What a comparison means for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -248,7 +248,7 @@ fn read_db(db: &DB, visit_entry: &mut dyn FnMut(&Entry) -> io::Result<()>) -> io
 pub(crate) fn check_snapshot(purged: Option<LogId>, covered: Option<u64>) -> io::Result<()> {
     match purged {
         Some(LogId { index, .. }) if covered < Some(index) => Err(corrupt_data(format!(
-            "entries up to {index} were purged behind a snapshot, and that snapshot is gone"
+            "entries up to {index} were compacted into a snapshot, which is missing"
         ))),
         _ => Ok(()),
     }
