@@ -90,8 +90,7 @@ impl<'r> Overlaps<'r> {
 
     /// Runs the check [`holder_overlap`].
     pub fn of_beliefs(record: &'r GrantHistory<'_>) -> Self {
-        let promise =
-            "no two holders that exclude each other believe to hold a lock at the same time";
+        let promise = "no two conflicting holders believe that they hold a lock at the same time";
         let report = CheckReport::new("holder overlap", promise);
         check_holds(report, record, |extensions, grant| {
             let believed_ns = shortest_life_ns(grant.ttl_ms).saturating_sub(MARGIN_NS);
@@ -208,6 +207,9 @@ fn check_holds<'r>(
         });
         report.examined += 1;
     }
+    // The earliest findings are the easiest to explain, because the fewest faults precede them.
+    let mut holds = Vec::from_iter(holds);
+    holds.sort_by_key(|(_, holds)| holds.first().map(|hold| hold.from_ns));
     for (lock, mut holds) in holds {
         start_before_later_tokens(record, &mut holds);
         find_overlaps(record, lock, holds, &mut report, &mut grants);

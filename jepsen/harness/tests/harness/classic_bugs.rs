@@ -52,7 +52,9 @@ fn run_releases_late_by_default_and_names_two_holders() {
         "(fenced-counter, lease-churn, election): they need more --clients",
     );
     let why = run.json("results.json")["why"].to_string();
-    assert!(why.contains(" held the lock \\\"late-holders/"), "{why}");
+    assert!(why.contains("clients held the lock \\\"races/"), "{why}");
+    let findings = run.check("holder overlap")["findings"].to_string();
+    assert!(findings.contains("late-holders/"), "{findings}");
     let report = std::fs::read_to_string(run.folder.path().join("report.html")).unwrap();
     assert!(report.contains(">Two "), "the headline names the holders");
     run.must_end(1, "Cause: a late release by client ");

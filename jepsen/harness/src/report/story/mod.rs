@@ -87,8 +87,12 @@ impl Story {
                 (finding.words.clone(), None)
             }
         };
-        let ends = named.iter().map(|it| it.id).chain(blamed);
-        let end = ends.map(|id| last_event(history.operation(id))).max()?;
+        let blamed_at = blamed.map(|id| history.operation(id).invocation);
+        let end = named
+            .iter()
+            .map(|it| last_event(it))
+            .chain(blamed_at)
+            .max()?;
         let narrator = Narrator::new(&leases, shown, end, clients);
         let mut steps = narrator.steps(blamed);
         if check.check == "handoff" {
@@ -96,14 +100,15 @@ impl Story {
         }
         let (from_ns, until_ns) = steps.iter().map(|it| it.time_ns).minmax().into_option()?;
         // A fault before the first of two overlapping grants cannot have ended it.
-        let from_ns = overlap.map_or(from_ns, |it| leases.time_ns(it.first.invoked));
-        steps.extend(fault_steps(faults, from_ns, until_ns));
+        let faults_from_ns = overlap.map_or(from_ns, |it| leases.time_ns(it.first.invoked));
+        steps.extend(fault_steps(faults, faults_from_ns, until_ns));
         let keys = named
             .iter()
             .flat_map(|it| locks_of(it.key.as_ref(), &it.input));
         let keys = keys.unique().collect_vec();
         let client_faults = client_fault_steps(history, &keys).into_iter();
-        steps.extend(client_faults.filter(|it| (from_ns..=until_ns).contains(&it.time_ns)));
+        let period = from_ns.min(faults_from_ns)..=until_ns;
+        steps.extend(client_faults.filter(|it| period.contains(&it.time_ns)));
         steps.sort_by_key(|step| step.time_ns);
         Some(Story {
             check: check.check.clone(),
@@ -265,6 +270,7 @@ fn client_fault_steps(history: &History, keys: &[&Value]) -> Vec<Step> {
                 "disconnect-client" => ("disconnected", "is disconnected"),
                 "heal-disconnect-client" => ("reconnects", "can connect again"),
                 "delay-client" => ("delayed", "gets its responses with a delay"),
+                "delay-requests" => ("delayed", "has its requests delayed in the network"),
                 _ => return None,
             };
             Some(Step {

@@ -118,6 +118,9 @@ impl<'l> Overlap<'l> {
                 "Likely cause: {}. Such a release precedes {similar} of {all} examined overlaps.",
                 freed(release.id)
             );
+            if release.invoked < self.first.completed {
+                conclusion += " The lock changed hands after this release had started.";
+            }
             if !others.is_empty() {
                 let by = others.iter().map(|it| name(it.id)).unique().join(" or ");
                 conclusion += &format!(" A late release by {by} could also have freed it.");

@@ -10,7 +10,7 @@ use crate::history::locks_of;
 use crate::report::{duration_text, shorten};
 
 const MAX_VALUE_CHARS: usize = 80;
-/// The duration of a faster acquire is not mentioned.
+/// The duration of a faster acquire or release is not mentioned.
 const SLOW_NS: u64 = 200_000_000;
 
 /// Returns the step of an operation, without its actor.
@@ -46,7 +46,15 @@ pub(super) fn describe(leases: &Leases<'_>, id: OperationId) -> Step {
             let error = history.error(operation).and_then(Value::as_str);
             let is_bare = error.is_some_and(|error| error.contains("`was_held`"));
             let outcome = if is_bare { "" } else { &outcome };
-            (sent_ns, format!("releases {keys}{outcome}"), Some(false))
+            let took = match ended_ns.saturating_sub(sent_ns) {
+                ..SLOW_NS => String::new(),
+                took_ns => format!(" (the call takes {})", duration_text(took_ns)),
+            };
+            (
+                sent_ns,
+                format!("releases {keys}{took}{outcome}"),
+                Some(false),
+            )
         }
         ("check", _) if operation.answer() == Some(&Value::Nil) => (
             sent_ns,

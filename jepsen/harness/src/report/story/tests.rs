@@ -119,6 +119,10 @@ fn cause_is_named_only_if_the_history_supports_it() {
             "2000 1 release bare, 2200 3 acquire ok",
             "Likely cause: a late release by client 1",
         ),
+        (
+            "2000 1 release bare, 2200 3 acquire ok",
+            "changed hands after this release had started",
+        ),
         // The lock was still held after the release.
         (
             "2100 1 release bare, 2150 4 acquire busy, 2200 3 acquire ok",

@@ -89,10 +89,12 @@ impl Scenario {
                 scripts.extend((0..3).map(Script::CrashInAcquire));
             }
             Scenario::Races => {
-                scripts.extend((0..3).map(Script::SlowTakeover));
                 if !features.contains(&Feature::AutoRenew) {
+                    // A report explains the earliest violation, so the simplest script comes first.
+                    scripts.extend([Script::LateRelease, Script::DelayedRelease]);
                     scripts.extend((0..3).map(Script::SlowRelease));
                 }
+                scripts.extend((0..3).map(Script::SlowTakeover));
                 if features.contains(&Feature::Renew) {
                     scripts.extend((0..2).map(Script::SlowRenewal));
                 }

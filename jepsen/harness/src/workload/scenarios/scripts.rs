@@ -41,6 +41,8 @@ pub(super) enum Script {
     CrashWhileHolding,
     CrashInAcquire(u32),
     SlowTakeover(u32),
+    LateRelease,
+    DelayedRelease,
     SlowRelease(u32),
     SlowRenewal(u32),
 }
@@ -65,8 +67,16 @@ impl Script {
             Script::CrashWhileHolding => crash_while_holding(stage, &mut team[0]).await,
             Script::CrashInAcquire(trip) => crash_in_acquire(stage, &mut team[0], trip).await,
             Script::SlowTakeover(trip) => slow_takeover(stage, team, trip).await,
-            Script::SlowRelease(trip) => slow_at_expiry(stage, team, trip, false).await,
-            Script::SlowRenewal(trip) => slow_at_expiry(stage, team, trip, true).await,
+            Script::LateRelease => late_release(stage, team).await,
+            Script::DelayedRelease => {
+                slow_at_expiry(stage, team, Outage::DelayRequests(SLOW_TRIP), 0, false).await
+            }
+            Script::SlowRelease(trip) => {
+                slow_at_expiry(stage, team, Outage::Delay(SLOW_TRIP), trip, false).await
+            }
+            Script::SlowRenewal(trip) => {
+                slow_at_expiry(stage, team, Outage::Delay(SLOW_TRIP), trip, true).await
+            }
         }
     }
 }
@@ -331,10 +341,22 @@ async fn slow_takeover(
     Some(())
 }
 
+/// A holder releases its lock after it has expired and changed hands.
+async fn late_release(stage: &Stage<'_>, [holder, rival, third]: &mut Team) -> Option<()> {
+    let (grant, ttl) = hold(stage, holder).await?;
+    sleep(ttl).await;
+    let taken = stage.poll(rival, ttl).await;
+    holder.release_once(&grant).await;
+    intrude(stage, third).await;
+    release(rival, taken).await;
+    Some(())
+}
+
 /// The lock expires and changes hands in the middle of its holder's release or renewal.
 async fn slow_at_expiry(
     stage: &Stage<'_>,
     [holder, rival, third]: &mut Team,
+    outage: Outage,
     trip: u32,
     renews: bool,
 ) -> Option<()> {
@@ -355,10 +377,7 @@ async fn slow_at_expiry(
         intrude(stage, third).await;
         release(rival, taken).await;
     };
-    join!(
-        stage.during(Outage::Delay(SLOW_TRIP), holder, call),
-        take_over
-    );
+    join!(stage.during(outage, holder, call), take_over);
     release(holder, Some(grant).filter(|_| renews)).await;
     Some(())
 }

@@ -24,10 +24,15 @@ impl<'n> Links<'n> {
         }
     }
 
-    fn set(&self, client: &Client, rule: Rule) {
+    fn set(&self, client: &Client, outage: Outage, rule: Rule) {
         let mut rules = self.rules.borrow_mut();
         for node in client.shared.members() {
-            rules.insert((End::Node(node), End::Client(client.number)), rule);
+            let (node, client) = (End::Node(node), End::Client(client.number));
+            let direction = match outage {
+                Outage::DelayRequests(_) => (client, node),
+                _ => (node, client),
+            };
+            rules.insert(direction, rule);
         }
         self.network.set(&rules);
     }
@@ -39,6 +44,8 @@ pub(super) enum Outage {
     Disconnect,
     /// Delays responses, which widens the gaps between the round trips of one library call.
     Delay(Duration),
+    /// Delays requests, so that one which the client sent in time arrives too late.
+    DelayRequests(Duration),
 }
 
 pub(super) struct Stage<'s> {
@@ -109,23 +116,22 @@ impl<'s> Stage<'s> {
         client: &mut Client,
         work: impl AsyncFnOnce(&mut Client) -> T,
     ) -> T {
+        let delay = |least| Rule::Delay {
+            least,
+            jitter: Duration::ZERO,
+        };
         let (name, rule) = match outage {
             Outage::Pause => ("pause-client", None),
             Outage::Disconnect => ("disconnect-client", Some(Rule::Reset)),
-            Outage::Delay(least) => (
-                "delay-client",
-                Some(Rule::Delay {
-                    least,
-                    jitter: Duration::ZERO,
-                }),
-            ),
+            Outage::Delay(least) => ("delay-client", Some(delay(least))),
+            Outage::DelayRequests(least) => ("delay-requests", Some(delay(least))),
         };
         let switch = |client: &Client, is_on: bool| {
             let process = &client.shared.processes[client.number];
             let error = match rule {
                 Some(rule) => {
                     self.links
-                        .set(client, if is_on { rule } else { Rule::Pass });
+                        .set(client, outage, if is_on { rule } else { Rule::Pass });
                     None
                 }
                 None if is_on => process.pause().err(),
