@@ -27,6 +27,8 @@ const DUE_WITHIN_MS: u64 = 6_000;
 const STILL_WANTED_MS: u64 = 5_000;
 /// Fewer unsuccessful acquires in a row may have had other causes, unless the error is `lock_held`.
 const SERIES: usize = 3;
+/// Starts the explanation if a lock may be stuck, but has not been unavailable for long enough to prove it.
+pub(super) const UNDECIDED: &str = "when the run ended";
 
 /// The last request that may have extended a lease.
 #[derive(Clone, Copy)]
@@ -132,7 +134,7 @@ pub(super) fn check(record: &GrantHistory<'_>, is_adapter: bool) -> Result<Check
             && time_ms(last.invoked) + STILL_WANTED_MS > end_ms
         {
             report.conclusion =
-                Conclusion::Unknown(format!("when the run ended, {}", describe(excuse, last)));
+                Conclusion::Unknown(format!("{UNDECIDED}, {}", describe(excuse, last)));
         }
     }
     if report.findings_in_all > 0 {

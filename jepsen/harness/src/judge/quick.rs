@@ -36,13 +36,21 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Whether the run cannot be valid yet, for a reason that further requests may remove.
+    /// Whether the run cannot be valid yet, for a reason that further requests may remove, or a lock may be stuck.
     pub(crate) fn needs_more_requests(&self, history: &History) -> Result<bool, Malformed> {
         // An acquire that is still on its way would be an excuse for a lock that does not expire.
         let is_kept = |it: &Operation| it.completion.is_some() || &*it.function != "acquire";
         let history =
             &chosen_ids::fill_in(&keep_operations(history, is_kept, history.fail_meaning())?)?;
         let checks = self.check_quickly(history)?;
+        // One bug of a library must not hide another.
+        if self.is_adapter
+            && checks
+                .iter()
+                .any(|it| it.counts && it.explanation.starts_with(expiry::UNDECIDED))
+        {
+            return Ok(true);
+        }
         let is_open = |check: &CheckResult| check.counts && check.verdict == RunVerdict::Unknown;
         let is_unseen = |workload| self.reach.count_seen_writes(history, workload) == 0;
         Ok(!checks.iter().any(CheckResult::invalidates_run)
