@@ -3,10 +3,12 @@
 use std::io::{self, Write};
 
 use itertools::Itertools;
+use jepsen_checker::History;
 
 use super::story::Story;
 use super::{Sources, seconds_text, shorten};
 use crate::command::printable;
+use crate::history::is_kill;
 use crate::run_directory::{CheckResult, Results, RunDirectory, RunVerdict};
 
 /// How much of a finding is printed. The report shows the whole finding.
@@ -21,11 +23,20 @@ pub(crate) fn print_results(
     let why = printable(&results.why);
     writeln!(out, "{}: {why}", results.verdict.into_str())?;
     // If the directory cannot be read, writing the report has already failed with the reason.
-    let story = (results.verdict == RunVerdict::Invalid)
-        .then(|| Sources::read(directory).ok()?.story())
+    let sources = (results.verdict != RunVerdict::Valid)
+        .then(|| Sources::read(directory).ok())
         .flatten();
+    let story = sources
+        .as_ref()
+        .filter(|_| results.verdict == RunVerdict::Invalid)
+        .and_then(Sources::story);
     if let Some(story) = &story {
         print_story(out, story)?;
+    }
+    if results.verdict == RunVerdict::Unknown
+        && let Some(history) = sources.and_then(|it| it.history)
+    {
+        print_persistent_errors(out, &history)?;
     }
     for check in results.by_importance() {
         let is_told = story.as_ref().is_some_and(|it| it.check == check.check);
@@ -49,6 +60,26 @@ pub(crate) fn print_results(
         writeln!(out, "  left out: {}", printable(what))?;
     }
     writeln!(out, "  in {}", directory.root().display())
+}
+
+/// An operation that never succeeds usually shows a mistake in the adapter.
+fn print_persistent_errors(out: &mut dyn Write, history: &History) -> io::Result<()> {
+    let requests = history.operations().iter().filter(|it| !is_kill(it));
+    for function in requests.clone().map(|it| &it.function).unique() {
+        let mut calls = requests.clone().filter(|it| it.function == *function);
+        if calls.clone().all(|it| it.answer().is_none())
+            && let Some(error) = calls.find_map(|it| history.error(it))
+        {
+            let error = error.field("code").unwrap_or(error).to_plain_text();
+            let error = shorten(&error, MAX_FINDING_CHARS);
+            writeln!(
+                out,
+                "  `{function}` never succeeded. Its first error: {}",
+                printable(&error)
+            )?;
+        }
+    }
+    Ok(())
 }
 
 fn print_story(out: &mut dyn Write, story: &Story) -> io::Result<()> {

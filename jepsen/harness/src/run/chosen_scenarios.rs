@@ -14,6 +14,9 @@ use crate::workload::{MIXED, Workload};
 /// A shorter run needs all its time for faults.
 const SHORTEST_WITHIN: Duration = Duration::from_secs(120);
 
+/// Ends each note about a missing feature.
+pub(super) const IN_FEATURES: &str = "in the adapter's features";
+
 /// Adds notes to `left_out`.
 pub(super) fn choose_scenarios(
     arguments: &RunArguments,
@@ -55,20 +58,19 @@ pub(super) fn choose_scenarios(
             .map(|it| it.quoted())
             .join(" or ");
         left_out.push(format!(
-            "scenario {}: needs {needed} in the adapter's features",
+            "scenario {}: needs {needed} {IN_FEATURES}",
             scenario.into_str()
         ));
     }
     if !has(&Feature::Wait) {
-        left_out.push(
-            "whether a release wakes a waiter: needs `wait` in the adapter's features".to_owned(),
-        );
+        left_out.push(format!(
+            "whether a release wakes a waiter: needs `wait` {IN_FEATURES}"
+        ));
     }
     if has(&Feature::AutoRenew) && !has(&Feature::Check) {
-        left_out.push(
-            "whether a holder notices a lost lock: needs `check` in the adapter's features"
-                .to_owned(),
-        );
+        left_out.push(format!(
+            "whether a holder notices a lost lock: needs `check` {IN_FEATURES}"
+        ));
     }
     chosen
 }
@@ -94,10 +96,7 @@ pub(super) fn describe_skipped_workloads(features: &[Feature]) -> Vec<String> {
     groups
         .map(|group| {
             let names = group.iter().map(|(_, name)| name).join(", ");
-            format!(
-                "workload {names}: needs {} in the adapter's features",
-                group[0].0
-            )
+            format!("workload {names}: needs {} {IN_FEATURES}", group[0].0)
         })
         .collect()
 }

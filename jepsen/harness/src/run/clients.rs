@@ -23,6 +23,8 @@ use crate::run_directory::{FaultRecord, HISTORY, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess};
 use crate::workload::{self, Client, Shared, Workload, scenarios};
 
+/// Fewer clients may not finish all scenarios in time.
+const CLIENTS_FOR_ALL_TRIALS: usize = 3 * scenarios::TEAM_SIZE;
 /// How long the first fault waits for successful operations.
 const SERVE_LIMIT: Duration = Duration::from_secs(20);
 /// The time limits for all attempts at `setup` together, and for a single attempt.
@@ -116,11 +118,12 @@ impl Clients {
         let mut clients = std::mem::take(&mut self.idle);
         let began = Instant::now();
         let deadline = self.limits.deadline(Phase::Start, self.limits.began);
-        // With `--within`, the faults need their share of the time.
-        let last_trial = self
-            .limits
-            .within
-            .map_or(deadline, |_| began + (deadline - began) / 2);
+        // Only the user's limits may skip trials. Otherwise a slow machine could hide a bug behind a valid verdict.
+        let last_trial = if self.limits.within.is_some() || plan.clients < CLIENTS_FOR_ALL_TRIALS {
+            began + (deadline - began) / 2
+        } else {
+            deadline
+        };
         let may_disconnect = plan.faults.contains(&Fault::LinksReset);
         let playing = scenarios::play(
             &plan.scenarios,

@@ -41,7 +41,7 @@ use crate::system::{self, Feature, LockEvent, System};
 use crate::workload::scenarios::Scenario;
 use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
 use chosen_faults::choose_faults;
-use chosen_scenarios::{choose_scenarios, describe_skipped_workloads};
+use chosen_scenarios::{IN_FEATURES, choose_scenarios, describe_skipped_workloads};
 use limits::{Limits, Phase, RECOVERY};
 
 /// The environment variable that selects the bug in `palisaded-planted`.
@@ -301,7 +301,7 @@ impl Plan {
         let trials = recorded.skipped_trials;
         let trials = (trials > 0).then(|| {
             format!(
-                "{trials} trials of the lock scenarios: --within is too short, or clients acquired no lock"
+                "{trials} trials of the lock scenarios: they need more --clients or a longer --within, or clients acquired no lock"
             )
         });
         faults.into_iter().chain(long_holds).chain(trials).collect()
@@ -498,7 +498,8 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
     let folder = directory.root().display();
     message(&format!("seed {}, in {folder}", plan.seed));
     message(&format!("to repeat: {}", description.command));
-    for what in &plan.left_out {
+    // The results list the many missing features. Here they would push the verdict off the screen.
+    for what in plan.left_out.iter().filter(|it| !it.ends_with(IN_FEATURES)) {
         message(&format!("left out: {what}"));
     }
 

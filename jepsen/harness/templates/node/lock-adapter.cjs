@@ -71,6 +71,9 @@ async function respond(library) {
     const timeout = new Promise((_, reject) => (timer = setTimeout(reject, request.timeout_ms, "timeout")));
     const response = await Promise.race([call(library, state, request), timeout]).catch((error) => {
       console.error(error);
+      const isMistake = error instanceof TypeError || error instanceof ReferenceError;
+      const place = (isMistake && error.stack?.split("\n")[1]?.trim()) || "";
+      if (place.includes(`${process.argv[1]}:`)) exit(`${error}, ${place}`);
       return { type: "info", error: String(error) };
     });
     clearTimeout(timer);

@@ -125,5 +125,9 @@ def _respond(call: Callable[..., dict[str, Any]]) -> None:
             response = call(request["f"], request["key"], request["value"], request["node"])
         except Exception as error:
             traceback.print_exc()
+            place = traceback.extract_tb(error.__traceback__)[-1]
+            is_in_adapter = place.filename == sys.modules["__main__"].__file__
+            if is_in_adapter and isinstance(error, (AttributeError, NameError, TypeError)):
+                sys.exit(f"line {place.lineno} of the adapter: {error!r}")
             response = {"type": "info", "error": repr(error)}
         print(json.dumps(response), file=responses, flush=True)

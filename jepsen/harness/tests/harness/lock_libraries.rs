@@ -51,3 +51,10 @@ fn a_stuck_lock_is_invalid_whatever_its_rejections_are_called() {
     let run = run_library("stuck", "--time 1s");
     assert_eq!(run.check("expiry")["verdict"], "invalid", "{}", run.words());
 }
+
+#[test]
+fn a_mistake_in_the_adapter_stops_the_run_and_is_quoted() {
+    let run = run_library("misspelled", "--time 1s --clients 3");
+    run.must_end(2, "of the adapter: AttributeError");
+    run.must_end(2, "`acquire` never succeeded. Its first error");
+}

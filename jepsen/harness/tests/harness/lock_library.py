@@ -5,6 +5,7 @@
     careless    stops renewing, oversleeps releases, and always believes that it holds its lock
     secretive   renews automatically without saying so, so its locks last as long as their process
     stuck       takes milliseconds for seconds in a renewal
+    misspelled  has an asynchronous adapter with a typing error
 """
 
 import os
@@ -12,7 +13,7 @@ import socket
 import threading
 import time
 import uuid
-from typing import Optional
+from typing import Any, Optional
 
 from lock_adapter import Request, serve
 
@@ -51,10 +52,14 @@ def acquire(address: tuple[str, int], request: Request) -> Optional[Lock]:
     return lock
 
 
+async def acquire_misspelled(address: Any, request: Request) -> Any:
+    return address.lok(request.name)
+
+
 serve(
     features=["wait", "auto-renew"] if LIBRARY in ("correct", "careless") else [],
     connect=lambda host, port: (host, port),
-    acquire=acquire,
+    acquire=acquire_misspelled if LIBRARY == "misspelled" else acquire,
     release=lambda lock: lock.expire(0),
     renew=(lambda lock, ttl: lock.expire(ttl * 1000)) if LIBRARY == "stuck" else None,
     is_held=(lambda lock: lock.is_held) if LIBRARY in ("correct", "careless") else None,
