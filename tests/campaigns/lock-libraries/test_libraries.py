@@ -41,6 +41,11 @@ LIBRARIES = {
     "walrus": Library("walrus=={} " + REDIS, "0.8.0", "0.8.1", "walrus_lock.py", "handoff"),
     "beaker": Library("Beaker=={} " + REDIS, "1.10.0", "1.10.1", "beaker_lock.py", "expiry", TWO_HOLDERS),
     "npm-redis-lock": Library("redis-lock@{} " + IOREDIS, "0.0.2", "0.0.4", "redis-lock.cjs", "handoff", TWO_HOLDERS),
+    "sherlock": Library("sherlock=={} " + REDIS, "0.4.0", "0.4.1", "sherlock_lock.py", "holder overlap"),
+    "pypi-redlock": Library("redlock=={} " + REDIS, "1.0.0", "1.1.0", "pypi_redlock.py", "holder overlap"),
+    "simple-redis-mutex": Library(
+        "simple-redis-mutex@{} redis@4.7.0 " + IOREDIS, "1.4.0", "2.1.0", "simple-redis-mutex.cjs", "expiry"
+    ),
 }
 
 
