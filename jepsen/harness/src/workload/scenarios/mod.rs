@@ -27,6 +27,8 @@ pub(crate) const TEAM_SIZE: usize = 3;
 pub(crate) const HANDOFF_LIMIT: Duration = Duration::from_secs(3);
 /// How often a suspicious trial runs, because a busy machine can cause a single long wait or late renewal.
 pub(crate) const REPETITIONS: usize = 3;
+/// How often a race that has occurred once may fail to recur.
+const RACE_RETRIES: usize = 8;
 /// How long a client tries to get its first lock.
 const WARM_UP_LIMIT: Duration = Duration::from_secs(20);
 
@@ -82,7 +84,8 @@ impl Scenario {
                     Script::TwoAtOnce,
                     Script::DeadHolder,
                 ]);
-                scripts.extend((0..6).map(Script::SlowWaiter));
+                // On a busy machine, a release can miss the round trip that it aims at.
+                scripts.extend((0..6).chain(0..4).map(Script::SlowWaiter));
             }
             Scenario::Crashes => {
                 scripts.push(Script::CrashWhileHolding);
@@ -154,6 +157,7 @@ async fn play_trials(
 ) {
     let shared = team[0].shared.clone();
     let mut suspicious: Option<(Trial, usize)> = None;
+    let mut retries = RACE_RETRIES;
     while Instant::now() < until
         && !join_all(team.iter_mut().map(warm_up))
             .await
@@ -176,6 +180,9 @@ async fn play_trials(
             suspicious = Some((trial, attempt + 1));
         } else if stage.is_suspicious.get() {
             queue.borrow_mut().retain(|(other, ..)| *other != scenario);
+        } else if attempt > 1 && retries > 0 && matches!(script, Script::SlowWaiter(_)) {
+            retries -= 1;
+            suspicious = Some((trial, attempt));
         }
     }
 }

@@ -17,6 +17,8 @@ const WAIT_MS: u64 = 5_000;
 const HANDOFF_TTL_MS: u64 = 6_000;
 /// Long enough for another client to acquire a lock.
 const SLOW_TRIP: Duration = Duration::from_millis(400);
+/// Longer, because the moment of an expiry is only an estimate.
+const EXPIRY_TRIP: Duration = Duration::from_millis(700);
 /// Long enough for another client to release a lock. Twenty round trips still fit into [`HANDOFF_LIMIT`].
 const WAITER_TRIP: Duration = Duration::from_millis(100);
 /// Time for a request to join the lock's queue.
@@ -69,13 +71,13 @@ impl Script {
             Script::SlowTakeover(trip) => slow_takeover(stage, team, trip).await,
             Script::LateRelease => late_release(stage, team).await,
             Script::DelayedRelease => {
-                slow_at_expiry(stage, team, Outage::DelayRequests(SLOW_TRIP), 0, false).await
+                slow_at_expiry(stage, team, Outage::DelayRequests(EXPIRY_TRIP), 0, false).await
             }
             Script::SlowRelease(trip) => {
-                slow_at_expiry(stage, team, Outage::Delay(SLOW_TRIP), trip, false).await
+                slow_at_expiry(stage, team, Outage::Delay(EXPIRY_TRIP), trip, false).await
             }
             Script::SlowRenewal(trip) => {
-                slow_at_expiry(stage, team, Outage::Delay(SLOW_TRIP), trip, true).await
+                slow_at_expiry(stage, team, Outage::Delay(EXPIRY_TRIP), trip, true).await
             }
         }
     }
@@ -360,9 +362,11 @@ async fn slow_at_expiry(
     trip: u32,
     renews: bool,
 ) -> Option<()> {
+    let began = Instant::now();
     let (grant, ttl) = hold(stage, holder).await?;
-    let lead = middle_of(trip, SLOW_TRIP);
-    sleep(ttl.saturating_sub(lead)).await;
+    let lead = middle_of(trip, EXPIRY_TRIP);
+    // The TTL started at some moment during the acquire.
+    sleep(ttl.saturating_sub(lead + began.elapsed() / 2)).await;
     let call = async |holder: &mut Client| {
         if renews {
             holder.renew_once(&grant, None).await;
@@ -371,9 +375,9 @@ async fn slow_at_expiry(
         }
     };
     let take_over = async {
-        let taken = stage.poll(rival, lead + SLOW_TRIP).await;
+        let taken = stage.poll(rival, lead + EXPIRY_TRIP).await;
         // The slow call may outlast the rival's lease.
-        sleep(2 * SLOW_TRIP).await;
+        sleep(EXPIRY_TRIP + ENQUEUE).await;
         intrude(stage, third).await;
         release(rival, taken).await;
     };
