@@ -127,7 +127,7 @@ test-products: programs
 test-scripts: programs
 	nice $(test_programs) -- scripts:: $(addprefix --skip=,$(long_simulations))
 test-console: programs
-	tests/black_box/test-console '$(target_dir)/debug'
+	tests/console/run '$(target_dir)/debug'
 	tests/compatibility/check-interfaces '$(target_dir)/debug' --without rust $(client_interfaces)
 
 # The Rust tests that `make test` leaves out.
