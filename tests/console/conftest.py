@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from cluster import PATIENCE
 from guarded_cluster import GuardedCluster
-from playwright.sync_api import Browser, BrowserContext, Dialog, Page, expect, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Dialog, Page, expect, sync_playwright
 
 REPORT_POLICY_VIOLATIONS = """
 addEventListener('securitypolicyviolation', (it) => reportError(new Error(`violation of ${it.effectiveDirective}`)));
@@ -52,9 +52,15 @@ def page(context: BrowserContext) -> Iterator[Page]:
         problems.append(f"{dialog.type}: {dialog.message}")
         dialog.dismiss()
 
+    def report_logged_error(message: ConsoleMessage) -> None:
+        # Playwright's clock catches and logs exceptions in timers. Failed requests are logged without arguments.
+        if message.type == "error" and message.args:
+            problems.append(message.text)
+
     with context.new_page() as page:
         page.on("pageerror", lambda error: problems.append(error.stack or error.message))
         page.on("dialog", report_dialog)
+        page.on("console", report_logged_error)
         yield page
         # pytest shows this only for a failed test.
         print(page.locator("html").inner_text())
