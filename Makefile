@@ -120,7 +120,8 @@ long_simulations = searches:: failover_table:: log::
 .PHONY: test test-products test-scripts test-console
 test: programs
 	@echo 'Three groups of tests run side by side. Each prints its results when it has ended.'
-	@$(MAKE) --jobs=3 --keep-going --output-sync --no-print-directory --old-file=programs test-products test-scripts test-console
+	@tests/summary/summarize $(MAKE) --jobs=3 --keep-going --output-sync --no-print-directory --old-file=programs \
+	    test-products test-scripts test-console
 test-products: programs
 	$(threads) $(test_programs) -- $(addprefix --skip=,scripts:: $(long_simulations))
 	'$(target_dir)/debug/examples/counter'
@@ -130,13 +131,14 @@ test-console: programs
 	tests/console/run '$(target_dir)/debug'
 	tests/compatibility/check-interfaces '$(target_dir)/debug' --without rust $(client_interfaces)
 
-# The Rust tests that `make test` leaves out.
+# The Rust tests that `make test` leaves out, and the test of its summary.
 .PHONY: test-internals
 test-internals: programs
 	$(threads) cargo unit-tests --locked --no-fail-fast
 	cargo test --workspace --locked --no-fail-fast --doc
 	cargo test --workspace --locked --no-fail-fast --example=fenced_file --example=test_your_code
 	$(test_programs) -- $(long_simulations)
+	"$$(scripts/python-client-env python3 $$(cat tests/console/requirements.txt))" -B -m pytest -q -p no:cacheprovider tests/summary
 
 .PHONY: test-clients test-library test-protocols test-deployment
 test-clients: programs
