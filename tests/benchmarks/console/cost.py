@@ -3,7 +3,7 @@
 import asyncio
 import os
 import tempfile
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from guarded_cluster import GuardedCluster
@@ -20,7 +20,7 @@ async def open_pages(cluster: GuardedCluster, pages: int, changes_per_second: in
         reader, writer = connection
         writer.write(f"GET {path} HTTP/1.1\r\nhost: {host}\r\nauthorization: Bearer {cluster.admin}\r\n\r\n".encode())
         head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
-        assert head.startswith("http/1.1 200"), head
+        assert head.startswith("http/1.1 200"), f"{path}: {head}{(await reader.read(4096)).decode()}"
         return head
 
     async def page(number: int) -> None:
@@ -41,12 +41,9 @@ async def open_pages(cluster: GuardedCluster, pages: int, changes_per_second: in
             await asyncio.to_thread(lambda: cluster.revoke(cluster.acquire("busy", "alice")))
             await asyncio.sleep(1 / changes_per_second)
 
-    tasks = [asyncio.create_task(each) for each in [change(), *map(page, range(pages))]]
-    await asyncio.sleep(SECONDS)
-    for task in tasks:
-        if task.done():
-            task.result()
-        task.cancel()
+    load = asyncio.gather(change(), *map(page, range(pages)))
+    with suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(load, SECONDS)
 
 
 def cpu_seconds(pid: int) -> float:
