@@ -107,6 +107,8 @@ type Connection = (SendRequest<Body>, SocketState);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     pub requests: usize,
+    /// How many of the requests were `GET /healthz`.
+    pub probes: usize,
     pub connections: usize,
 }
 
@@ -232,6 +234,7 @@ impl HttpClient {
     ) -> Result<Response, Box<dyn Error + Send + Sync>> {
         let sent = now();
         self.traffic.lock().requests += 1;
+        self.traffic.lock().probes += usize::from(path == lock_api::path::HEALTHZ);
         let token = self
             .token
             .map_or_else(|| self.world.token_file.lock().clone(), str::to_owned);

@@ -137,7 +137,9 @@ impl Election {
         &self,
         period: Duration,
     ) -> impl Stream<Item = Result<Observation, Error>> + Send + use<> {
-        let events = self
+        let mut election = self.clone();
+        election.client.is_periodic = true;
+        let events = election
             .client
             .watch_lock(self.name.clone())
             .stream()
@@ -148,8 +150,6 @@ impl Election {
             .chain(events)
             .chain(stream::pending())
             .boxed();
-        let mut election = self.clone();
-        election.client.is_periodic = true;
         stream::unfold((election, news), move |(election, mut news)| async move {
             let _ = tokio::time::timeout(period, news.next()).await;
             Some((election.leader().await, (election, news)))

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::join_failures;
 use crate::local_deadline::local_deadline;
 use crate::renewal::{RenewalCall, RenewalResult, has_ended};
+use crate::retry::SLOW_ATTEMPT;
 use crate::session_grants::{SessionGrants, names_all, sort_holds};
 use crate::transport::Transport;
 use crate::{BootTime, Error, Loss, Renewed};
@@ -190,13 +191,25 @@ impl Renewer {
         };
         for lease in leases {
             (lease.renew_at, lease.is_in_request) = (None, true);
-            // The call usually ends before the local deadline, so that the loss can name a reason.
-            let left = lease.live.deadline.saturating_since(now);
-            call.request_timeout = call.request_timeout.max(lease.request_timeout.min(left));
-            call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
+            let (attempt_timeout, request_timeout) = lease.timeouts(now);
+            call.request_timeout = call.request_timeout.max(request_timeout);
+            call.attempt_timeout = call.attempt_timeout.min(attempt_timeout);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }
         async move { call.renew_all(&named).await }
+    }
+
+    /// The timeouts of an attempt and of the whole call, for the next renewal.
+    fn timeouts(&self, now: BootTime) -> (Duration, Duration) {
+        let left = self.live.deadline.saturating_since(now);
+        // After a failed call, equally short attempts would time out again on a slow cluster. Three must still fit.
+        let longer = match self.last_failure {
+            Some(_) => SLOW_ATTEMPT.min(left / 3),
+            None => Duration::ZERO,
+        };
+        // The call usually ends before the local deadline, so that the loss can name a reason.
+        let request_timeout = self.request_timeout.max(3 * longer).min(left);
+        (self.attempt_timeout.max(longer), request_timeout)
     }
 
     /// Returns whether to go on renewing.

@@ -43,7 +43,7 @@ const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
 /// attempts then get at least [`SLOW_ATTEMPT`]. The first goes to the node that said it last, because it is not silent.
 const SLOW_ANSWERS: u32 = 2;
 const NORMAL_ATTEMPT: Duration = Duration::from_secs(1);
-const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
+pub(crate) const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
 
 /// What happens if the request is sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

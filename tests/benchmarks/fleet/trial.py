@@ -73,11 +73,11 @@ class Trial:
         return max(counts["lost"], counts["taken_over"], self.fleet.holders - counts["held"])
 
     def measure(self, windows: int = 1) -> Load:
-        processes = [*self.cluster.processes.values(), self._generator]
-        before, connections = [cpu_time_of(it.pid) for it in processes], accepted_connections()
+        pids = [it.pid for it in self.cluster.processes.values()] + [self._generator.pid]
+        before, connections = [cpu_time_of(it) for it in pids], accepted_connections()
         seconds = windows * WINDOW_SECONDS
         time.sleep(seconds)
-        *nodes, generator = ((cpu_time_of(it.pid) - used) * 100 / seconds for it, used in zip(processes, before))
+        *nodes, generator = ((cpu_time_of(it) - used) * 100 / seconds for it, used in zip(pids, before))
         return Load(dict(zip(self.cluster.processes, nodes)), generator, accepted_connections() - connections)
 
     def fail_leader(self, fault: str) -> list[Load]:

@@ -192,7 +192,9 @@ fn leader_may_not_stop_if_a_lease_with_the_default_ttl_might_not_survive() {
         })
         .await;
         assert!(
-            refused["reason"].to_string().contains("a lease has 15s"),
+            refused["reason"]
+                .to_string()
+                .contains("a lease has a TTL of 15s"),
             "{refused}"
         );
         let verdict = client.view().await["verdict"].take();
