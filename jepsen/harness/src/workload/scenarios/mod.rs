@@ -84,8 +84,9 @@ impl Scenario {
                     Script::TwoAtOnce,
                     Script::DeadHolder,
                 ]);
-                // On a busy machine, a release can miss the round trip that it aims at.
+                // On a busy machine, a trial can miss the interleaving that it aims at, so some run twice.
                 scripts.extend((0..6).chain(0..4).map(Script::SlowWaiter));
+                scripts.push(Script::Queue);
             }
             Scenario::Crashes => {
                 scripts.push(Script::CrashWhileHolding);
@@ -180,7 +181,7 @@ async fn play_trials(
             suspicious = Some((trial, attempt + 1));
         } else if stage.is_suspicious.get() {
             queue.borrow_mut().retain(|(other, ..)| *other != scenario);
-        } else if attempt > 1 && retries > 0 && matches!(script, Script::SlowWaiter(_)) {
+        } else if attempt > 1 && retries > 0 && scenario == Scenario::Handoffs {
             retries -= 1;
             suspicious = Some((trial, attempt));
         }
