@@ -5,7 +5,7 @@ use std::time::{Duration, Instant as StdInstant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_model::{Command, EntryOutcome, LeaseId, Operation, Principal, Renewal, Response};
-use raft_core::ProposeError;
+use raft_core::{NodeId, ProposeError};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heavy::CommandTurn;
@@ -19,6 +19,8 @@ use crate::throttle::Turn;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before renewals are proposed again after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
+/// How often an unconfirmed renewal checks for a new leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How soon clients should renew, at the cluster's current speed.
 #[derive(Clone, Copy)]
@@ -57,7 +59,8 @@ impl Service {
             let proposed = self.node.propose_traced(&command, deadline, trace);
             Ok(proposed.await?.response)
         };
-        match commit_renewals(propose, deadline.into()).await?.response {
+        let outcome = commit_renewals(propose, || self.node.leader(), deadline.into()).await?;
+        match outcome.response {
             Response::Renewed(renewals) => Ok((renewals, turn.and_then(CommandTurn::keep))),
             other => Err(unexpected(&other)),
         }
@@ -68,6 +71,7 @@ impl Service {
 /// Applying a renewal twice is harmless: it only extends deadlines, and a client counts from when it sent the renewal.
 async fn commit_renewals<F>(
     propose: impl Fn() -> F,
+    leader: impl Fn() -> Option<NodeId>,
     until: Instant,
 ) -> Result<EntryOutcome, ProposeError>
 where
@@ -80,7 +84,13 @@ where
         if proposals.is_empty() || Instant::now() < until {
             proposals.push(propose());
         }
-        match timeout(proposal_timeout, proposals.next()).await {
+        let next = tokio::select! {
+            biased;
+            next = timeout(proposal_timeout, proposals.next()) => next,
+            // What was forwarded to a hung leader fails only a few round trips later.
+            () = wait_for_successor(&leader) => continue,
+        };
+        match next {
             Ok(Some(Ok(outcome))) => return Ok(outcome),
             Ok(Some(Err(error))) => {
                 if failure != ProposeError::Unknown {
@@ -96,6 +106,16 @@ where
     }
 }
 
+/// Waits until another node replaces the current leader. Without a leader, it never returns: proposals wait for one.
+async fn wait_for_successor(leader: impl Fn() -> Option<NodeId>) {
+    let Some(old) = leader() else {
+        return std::future::pending().await;
+    };
+    while leader().is_none_or(|it| it == old) {
+        sleep(LEADER_CHECK_INTERVAL).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
@@ -106,7 +126,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commit_renewals_repeats_a_lost_or_slow_proposal() {
-        for commits_after in [1_500, 60_000] {
+        for (commits_after, failover_ms, took) in [
+            (1_500, 9_000, 1_500),
+            (60_000, 9_000, 2_000),
+            (60_000, 300, 1_300),
+        ] {
             let proposals = Cell::new(0);
             let propose = async || {
                 proposals.set(proposals.get() + 1);
@@ -121,10 +145,10 @@ mod tests {
                 })
             };
             let began = Instant::now();
-            commit_renewals(propose, began + Duration::from_secs(30))
+            let leader = || Some(NodeId((began.elapsed().as_millis() >= failover_ms).into()));
+            commit_renewals(propose, leader, began + Duration::from_secs(30))
                 .await
                 .unwrap();
-            let took = commits_after.min(2_000);
             assert_eq!(began.elapsed(), Duration::from_millis(took));
             assert_eq!(proposals.get(), 2);
         }
