@@ -18,6 +18,7 @@ use jepsen_checker::{CheckReport, Conclusion, History, Malformed, OperationId, V
 use crate::history::is_kill;
 use crate::nemesis::HEALED;
 use crate::system::read_count;
+use crate::workload::open_leases::LONGEST_PROBED_TTL;
 
 /// A lease must have ended after twice its TTL and this time.
 const GRACE_MS: u64 = 20_000;
@@ -128,9 +129,12 @@ pub(super) fn check(record: &GrantHistory<'_>, is_adapter: bool) -> Result<Check
         let Some(excuse) = excuses.max_by_key(|it| (due_ms(it), it.at_ms)) else {
             continue;
         };
+        // A run also waits for an adapter's longer leases, if they began before the end of the faults.
+        let is_probed = is_adapter && u128::from(excuse.ttl_ms) <= LONGEST_PROBED_TTL.as_millis();
+        let due_within_ms = DUE_WITHIN_MS.max(if is_probed { excuse.ttl_ms } else { 0 });
         let is_series = is_adapter && attempts_after(due_ms(excuse)).count() >= SERIES;
         if let Some(last) = attempts_after(due_ms(excuse)).rfind(|it| is_series || says_held(it))
-            && due_ms(excuse) <= healed_ms + DUE_WITHIN_MS
+            && due_ms(excuse) <= healed_ms + due_within_ms
             && time_ms(last.invoked) + STILL_WANTED_MS > end_ms
         {
             report.conclusion =
@@ -218,6 +222,7 @@ mod tests {
     fn check_convicts_only_if_every_lease_has_long_ended() {
         let expand = |word: &str| match word {
             "grant" => r#"0 n1 acquire {"lease":"x","ttl_ms":2000} -> null"#.to_owned(),
+            "long" => r#"0 n1 acquire {"lease":"x","ttl_ms":10000} -> null"#.to_owned(),
             "longer" => {
                 r#"0 n1 acquire {"lease":"x","ttl_ms":2000} -> {"ttl_ms":30000}"#.to_owned()
             }
@@ -248,6 +253,9 @@ mod tests {
             ("grant heal-all 30 info info info other", 1, "Pass"),
             ("fail heal-all 8 fail fail fail", 0, "Unknown"),
             ("grant kill heal-all other", 1, "Pass"),
+            ("long heal-all 12 fail fail fail", 0, "Unknown"),
+            ("long heal-all 12 fail fail fail other", 1, "Pass"),
+            ("long heal-all 42 lock_held", 0, "Fail"),
             ("longer heal-all 30 lock_held", 0, "Pass"),
         ] {
             let history = story("lock/0", &words.split(' ').map(expand).join("\n"));

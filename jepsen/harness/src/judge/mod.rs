@@ -55,7 +55,7 @@ pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
     pub(crate) scope: Scope,
-    /// How many trials of the scenarios did not run.
+    /// How many trials of the scenarios did not run to their end.
     pub(crate) skipped_trials: usize,
     pub(crate) uncovered: Uncovered,
     /// Set if clients ran the workload `long-holds`.

@@ -25,6 +25,10 @@ use crate::workload::{self, Client, Shared, Workload, scenarios};
 
 /// Fewer clients may not finish all scenarios in time.
 const CLIENTS_FOR_ALL_TRIALS: usize = 3 * scenarios::TEAM_SIZE;
+/// A longer start may leave too little time for all scenarios.
+const SLOW_START: Duration = Duration::from_secs(30);
+/// How long clients request a lock after its TTL, before the run looks for stuck locks.
+const PROBE_TIME: Duration = Duration::from_secs(5);
 /// How long the first fault waits for successful operations.
 const SERVE_LIMIT: Duration = Duration::from_secs(20);
 /// The time limits for all attempts at `setup` together, and for a single attempt.
@@ -118,8 +122,11 @@ impl Clients {
         let mut clients = std::mem::take(&mut self.idle);
         let began = Instant::now();
         let deadline = self.limits.deadline(Phase::Start, self.limits.began);
-        // Only the user's limits may skip trials. Otherwise a slow machine could hide a bug behind a valid verdict.
-        let last_trial = if self.limits.within.is_some() || plan.clients < CLIENTS_FOR_ALL_TRIALS {
+        // Only the user's limits or a slow start may shorten the time. Otherwise a slow machine could hide a bug.
+        let is_limited = self.limits.within.is_some()
+            || plan.clients < CLIENTS_FOR_ALL_TRIALS
+            || began > self.limits.began + SLOW_START;
+        let last_trial = if is_limited {
             began + (deadline - began) / 2
         } else {
             deadline
@@ -185,8 +192,11 @@ impl Clients {
         faults: &[FaultRecord],
         healed_by: Instant,
     ) {
-        let until = healed_by.min(Instant::now() + EXTENSION_LIMIT) + RECOVERY;
+        // A stuck lock looks like a held one until its TTL has passed.
+        let for_long_ttl = (self.shared.longest_probed_ttl() + PROBE_TIME).saturating_sub(RECOVERY);
+        let until = healed_by.min(Instant::now() + for_long_ttl + EXTENSION_LIMIT) + RECOVERY;
         tokio::time::sleep(RECOVERY).await;
+        tokio::time::sleep_until(until.min(Instant::now() + for_long_ttl)).await;
         // If the history is unusable, the judge says so.
         let needs_more = async || {
             let (scope, recorder) = (

@@ -301,7 +301,7 @@ impl Plan {
         let trials = recorded.skipped_trials;
         let trials = (trials > 0).then(|| {
             format!(
-                "{trials} trials of the lock scenarios: they need more --clients or a longer --within, or clients acquired no lock"
+                "{trials} trials of the lock scenarios: time ran out (try more --clients or a longer --within), a client did not acquire its lock, or an earlier trial was repeatedly slow"
             )
         });
         faults.into_iter().chain(long_holds).chain(trials).collect()

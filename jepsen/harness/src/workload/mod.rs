@@ -24,7 +24,7 @@ mod long_holds;
 mod newest_tokens;
 mod once;
 mod one_of;
-mod open_leases;
+pub(crate) mod open_leases;
 mod renewals;
 mod resources;
 pub(crate) mod scenarios;

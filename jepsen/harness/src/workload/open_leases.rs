@@ -16,7 +16,7 @@ use crate::system::{LockRequest, NOT_SERVED, read_count};
 const GRACE: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A run does not wait for longer leases to expire.
-const LONGEST_PROBED_TTL: Duration = Duration::from_secs(10);
+pub(crate) const LONGEST_PROBED_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct OpenLeases {
@@ -145,6 +145,13 @@ impl OpenLeases {
             .filter(|(_, it)| it.is_granted || it.expires > Instant::now())
             .map(|(id, it)| (id, it.lock))
             .collect()
+    }
+
+    pub(super) fn longest_probed_ttl(&self) -> Duration {
+        let ttls = self.locks.values().map(|it| it.longest_ttl);
+        ttls.filter(|it| *it <= LONGEST_PROBED_TTL)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns a request for the possibly stuck lock that has gone longest without one.

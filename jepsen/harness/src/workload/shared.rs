@@ -209,6 +209,11 @@ impl Shared {
         self.is_healed.load(Ordering::SeqCst)
     }
 
+    /// The longest TTL of the locks that clients request again after the faults.
+    pub(crate) fn longest_probed_ttl(&self) -> std::time::Duration {
+        self.open_leases.lock().longest_probed_ttl()
+    }
+
     pub(super) fn outages(&self) -> usize {
         self.outages.load(Ordering::SeqCst)
     }

@@ -61,7 +61,8 @@ function runServer({ server = redisServer }, { listen, data }) {
 /** @param {Library} library */
 async function respond(library) {
   // What the library prints must not be mistaken for a response.
-  globalThis.console = new console.Console(process.stderr);
+  const writeResponse = process.stdout.write.bind(process.stdout);
+  process.stdout.write = process.stderr.write.bind(process.stderr);
   // Background renewals and connections fail during faults.
   process.on("uncaughtException", (error) => console.error(error));
   const state = { clients: new Map(), locks: new Map() };
@@ -77,7 +78,7 @@ async function respond(library) {
       return { type: "info", error: String(error) };
     });
     clearTimeout(timer);
-    process.stdout.write(JSON.stringify(response) + "\n");
+    writeResponse(JSON.stringify(response) + "\n");
   }
 }
 

@@ -118,7 +118,9 @@ def _split(address: str) -> tuple[str, int]:
 
 def _respond(call: Callable[..., dict[str, Any]]) -> None:
     # What the library prints must not be mistaken for a response.
-    responses, sys.stdout = sys.stdout, sys.stderr
+    responses = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)
+    sys.stdout = sys.stderr
     for line in sys.stdin:
         request = json.loads(line)
         try:

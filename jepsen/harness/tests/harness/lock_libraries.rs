@@ -53,6 +53,46 @@ fn a_stuck_lock_is_invalid_whatever_its_rejections_are_called() {
 }
 
 #[test]
+fn a_stuck_lock_with_a_long_ttl_is_invalid() {
+    let run = run_library("stuck-long", "--time 1s --clients 21");
+    assert_eq!(run.check("expiry")["verdict"], "invalid", "{}", run.words());
+}
+
+#[test]
+fn a_logger_that_is_bound_to_stdout_does_not_corrupt_the_responses() {
+    let python = "import logging, sys, lock_adapter
+logging.basicConfig(stream=sys.stdout, format='%(message)s')
+log = lambda *_: logging.error('noise')
+lock_adapter.serve(connect=log, acquire=log, release=log)";
+    let node = r"const { log } = console;
+const connect = () => process.stdout.write('noise\n');
+require('./lock-adapter.cjs').serve({ connect, acquire: () => log('noise') });";
+    let request = r#"{"f":"acquire","key":"a","value":{"ttl_ms":2000,"wait_ms":0},"node":"unused:1","timeout_ms":60000}"#;
+    for (language, program, source) in [("python", "python3", python), ("node", "node", node)] {
+        let project = temporary_folder();
+        let [adapter, input] = ["adapter", "input"].map(|name| project.path().join(name));
+        let created = jepsen()
+            .args(["new", "--lock", "--language", language])
+            .arg(&adapter)
+            .output();
+        assert!(created.unwrap().status.success());
+        std::fs::write(&adapter, source).unwrap();
+        std::fs::write(&input, format!("{request}\n")).unwrap();
+        let input = std::fs::File::open(input).unwrap();
+        let output = Command::new(program)
+            .arg(adapter)
+            .arg("client")
+            .stdin(input)
+            .output()
+            .unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(log.matches("noise\n").count(), 2, "{language}: {log}");
+        let response: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(response["error"], "not_acquired", "{language}");
+    }
+}
+
+#[test]
 fn a_mistake_in_the_adapter_stops_the_run_and_is_quoted() {
     let run = run_library("misspelled", "--time 1s --clients 3");
     run.must_end(2, "of the adapter: AttributeError");

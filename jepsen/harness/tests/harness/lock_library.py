@@ -5,6 +5,7 @@
     careless    stops renewing, oversleeps releases, and always believes that it holds its lock
     secretive   renews automatically without saying so, so its locks last as long as their process
     stuck       takes milliseconds for seconds in a renewal
+    stuck-long  claims a fixed TTL of 10 s, but its locks last much longer
     misspelled  has an asynchronous adapter with a typing error
 """
 
@@ -43,7 +44,8 @@ class Lock:
 def acquire(address: tuple[str, int], request: Request) -> Optional[Lock]:
     print("this line belongs in the client's log")
     lock, deadline = Lock(address, request.name), time.monotonic() + request.wait
-    while not lock.send(f"SET {lock.name} {lock.owner} NX EX {request.ttl}"):
+    ttl = 1000 if LIBRARY == "stuck-long" else request.ttl
+    while not lock.send(f"SET {lock.name} {lock.owner} NX EX {ttl}"):
         if time.monotonic() >= deadline:
             return None
         time.sleep(request.wait if LIBRARY == "careless" else 0.2)
@@ -62,5 +64,6 @@ serve(
     acquire=acquire_misspelled if LIBRARY == "misspelled" else acquire,
     release=lambda lock: lock.expire(0),
     renew=(lambda lock, ttl: lock.expire(ttl * 1000)) if LIBRARY == "stuck" else None,
+    fixed_ttl=10 if LIBRARY == "stuck-long" else None,
     is_held=(lambda lock: lock.is_held) if LIBRARY in ("correct", "careless") else None,
 )

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use faults::Proxies;
 use futures::future::join_all;
-use itertools::iproduct;
+use itertools::{Itertools, iproduct};
 use jepsen_checker::lock_operation::Mode;
 use strum::{IntoStaticStr, VariantArray};
 
@@ -111,7 +111,7 @@ impl Scenario {
 /// A script, with the mode of the lock's first holder.
 type Trial = (Scenario, Script, Mode);
 
-/// Runs the scenarios, and starts no trial after `until`. Returns the number of trials that did not run.
+/// Runs the scenarios, and starts no trial after `until`. Returns the number of trials that did not run to their end.
 /// If this is cancelled, the clients must not be used again.
 pub(crate) async fn play(
     scenarios: &[Scenario],
@@ -137,28 +137,35 @@ pub(crate) async fn play(
         .filter(|(feature, _)| features.contains(feature));
     let trials = iproduct!(modes, scenarios).flat_map(|((_, mode), scenario)| {
         let scripts = scenario.scripts(features, may_disconnect).into_iter();
-        scripts.map(|script| (*scenario, script, *mode))
+        scripts.map(|script| (*scenario, script, *mode)).enumerate()
     });
+    // Each scenario's first trial comes first, so that its check has a case even if time runs out.
+    let trials = trials
+        .sorted_by_key(|(index, (.., mode))| *index > 0 || *mode != Mode::Exclusive)
+        .map(|(_, trial)| trial)
+        .filter(|trial| !matches!(trial, (_, Script::TwoAtOnce, Mode::Exclusive)));
     let (queue, links) = (RefCell::new(trials.collect()), Links::new(network));
     let (teams, _) = clients.as_chunks_mut();
-    join_all(
+    let left_out = join_all(
         teams
             .iter_mut()
             .map(|team| play_trials(team, &queue, &links, until)),
     )
     .await;
-    queue.into_inner().len()
+    queue.into_inner().len() + left_out.iter().sum::<usize>()
 }
 
+/// Returns the number of trials that the team removed from the queue, but did not finish.
 async fn play_trials(
     team: &mut [Client; TEAM_SIZE],
     queue: &RefCell<VecDeque<Trial>>,
     links: &Links<'_>,
     until: Instant,
-) {
+) -> usize {
     let shared = team[0].shared.clone();
     let mut suspicious: Option<(Trial, usize)> = None;
     let mut retries = RACE_RETRIES;
+    let mut left_out = 0;
     while Instant::now() < until
         && !join_all(team.iter_mut().map(warm_up))
             .await
@@ -168,10 +175,10 @@ async fn play_trials(
             .take()
             .or_else(|| Some((queue.borrow_mut().pop_front()?, 1)));
         let Some((trial @ (scenario, script, mode), attempt)) = next else {
-            return;
+            break;
         };
         let stage = Stage::new(shared.new_lock(scenario.into_str()), mode, links);
-        script.play(&stage, team).await;
+        left_out += usize::from(script.play(&stage, team).await.is_none());
         for client in team.iter_mut() {
             if shared.open_leases.lock().has_any(client.number) {
                 client.crash().await;
@@ -180,12 +187,16 @@ async fn play_trials(
         if stage.is_suspicious.get() && attempt < REPETITIONS {
             suspicious = Some((trial, attempt + 1));
         } else if stage.is_suspicious.get() {
-            queue.borrow_mut().retain(|(other, ..)| *other != scenario);
+            let mut queue = queue.borrow_mut();
+            let queued = queue.len();
+            queue.retain(|(other, ..)| *other != scenario);
+            left_out += queued - queue.len();
         } else if attempt > 1 && retries > 0 && scenario == Scenario::Handoffs {
             retries -= 1;
             suspicious = Some((trial, attempt));
         }
     }
+    left_out + usize::from(suspicious.is_some())
 }
 
 /// Returns whether the client has started and is connected to a node that grants locks.

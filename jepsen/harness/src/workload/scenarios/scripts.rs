@@ -109,7 +109,8 @@ async fn long_hold(
     let (mut grant, ttl) = hold(stage, if waits { &mut *earlier } else { &mut *holder }).await?;
     if waits {
         // A library may wrongly count the TTL from the start of the wait.
-        let wait = stage.acquire(holder, stage.rival_mode, WAIT_MS);
+        let wait_ms = WAIT_MS.max((ttl + HANDOFF_LIMIT).as_secs() * 1_000);
+        let wait = stage.acquire(holder, stage.rival_mode, wait_ms);
         let (taken, ()) = join!(wait, release_after(earlier, &grant, ttl + ENQUEUE));
         grant = taken?;
     }

@@ -10,6 +10,9 @@ use crate::system::LockRequest;
 use crate::workload::client::{Acquired, Client, TIMEOUT};
 use crate::workload::grant::{Grant, TTL_MS};
 
+/// A delay extends the client's timeout by this many round trips.
+const DELAYED_TRIPS: u32 = 8;
+
 /// The link rules of all teams.
 pub(super) struct Links<'n> {
     network: &'n Proxies,
@@ -147,9 +150,14 @@ impl<'s> Stage<'s> {
                 .recorder
                 .nemesis_on(Some(&self.lock), &name, &target, error.as_deref());
         };
+        let timeout = client.timeout;
+        if let Outage::Delay(trip) | Outage::DelayRequests(trip) = outage {
+            client.timeout += trip * DELAYED_TRIPS;
+        }
         switch(client, true);
         let result = work(client).await;
         switch(client, false);
+        client.timeout = timeout;
         result
     }
 }
