@@ -140,7 +140,7 @@ fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
         ("ok ok ok", NO_COMMITS, false, "grants no locks now"),
         ("ok ok ok", JOINT, false, "changing"),
         ("ok ok ok", NO_MEMORY, true, "2 of 3 voters are healthy"),
-        ("ok ok ok", SHORT_LEASE, false, "a TTL of at least 20s, and a lease has 15s"),
+        ("ok ok ok", SHORT_LEASE, false, "a TTL of at least 20s, and a lease has a TTL of 15s"),
         ("down ok ok", |it, facts| { SHORT_LEASE(it, facts); it.leader.as_mut().unwrap().node_id = NodeId(0xb) }, true, "2 of 3"),
         ("ok ok ok", long_lease, true, "the default TTL may expire"),
     ];

@@ -279,7 +279,10 @@ mod tests {
     #[test]
     fn error_names_the_field() {
         let error = Schedule::parse("\"0 24 * * 1-5\"").unwrap_err().to_string();
-        assert!(error.starts_with("\"24\" is no hour (0-23)"), "{error}");
+        assert!(
+            error.starts_with("\"24\" is not a valid hour (0-23)"),
+            "{error}"
+        );
     }
 
     #[test]

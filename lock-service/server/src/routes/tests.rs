@@ -290,7 +290,7 @@ async fn acquire_explains_what_blocks_a_lock() {
     assert_eq!(late["reason"], "held");
     assert_eq!(late["holder_lease_id"], busy);
     let detail = late["detail"].to_string();
-    assert!(detail.contains("deadline: busy is held by"), "{late}");
+    assert!(detail.contains("queue: busy is held by"), "{late}");
 
     // Nobody holds the lock `free`, but the first request in its queue also waits for the lock `busy`.
     let both = json!({"locks": [{"name": "free"}, {"name": "busy"}], "wait_ms": 60_000});
