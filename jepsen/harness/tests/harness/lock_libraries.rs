@@ -69,6 +69,9 @@ const connect = () => process.stdout.write('noise\n');
 require('./lock-adapter.cjs').serve({ connect, acquire: () => log('noise') });";
     let request = r#"{"f":"acquire","key":"a","value":{"ttl_ms":2000,"wait_ms":0},"node":"unused:1","timeout_ms":60000}"#;
     for (language, program, source) in [("python", "python3", python), ("node", "node", node)] {
+        if Command::new(program).arg("--version").output().is_err() {
+            return test_support::skip(&format!("{program} is not installed"));
+        }
         let project = temporary_folder();
         let [adapter, input] = ["adapter", "input"].map(|name| project.path().join(name));
         let created = jepsen()
