@@ -7,6 +7,7 @@
 mod chosen_faults;
 mod chosen_scenarios;
 mod clients;
+mod clock_jump;
 mod drive;
 mod environment;
 mod interrupt;
@@ -55,7 +56,11 @@ pub(crate) async fn run(arguments: &RunArguments) -> Result<u8> {
     let _watchdog = limits.start_watchdog();
     let planning = Plan::new(arguments, limits);
     let plan = limit_start(&limits, "asking the system what it offers", planning).await?;
+    let (began, began_unix_ms) = (Instant::now(), unix_ms());
     let results = run_and_judge(arguments, &plan).await;
+    if let Some(warning) = clock_jump::describe(began_unix_ms, unix_ms(), began.elapsed()) {
+        message(&warning);
+    }
     if let Some(file) = &arguments.junit {
         let run = format!("{} on {}", plan.workload, plan.system.name);
         report::write_junit(file, &run, &plan.command(arguments), &results)?;
