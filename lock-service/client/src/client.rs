@@ -161,6 +161,7 @@ impl Client {
             transport: Arc::clone(&self.transport),
             request_timeout: self.request_timeout,
             attempt_timeout: self.attempt_timeout,
+            shortest_attempt: Duration::ZERO,
             trace_parent: self.trace_parent,
         }
     }

@@ -47,6 +47,8 @@ pub(crate) struct RenewalCall {
     pub(crate) transport: Arc<Transport>,
     pub(crate) request_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
+    /// See [`Call::shortest_attempt`].
+    pub(crate) shortest_attempt: Duration,
     pub(crate) trace_parent: Option<TraceParent>,
 }
 
@@ -128,13 +130,14 @@ impl RenewalCall {
             trace_parent: self.trace_parent,
             ..WireRequest::post(path::RENEW, body)?
         };
-        let call = Call::new(
+        let mut call = Call::new(
             &self.transport,
             request,
             Effect::Renewal,
             ids,
             self.request_timeout,
         );
+        call.shortest_attempt = self.shortest_attempt;
         call.finish(self.attempt_timeout, &[], belongs).await
     }
 }

@@ -186,20 +186,22 @@ impl Renewer {
             transport: Arc::clone(transport),
             request_timeout: Duration::ZERO,
             attempt_timeout: Duration::MAX,
+            shortest_attempt: Duration::MAX,
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
         };
         for lease in leases {
             (lease.renew_at, lease.is_in_request) = (None, true);
-            let (attempt_timeout, request_timeout) = lease.timeouts(now);
+            let (shortest_attempt, request_timeout) = lease.timeouts(now);
             call.request_timeout = call.request_timeout.max(request_timeout);
-            call.attempt_timeout = call.attempt_timeout.min(attempt_timeout);
+            call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
+            call.shortest_attempt = call.shortest_attempt.min(shortest_attempt);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }
         async move { call.renew_all(&named).await }
     }
 
-    /// The timeouts of an attempt and of the whole call, for the next renewal.
+    /// The shortest timeout of an attempt, and the timeout of the whole call, for the next renewal.
     fn timeouts(&self, now: BootTime) -> (Duration, Duration) {
         let left = self.live.deadline.saturating_since(now);
         // After a failed call, equally short attempts would time out again on a slow cluster. Three must still fit.
@@ -209,7 +211,7 @@ impl Renewer {
         };
         // The call usually ends before the local deadline, so that the loss can name a reason.
         let request_timeout = self.request_timeout.max(3 * longer).min(left);
-        (self.attempt_timeout.max(longer), request_timeout)
+        (longer, request_timeout)
     }
 
     /// Returns whether to go on renewing.

@@ -125,6 +125,7 @@ impl AttemptLimit {
             .adapted_limit(self.local)
             .saturating_mul(1 + call.rounds)
             .max(if is_slow { SLOW_ATTEMPT } else { self.local })
+            .max(call.shortest_attempt)
             .min(self.longest)
             .max(self.local);
         let factor = local.as_secs_f64() / self.local.as_secs_f64().max(f64::MIN_POSITIVE);
@@ -147,6 +148,8 @@ pub(crate) struct Call<'a> {
     ids: Ids,
     /// Whether even an idle client makes this call regularly.
     pub(crate) is_periodic: bool,
+    /// A lower bound for the timeout of each attempt, which does not grow with the rounds.
+    pub(crate) shortest_attempt: Duration,
     /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
     /// once a node has answered.
     timeout: Duration,
@@ -226,6 +229,7 @@ impl<'a> Call<'a> {
             effect,
             ids,
             is_periodic: false,
+            shortest_attempt: Duration::ZERO,
             timeout,
             began: None,
             delayed: Duration::ZERO,
