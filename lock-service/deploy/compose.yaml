@@ -7,7 +7,7 @@
 name: palisade
 
 x-node: &node
-  image: palisade:0.5.0
+  image: palisade:0.6.0
   build: {context: ../.., dockerfile: lock-service/deploy/Dockerfile}
   restart: on-failure
   stop_grace_period: 30s
