@@ -21,13 +21,16 @@ export PATH := $(tools)/bin:$(PATH)
 target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
     | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
 seed = $(if $(SEED),PALISADE_SEED='$(SEED)')
-build_to_run = cargo build --release --locked --package lock-service --package palisade-cli
+# Cargo derives the features of dependencies from the selected packages. With one selection, all binaries share compiled crates.
+build_release = cargo build --release --locked --package lock-service --package palisade-cli --package jepsen
 client_interfaces = python go java typescript
 
 .PHONY: help
 help:
 	@echo 'Build and run:'
 	@echo '  make run              start a cluster of $(NODES) nodes on this machine, in $(DATA)'
+	@echo '  make build            palisaded and palisade, in target/release'
+	@echo '  make tester           the fault tester palisade-jepsen, in target/release'
 	@echo '  make package          a .deb for Debian 12, Ubuntu 22.04 and newer systems'
 	@echo '  make release          runs the campaigns, and writes what one would publish; nothing is uploaded'
 	@echo '  make book             the handbook as HTML, in target/book'
@@ -55,9 +58,12 @@ help:
 set-up:
 	@scripts/set-up
 
-.PHONY: run
-run: set-up
-	$(build_to_run)
+.PHONY: build tester run
+build: set-up
+	$(build_release) --bin palisaded --bin palisade
+tester: set-up
+	$(build_release) --bin palisade-jepsen
+run: build
 	exec '$(target_dir)/release/palisaded' dev --nodes $(NODES) --data '$(DATA)'
 
 .PHONY: package package-test release
@@ -185,7 +191,7 @@ bench-peers:
 .PHONY: bench-fleet
 bench-fleet:
 	@scripts/set-up test bench
-	$(if $(PROGRAMS),,$(build_to_run))
+	$(if $(PROGRAMS),,$(MAKE) build)
 	tests/benchmarks/fleet/run '$(or $(PROGRAMS),$(target_dir)/release)' $(OPTIONS)
 
 .PHONY: interfaces
