@@ -32,10 +32,11 @@ def median(values: Iterable[float], digits: int = 2) -> str:
 
 
 def ratio(dividends: Sequence[float], divisors: Sequence[float]) -> str:
-    """Divides within each round, so that a round in which the machine was slow for both does not matter."""
+    """Formats the ratio of the medians, which the page shows next to it, and the range of the ratios per round."""
     ratios = [one / other for one, other in zip(dividends, divisors, strict=True)]
-    decimals = 2 if statistics.median(ratios) < 10 else 0
-    return f"**{statistics.median(ratios):.{decimals}f}** ({min(ratios):.{decimals}f} to {max(ratios):.{decimals}f})"
+    of_medians = statistics.median(dividends) / statistics.median(divisors)
+    decimals = 2 if of_medians < 10 else 0
+    return f"**{of_medians:.{decimals}f}** ({min(ratios):.{decimals}f} to {max(ratios):.{decimals}f})"
 
 
 def row(*cells: object) -> str:
