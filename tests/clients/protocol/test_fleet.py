@@ -5,13 +5,24 @@ from __future__ import annotations
 import time
 from collections import Counter
 
-from cases import ACQUIRE, LOCK_HELD, LONG_TTL_MS, RENEW, RENEWED_TTL_MS, STILL_WAITING, User, always, case, healthy
+import pytest
 from cluster import eventually
 from scripted_nodes import HANG, Answer, Json, Request
+from users import (
+    ACQUIRE,
+    LOCK_HELD,
+    LONG_TTL_MS,
+    RENEW,
+    RENEWED_TTL_MS,
+    STILL_WAITING,
+    User,
+    always,
+    healthy,
+)
 
 
-@case(nodes=3)
-def holder_does_not_look_for_the_leader(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_holder_does_not_look_for_the_leader(user: User) -> None:
     user.nodes.leader = 3
     user.open(healthy)
     user.hold(ttl_ms=RENEWED_TTL_MS)
@@ -20,8 +31,8 @@ def holder_does_not_look_for_the_leader(user: User) -> None:
     assert len({check.node for check in user.nodes.health_checks}) < 2, user.nodes.health_checks
 
 
-@case(nodes=3)
-def standby_keeps_its_connection_if_health_checks_are_slow(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_standby_keeps_its_connection_if_health_checks_are_slow(user: User) -> None:
     def keep_waiting(request: Request, answer: Json) -> Answer:
         if not request.body.get("wait_ms"):
             return LOCK_HELD
@@ -36,8 +47,8 @@ def standby_keeps_its_connection_if_health_checks_are_slow(user: User) -> None:
     eventually("three health checks use one connection", is_connection_reused)
 
 
-@case(nodes=3)
-def standby_stays_at_its_node_if_all_responses_are_slow(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_standby_stays_at_its_node_if_all_responses_are_slow(user: User) -> None:
     polled: list[int] = []
 
     def respond_late(request: Request, answer: Json) -> Answer:

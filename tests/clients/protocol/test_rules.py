@@ -3,6 +3,8 @@ request, so no case counts on an exact number of them."""
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import gzip
 import itertools
 import json
@@ -15,114 +17,35 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
-from client_program import PATIENCE, Program
+import pytest
+from client_program import PATIENCE
 from cluster import eventually
-from scripted_nodes import DROP, HANG, Answer, Json, Nodes, Request, Script, lease_id, problem
+from scripted_nodes import DROP, HANG, Answer, Json, Request, Script, lease_id, problem
+from users import (
+    ACQUIRE,
+    FINISH,
+    LOCK_HELD,
+    LONG_TTL_MS,
+    RELEASE_TIMEOUT_MS,
+    RELEASES,
+    RENEW,
+    RENEWED_TTL_MS,
+    SHORT_TTL_MS,
+    START,
+    STILL_WAITING,
+    UPDATE,
+    User,
+    always,
+    at_first,
+    change,
+    healthy,
+    reply,
+)
 
-ACQUIRE, RENEW, UPDATE = "/v1/acquire", "/v1/renew", "/v1/update"
-START, FINISH = "/v1/start", "/v1/finish"
-RELEASES = ("/v1/release", "/v1/leases/revoke")
 OTHER_ID = "0" * 32
-# The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
-LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
-# No client reports a timeout of a release sooner.
-RELEASE_TIMEOUT_MS = 4_500
 # Each has 500 bytes, but fewer characters.
 LONG_NAMES = [str(number).ljust(320, "x") + "€" * 60 for number in range(100)]
-LOCK_HELD = problem(409, "lock_held")
-STILL_WAITING = problem(409, "still_waiting", True, granted=False)
-
-
-class User:
-    """A program that uses a client, and its nodes."""
-
-    def __init__(self, program: Program, nodes: Nodes) -> None:
-        self.program, self.nodes = program, nodes
-
-    def open(self, script: Script, **options: Any) -> Json:
-        self.nodes.script = script
-        return self.ok("open", **{"endpoints": ",".join(self.nodes.urls), "request_timeout_ms": 50_000, **options})
-
-    def ok(self, function: str, **fields: Any) -> Json:
-        answer = self.program.ask(function, **fields)
-        assert "ok" in answer, f"{function}: {answer}"
-        result: Json = answer["ok"]
-        return result
-
-    def lock(self, **options: Any) -> Json:
-        name = {} if "one_of" in options else {"name": "a"}
-        return self.program.ask("lock", **{**name, "ttl_ms": LONG_TTL_MS, "timeout_ms": 0, **options})
-
-    def hold(self, **options: Any) -> None:
-        answer = self.lock(**options)
-        assert "ok" in answer, answer
-
-    def once(self, **options: Any) -> Json:
-        """The work succeeds, or with `fails` it ends with an error of the kind "work"."""
-        return self.program.ask("once", name="a", run="v7", ttl_ms=LONG_TTL_MS, timeout_ms=0, **options)
-
-    def take(self, count: int, ttl_ms: int, prefix: str = "many/", **options: Any) -> None:
-        answer = self.ok("take", count=count, prefix=prefix, ttl_ms=ttl_ms, **options)
-        assert answer["errors"] == 0, answer
-
-    def node_of_a_read(self) -> int:
-        self.ok("fence", name="a", token=7)
-        return self.nodes.to("/v1/fence")[-1].node
-
-    def expect_unavailable(self, pattern: str, script: Script, **options: Any) -> None:
-        """On a busy machine, a read can end before it has met the fault. So each try has more time."""
-        for timeout_ms in (500, 2_000, 8_000, 30_000):
-            self.open(script, request_timeout_ms=timeout_ms, **options)
-            answer = self.program.ask("holders", name="a")
-            assert answer.get("error") == "unavailable" and "sesame" not in answer["message"], answer
-            if re.search(pattern, answer["message"]):
-                return
-        raise AssertionError(f"{pattern} is missing: {answer}")
-
-    def wait_for_loss(self) -> str:
-        eventually("the lock is lost", lambda: self.program.ask("check").get("error") == "lost")
-        return str(self.program.ask("check")["message"])
-
-    def count_held(self) -> int:
-        return int(self.ok("count_held")["held"])
-
-    def wait_for_renewals(self, count: int) -> None:
-        before = len(self.nodes.to(RENEW))
-        eventually("more renewals arrive", lambda: len(self.nodes.to(RENEW)) >= before + count)
-
-
-Case = Callable[[User], None]
-CASES: list[tuple[Case, int, str | None]] = []
-
-
-def case(nodes: int = 1, without: str | None = None) -> Callable[[Case], None]:
-    """Some cases are without "rust". That client creates no lease before it waits, so it neither renews during a wait
-    nor revokes afterwards. It also keeps waiting at an overloaded cluster, and words some errors differently."""
-    return lambda function: CASES.append((function, nodes, without))
-
-
-def healthy(request: Request, answer: Json) -> None:
-    pass
-
-
-def at_first(paths: tuple[str, ...], first: Script, then: Script = healthy) -> Script:
-    """Answers the first request for one of these paths by one script, and the later ones by another."""
-    count = itertools.count()
-    return lambda request, answer: (then if next(count) else first)(request, answer) if request.path in paths else None
-
-
-def always(path: str, script: Script) -> Script:
-    return at_first((path,), script, script)
-
-
-def reply(other: Answer) -> Script:
-    return lambda request, answer: other
-
-
-def change(**fields: Any) -> Script:
-    return lambda request, answer: answer.update(fields)
 
 
 def holds(*names: str) -> list[Json]:
@@ -135,8 +58,8 @@ def assert_repeated_elsewhere(requests: list[Request]) -> None:
     assert requests[0].connection != requests[1].connection, "the connection was used again"
 
 
-@case(nodes=3)
-def lost_answer_is_repeated_with_the_same_ids(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_lost_answer_is_repeated_with_the_same_ids(user: User) -> None:
     user.open(at_first((ACQUIRE,), reply(DROP)))
     user.hold()
     first, second, *_ = user.nodes.to(ACQUIRE)
@@ -147,8 +70,8 @@ def lost_answer_is_repeated_with_the_same_ids(user: User) -> None:
     assert_repeated_elsewhere(user.nodes.to(*RELEASES))
 
 
-@case(nodes=3)
-def slow_cluster_gets_a_long_attempt_at_a_node_that_has_answered(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_slow_cluster_gets_a_long_attempt_at_a_node_that_has_answered(user: User) -> None:
     slow_nodes: list[int] = []
 
     def answer_slowly(request: Request, answer: Json) -> Answer | None:
@@ -167,8 +90,8 @@ def slow_cluster_gets_a_long_attempt_at_a_node_that_has_answered(user: User) -> 
     assert number < 6, f"two rounds have failed before it: {attempts}"
 
 
-@case(without="rust java python python-sync")
-def single_address_is_asked_twice_before_attempts_get_longer(user: User) -> None:
+@pytest.mark.without("rust", "java", "python", "python-sync")
+def test_single_address_is_asked_twice_before_attempts_get_longer(user: User) -> None:
     """It may be a load balancer. The other clients lengthen their attempts in other steps."""
     user.open(always("/v1/fence", lambda request, answer: Answer("<html>") if request.timeout_ms < 1_800 else None))
 
@@ -181,8 +104,8 @@ def single_address_is_asked_twice_before_attempts_get_longer(user: User) -> None
     eventually("a call makes two short attempts", lambda: read_limits() == [900, 900, 1_800])
 
 
-@case(nodes=3)
-def calls_move_to_each_new_leader(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_calls_move_to_each_new_leader(user: User) -> None:
     user.open(healthy)
     first = user.node_of_a_read()
     for leader in ((first + 2) % 3, (first + 1) % 3):
@@ -192,8 +115,8 @@ def calls_move_to_each_new_leader(user: User) -> None:
     assert user.node_of_a_read() != user.nodes.leader
 
 
-@case(nodes=3)
-def leader_that_the_client_cannot_reach_gets_no_call(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_leader_that_the_client_cannot_reach_gets_no_call(user: User) -> None:
     user.open(healthy)
     user.nodes.silent_node = user.nodes.leader = leader = (user.node_of_a_read() + 2) % 3
     began = time.monotonic()
@@ -208,8 +131,8 @@ def leader_that_the_client_cannot_reach_gets_no_call(user: User) -> None:
     assert sum(it.node == leader for it in user.nodes.requests) < len(user.nodes.requests) / 10
 
 
-@case(nodes=3)
-def short_program_does_not_look_for_the_leader(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_short_program_does_not_look_for_the_leader(user: User) -> None:
     user.nodes.leader = 3
     user.open(healthy)
     user.hold()
@@ -219,8 +142,7 @@ def short_program_does_not_look_for_the_leader(user: User) -> None:
     assert is_repeated or not user.nodes.health_checks, user.nodes.health_checks
 
 
-@case()
-def connection_of_an_abandoned_request_is_reset(user: User) -> None:
+def test_connection_of_an_abandoned_request_is_reset(user: User) -> None:
     """After an ordinary close, the kernel still sends the request again if its packet was lost."""
     expected = "closed" if user.open(at_first((UPDATE,), reply(HANG))).get("cannot_reset") else "reset"
     user.hold()
@@ -235,8 +157,8 @@ def connection_of_an_abandoned_request_is_reset(user: User) -> None:
     assert eventually("the client cancels", lambda: waiting.end) == expected
 
 
-@case(nodes=2)
-def acquire_with_an_unknown_outcome_is_cancelled(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_acquire_with_an_unknown_outcome_is_cancelled(user: User) -> None:
     user.open(always(ACQUIRE, reply(DROP)), request_timeout_ms=3_000)
     answer = user.lock()
     assert answer.get("error") == "unavailable", answer
@@ -245,16 +167,16 @@ def acquire_with_an_unknown_outcome_is_cancelled(user: User) -> None:
     assert user.nodes.to("/v1/cancel")[0].body == {"lease": acquire["lease"], "request_id": acquire["request_id"]}
 
 
-@case(nodes=2, without="rust")
-def lease_of_an_acquire_with_an_unknown_outcome_is_revoked(user: User) -> None:
+@pytest.mark.nodes(2)
+@pytest.mark.without("rust")
+def test_lease_of_an_acquire_with_an_unknown_outcome_is_revoked(user: User) -> None:
     user.open(always(ACQUIRE, reply(DROP)), request_timeout_ms=3_000)
     assert user.lock().get("error") == "unavailable"
     revocation = eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))[0]
     assert revocation.body["lease"] == user.nodes.to(ACQUIRE)[0].body["lease"]
 
 
-@case()
-def token_file_is_read_again_after_a_rejection(user: User) -> None:
+def test_token_file_is_read_again_after_a_rejection(user: User) -> None:
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "token")
         file.write_text("first\n")
@@ -273,8 +195,8 @@ def token_file_is_read_again_after_a_rejection(user: User) -> None:
         assert answer.get("error") == "refused" and "second" not in answer["message"], answer
 
 
-@case(nodes=2)
-def error_names_every_node_and_its_reason(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_error_names_every_node_and_its_reason(user: User) -> None:
     answers = [problem(503, "no_leader", True), Answer("<html>Welcome</html>", 503)]
     user.open(lambda request, answer: answers[request.node], request_timeout_ms=5_000)
     answer = user.program.ask("fence", name="a", token=7)
@@ -283,8 +205,9 @@ def error_names_every_node_and_its_reason(user: User) -> None:
         assert words in answer["message"], f"{words} is missing: {answer}"
 
 
-@case(nodes=3, without="rust")
-def error_explains_a_wrong_port(user: User) -> None:
+@pytest.mark.nodes(3)
+@pytest.mark.without("rust")
+def test_error_explains_a_wrong_port(user: User) -> None:
     answers = [problem(503, "no_leader", True), Answer("<html>Welcome</html>"), Answer("another port", 421)]
     reasons = [r"no leader \(no_leader\)", "HTTP (status )?200, not from Palisade", "this is a peer port"]
     with socket.socket() as refusing:
@@ -294,8 +217,8 @@ def error_explains_a_wrong_port(user: User) -> None:
         user.expect_unavailable(pattern, lambda request, answer: answers[request.node], endpoints=",".join(urls))
 
 
-@case(nodes=2)
-def rejection_by_the_cluster_is_repeated_and_then_reported(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_rejection_by_the_cluster_is_repeated_and_then_reported(user: User) -> None:
     user.open(always(ACQUIRE, reply(problem(429, "quota_exceeded", True))), request_timeout_ms=5_000)
     user.ok("fence", name="a", token=7)
     answer = user.lock()
@@ -305,8 +228,7 @@ def rejection_by_the_cluster_is_repeated_and_then_reported(user: User) -> None:
     assert len(user.nodes.to(ACQUIRE)) > 1
 
 
-@case()
-def acquire_believes_no_foreign_answer(user: User) -> None:
+def test_acquire_believes_no_foreign_answer(user: User) -> None:
     user.open(healthy)
     for foreign in (
         change(lease_id=OTHER_ID),
@@ -323,8 +245,7 @@ def acquire_believes_no_foreign_answer(user: User) -> None:
         assert_repeated_elsewhere(user.nodes.to(ACQUIRE)[before:])
 
 
-@case()
-def one_of_believes_only_one_lock_of_its_list(user: User) -> None:
+def test_one_of_believes_only_one_lock_of_its_list(user: User) -> None:
     user.open(healthy)
     for locks in (holds("c"), holds("a", "b"), holds()):
         user.nodes.script = at_first((ACQUIRE,), change(locks=locks), reply(LOCK_HELD))
@@ -332,8 +253,7 @@ def one_of_believes_only_one_lock_of_its_list(user: User) -> None:
         assert answer.get("error") == "held", (locks, answer)
 
 
-@case()
-def wait_that_ends_early_with_no_time_left_is_a_timeout(user: User) -> None:
+def test_wait_that_ends_early_with_no_time_left_is_a_timeout(user: User) -> None:
     user.open(healthy)
     for code in ("grant_ended", "lease_ended"):
         user.nodes.script = always(ACQUIRE, reply(problem(409, code)))
@@ -341,16 +261,14 @@ def wait_that_ends_early_with_no_time_left_is_a_timeout(user: User) -> None:
         assert answer.get("error") == "held", (code, answer)
 
 
-@case()
-def long_outage_does_not_raise_the_timeout_of_a_wait_above_a_minute(user: User) -> None:
+def test_long_outage_does_not_raise_the_timeout_of_a_wait_above_a_minute(user: User) -> None:
     failures = iter([problem(503, "no_leader", retryable=True, retry_after_ms=1)] * 7)
     user.open(always(ACQUIRE, lambda request, _: next(failures, None) if request.body.get("wait_ms") else LOCK_HELD))
     user.hold(timeout_ms=3_600_000)
     assert max(request.timeout_ms for request in user.nodes.requests) <= 60_000, user.nodes.requests
 
 
-@case()
-def release_is_repeated_after_a_foreign_answer(user: User) -> None:
+def test_release_is_repeated_after_a_foreign_answer(user: User) -> None:
     user.open(at_first(RELEASES, change(lease_id=OTHER_ID, tokens=[{"token": 7, "was_held": True}])))
     user.hold()
     user.ok("unlock")
@@ -358,8 +276,7 @@ def release_is_repeated_after_a_foreign_answer(user: User) -> None:
     assert_repeated_elsewhere(user.nodes.to(*RELEASES))
 
 
-@case()
-def reads_believe_no_foreign_answer(user: User) -> None:
+def test_reads_believe_no_foreign_answer(user: User) -> None:
     user.open(at_first(("/v1/fence",), change(token=8, verdict="current")))
     assert user.ok("fence", name="a", token=7) == {"verdict": "superseded"}
     holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": 7, "age_ms": 1, "remaining_ms": 1}
@@ -367,8 +284,7 @@ def reads_believe_no_foreign_answer(user: User) -> None:
     assert user.ok("holders", name="a") == {"tokens": []}
 
 
-@case()
-def grant_counts_only_with_its_remaining_time(user: User) -> None:
+def test_grant_counts_only_with_its_remaining_time(user: User) -> None:
     def grant_late(request: Request, answer: Json) -> Answer | None:
         answer["remaining_ms"] = 1_000
         return problem(409, "lease_ended") if request.path == RENEW else None
@@ -386,18 +302,15 @@ def spoil_renewals(user: User, foreign: Script) -> None:
     assert "no node confirmed" in why, why
 
 
-@case()
-def renewal_of_another_lease_is_ignored(user: User) -> None:
+def test_renewal_of_another_lease_is_ignored(user: User) -> None:
     spoil_renewals(user, change(lease_id=OTHER_ID))
 
 
-@case()
-def renewal_with_an_old_position_is_ignored(user: User) -> None:
+def test_renewal_with_an_old_position_is_ignored(user: User) -> None:
     spoil_renewals(user, change(position="1.0"))
 
 
-@case()
-def renewal_without_one_of_the_locks_is_a_loss(user: User) -> None:
+def test_renewal_without_one_of_the_locks_is_a_loss(user: User) -> None:
     def drop_one(request: Request, answer: Json) -> None:
         answer["holds"].pop()
 
@@ -421,16 +334,14 @@ def leases_of(request: Request) -> list[str]:
     return leases
 
 
-@case()
-def all_leases_gather_in_one_renewal(user: User) -> None:
+def test_all_leases_gather_in_one_renewal(user: User) -> None:
     user.open(healthy)
     user.take(40, RENEWED_TTL_MS)
     eventually("one request has all leases", lambda: any(len(leases_of(it)) == 40 for it in user.nodes.to(RENEW)))
     assert user.count_held() == 40
 
 
-@case()
-def leases_with_very_different_ttls_share_no_request(user: User) -> None:
+def test_leases_with_very_different_ttls_share_no_request(user: User) -> None:
     """Leases share a request only if their TTLs in milliseconds have the same bit length. On a slow cluster, the time
     limits of short TTLs would otherwise cut off every renewal of a long one."""
     user.open(healthy)
@@ -441,8 +352,7 @@ def leases_with_very_different_ttls_share_no_request(user: User) -> None:
     assert all(leases_of(it) == [short] for it in user.nodes.to(RENEW) if short in leases_of(it))
 
 
-@case()
-def full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> None:
+def test_full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> None:
     """The leases fill six requests, which get no answer. With this TTL, requests that took turns would need minutes."""
     count, ttl_ms = 120, 300_000
     unanswered: set[str] = set()
@@ -462,8 +372,7 @@ def full_renewals_fit_the_limit_and_do_not_wait_for_each_other(user: User) -> No
     assert most * len("".join(LONG_NAMES).encode()) <= 1 << 20, f"a node would refuse {most} leases"
 
 
-@case()
-def renewal_is_not_repeated_after_the_release(user: User) -> None:
+def test_renewal_is_not_repeated_after_the_release(user: User) -> None:
     """The renewals of a second lock show that time passes."""
     usual = change(renew_after_ms=RENEWED_TTL_MS // 20)
     user.open(usual)
@@ -505,18 +414,15 @@ def spoil_batches(user: User, spoil: Callable[[Json], None]) -> None:
     eventually("all locks are lost", lambda: user.count_held() == 0)
 
 
-@case()
-def batch_with_another_lease_is_ignored(user: User) -> None:
+def test_batch_with_another_lease_is_ignored(user: User) -> None:
     spoil_batches(user, lambda answer: answer["leases"][-1].update(lease_id=OTHER_ID))
 
 
-@case()
-def batch_with_an_old_position_is_ignored(user: User) -> None:
+def test_batch_with_an_old_position_is_ignored(user: User) -> None:
     spoil_batches(user, lambda answer: answer.update(position="1.0"))
 
 
-@case()
-def ended_lease_in_a_batch_harms_no_other(user: User) -> None:
+def test_ended_lease_in_a_batch_harms_no_other(user: User) -> None:
     user.open(healthy)
     user.take(4, RENEWED_TTL_MS)
     ended, emptied, *_ = dict.fromkeys(lease_id(request.body["lease"]) for request in user.nodes.to(ACQUIRE))
@@ -536,8 +442,7 @@ def ended_lease_in_a_batch_harms_no_other(user: User) -> None:
     assert len(leases_of(user.nodes.to(RENEW)[-1])) <= 2, "a lost lease is still renewed"
 
 
-@case()
-def lease_from_before_a_restore_harms_no_other(user: User) -> None:
+def test_lease_from_before_a_restore_harms_no_other(user: User) -> None:
     def grant_one_ahead(request: Request, answer: Json) -> None:
         if answer["locks"][0]["lock"] == "many/0":
             answer.update(position="9000000.0", queued_position="9000000.0")
@@ -550,8 +455,7 @@ def lease_from_before_a_restore_harms_no_other(user: User) -> None:
     assert user.count_held() == 3
 
 
-@case()
-def connections_that_a_balancer_has_forgotten_are_not_tried_one_by_one(user: User) -> None:
+def test_connections_that_a_balancer_has_forgotten_are_not_tried_one_by_one(user: User) -> None:
     count = 12
     connections: set[int] = set()
     are_open = threading.Event()
@@ -575,8 +479,7 @@ def connections_that_a_balancer_has_forgotten_are_not_tried_one_by_one(user: Use
     assert user.count_held() == count
 
 
-@case()
-def owner_metadata_and_value_are_sent(user: User) -> None:
+def test_owner_metadata_and_value_are_sent(user: User) -> None:
     user.open(healthy)
     user.hold(owner="Ada", metadata={"zone": "b"}, value="begun")
     lease, acquire = user.nodes.to("/v1/leases")[0].body, user.nodes.to(ACQUIRE)[0].body
@@ -584,15 +487,13 @@ def owner_metadata_and_value_are_sent(user: User) -> None:
     assert (acquire["lease"], acquire["value"]) == (lease["lease"], "begun"), acquire
 
 
-@case()
-def lease_with_metadata_ends_if_it_gets_no_lock(user: User) -> None:
+def test_lease_with_metadata_ends_if_it_gets_no_lock(user: User) -> None:
     user.open(always(ACQUIRE, reply(LOCK_HELD)))
     assert user.lock(metadata={"zone": "b"}).get("error") == "held"
     eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))
 
 
-@case()
-def value_changes_for_each_lock_until_one_is_lost(user: User) -> None:
+def test_value_changes_for_each_lock_until_one_is_lost(user: User) -> None:
     user.open(at_first((UPDATE,), change(lock="other")))
     user.hold(**{"and": ["b"]})
     tokens = {hold["token"] for holds in user.nodes.cluster.holds.values() for hold in holds.values()}
@@ -606,16 +507,15 @@ def value_changes_for_each_lock_until_one_is_lost(user: User) -> None:
     assert user.program.ask("check").get("error") == "lost"
 
 
-@case()
-def value_is_not_confirmed_by_an_old_answer(user: User) -> None:
+def test_value_is_not_confirmed_by_an_old_answer(user: User) -> None:
     user.open(at_first((UPDATE,), change(position="1.0")))
     user.hold()
     user.ok("set_value", value="half")
     assert_repeated_elsewhere(user.nodes.to(UPDATE))
 
 
-@case(without="rust java")
-def new_value_waits_for_the_older_one(user: User) -> None:
+@pytest.mark.without("rust", "java")
+def test_new_value_waits_for_the_older_one(user: User) -> None:
     """The programs for Rust and Java cannot set two values at the same time."""
     user.open(at_first((UPDATE,), reply(HANG)))
     user.hold()
@@ -629,8 +529,7 @@ def new_value_waits_for_the_older_one(user: User) -> None:
     assert re.match("old(,old)+,new", values) and "late" not in values, values
 
 
-@case()
-def once_tells_the_attempt_and_records_the_result(user: User) -> None:
+def test_once_tells_the_attempt_and_records_the_result(user: User) -> None:
     user.open(always(START, change(attempt=2, previous_attempt="unfinished")))
     answer = user.once(max_attempts=5, retry_failed=True)
     assert answer.get("ok") == {"ran": True, "attempt": 2, "previous": "unfinished"}, answer
@@ -642,8 +541,8 @@ def once_tells_the_attempt_and_records_the_result(user: User) -> None:
     assert not user.nodes.to("/v1/release"), "the result releases the lock"
 
 
-@case(nodes=2)
-def next_due_date_is_sent_only_if_it_is_given(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_next_due_date_is_sent_only_if_it_is_given(user: User) -> None:
     date = 1_798_491_600_123
     user.open(at_first((START,), reply(DROP)))
     assert "ok" in user.once(next_due_unix_ms=date)
@@ -654,8 +553,8 @@ def next_due_date_is_sent_only_if_it_is_given(user: User) -> None:
     assert "next_due_unix_ms" not in user.nodes.to(START)[-1].body
 
 
-@case(nodes=2)
-def run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
     user.open(at_first((START,), reply(DROP), reply(problem(409, "run_done"))))
     answer = user.once()
     assert answer.get("ok") == {"ran": False}, answer
@@ -664,16 +563,15 @@ def run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
     assert not user.nodes.to(FINISH)
 
 
-@case(without="rust java typescript")
-def old_cluster_is_named_as_the_reason_why_a_job_is_refused(user: User) -> None:
+@pytest.mark.without("rust", "java", "typescript")
+def test_old_cluster_is_named_as_the_reason_why_a_job_is_refused(user: User) -> None:
     """The other clients pass on the node's own words."""
     user.open(always(START, reply(problem(404, "not_found"))))
     answer = user.once()
     assert answer.get("error") == "refused" and "upgrade its nodes" in answer["message"], answer
 
 
-@case()
-def once_believes_no_grant_without_an_attempt(user: User) -> None:
+def test_once_believes_no_grant_without_an_attempt(user: User) -> None:
     def forget_attempt(request: Request, answer: Json) -> None:
         del answer["attempt"]
 
@@ -681,8 +579,7 @@ def once_believes_no_grant_without_an_attempt(user: User) -> None:
     assert user.once().get("error") == "held"
 
 
-@case()
-def result_is_repeated_until_it_is_confirmed(user: User) -> None:
+def test_result_is_repeated_until_it_is_confirmed(user: User) -> None:
     user.open(healthy)
     for first in (reply(DROP), change(token=7), change(result="failed")):
         before = len(user.nodes.to(FINISH))
@@ -691,8 +588,7 @@ def result_is_repeated_until_it_is_confirmed(user: User) -> None:
         assert_repeated_elsewhere(user.nodes.to(FINISH)[before:])
 
 
-@case()
-def success_that_is_not_recorded_is_an_error(user: User) -> None:
+def test_success_that_is_not_recorded_is_an_error(user: User) -> None:
     user.open(always(FINISH, reply(problem(409, "lease_ended"))))
     assert user.once().get("error") == "lost"
     # The lost attempt may have been recorded, and later holds may have pushed it out of the history.
@@ -709,8 +605,8 @@ def waits(user: User) -> list[Request]:
     return [request for request in user.nodes.to(ACQUIRE) if request.body.get("wait_ms")]
 
 
-@case(without="rust")
-def free_lock_needs_one_request_and_a_wait_creates_its_lease_first(user: User) -> None:
+@pytest.mark.without("rust")
+def test_free_lock_needs_one_request_and_a_wait_creates_its_lease_first(user: User) -> None:
     user.open(healthy)
     user.hold(timeout_ms=50_000)
     requests = [request for request in user.nodes.requests if request.path != RENEW]
@@ -723,8 +619,8 @@ def free_lock_needs_one_request_and_a_wait_creates_its_lease_first(user: User) -
     assert next(it.path for it in user.nodes.requests if it.body.get("lease") == first.body["lease"]) == "/v1/leases"
 
 
-@case(without="rust")
-def old_grant_that_has_ended_is_refused(user: User) -> None:
+@pytest.mark.without("rust")
+def test_old_grant_that_has_ended_is_refused(user: User) -> None:
     def grant_late(request: Request, answer: Json) -> Answer | None:
         if request.path == RENEW:
             answer["holds"] = []
@@ -739,8 +635,8 @@ def old_grant_that_has_ended_is_refused(user: User) -> None:
     assert answer.get("error") in ("unavailable", "lost"), answer
 
 
-@case(nodes=2)
-def wait_leaves_a_silent_node_and_keeps_its_ids(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_wait_leaves_a_silent_node_and_keeps_its_ids(user: User) -> None:
     def fall_silent(request: Request, answer: Json) -> Answer:
         user.nodes.silent_node = request.node
         return HANG
@@ -753,8 +649,7 @@ def wait_leaves_a_silent_node_and_keeps_its_ids(user: User) -> None:
     assert any(check.node == first.node for check in user.nodes.health_checks)
 
 
-@case()
-def waits_outlast_a_balancer_that_cuts_them_all(user: User) -> None:
+def test_waits_outlast_a_balancer_that_cuts_them_all(user: User) -> None:
     cuts = itertools.cycle([DROP, *(Answer("<html>", status) for status in (502, 503, 504))])
     cut: set[str] = set()
 
@@ -767,15 +662,14 @@ def waits_outlast_a_balancer_that_cuts_them_all(user: User) -> None:
     user.take(100, LONG_TTL_MS)
 
 
-@case()
-def acquire_is_repeated_after_407(user: User) -> None:
+def test_acquire_is_repeated_after_407(user: User) -> None:
     """A faulty gateway may have passed the request on."""
     user.open(at_first((ACQUIRE,), reply(Answer("", 407)), reply(LOCK_HELD)))
     assert user.lock().get("error") == "held"
 
 
-@case(nodes=2)
-def release_continues_in_the_background(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_release_continues_in_the_background(user: User) -> None:
     user.open(at_first(RELEASES, reply(DROP), reply(DROP)), request_timeout_ms=10_000)
     user.hold()
     assert user.program.ask("unlock").get("error") != "ended", "the release waits for the cluster"
@@ -784,8 +678,7 @@ def release_continues_in_the_background(user: User) -> None:
     user.nodes.script = healthy
 
 
-@case()
-def hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) -> None:
+def test_hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) -> None:
     user.open(healthy)
     user.hold(ttl_ms=2 * SHORT_TTL_MS)
     hanging = user.nodes.to(ACQUIRE)[-1].body["lease"]
@@ -796,13 +689,17 @@ def hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) -> No
     assert user.count_held() == 1
 
 
-# All nodes run in this process. With several bursts at once, they answer too late, and retries add to their load.
-ONE_BURST = threading.Lock()
+@contextlib.contextmanager
+def one_burst() -> Iterator[None]:
+    """A mutex for all pytest workers. With several bursts at once, nodes respond too late, and retries add load."""
+    with open(__file__) as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
 
 
 def take_many(user: User) -> None:
     user.nodes.script = always(ACQUIRE, change(renew_after_ms=LONG_TTL_MS // 3))
-    with ONE_BURST:
+    with one_burst():
         user.take(400, LONG_TTL_MS)
 
 
@@ -817,7 +714,7 @@ def give_many_back(user: User) -> int:
     def are_released() -> bool:
         return len({request.body["lease"] for request in served(user, *RELEASES)}) == 400
 
-    with ONE_BURST:
+    with one_burst():
         answer = user.ok("give_back")
     assert answer["errors"] == 0 or answer["longest_ms"] >= RELEASE_TIMEOUT_MS, answer
     assert are_released() or answer["longest_ms"] >= 1_500, f"a release has not waited for its answer: {answer}"
@@ -840,8 +737,7 @@ def count_first_calls_at_silent_node(user: User, *paths: str) -> int:
     return sum(it.node == user.nodes.silent_node and it.path in paths and not it.body.get("wait_ms") for it in first)
 
 
-@case()
-def many_calls_share_few_connections(user: User) -> None:
+def test_many_calls_share_few_connections(user: User) -> None:
     user.open(healthy)
     requests, repeats = cycle_many(user)
     # 64 requests run at a time, but a library may open spare connections. Each timeout can replace all of them.
@@ -849,8 +745,8 @@ def many_calls_share_few_connections(user: User) -> None:
     assert len(connections) <= 4 * 64 + 64 * repeats, (len(connections), repeats)
 
 
-@case(nodes=3)
-def many_calls_pass_dead_nodes_and_later_calls_avoid_them(user: User) -> None:
+@pytest.mark.nodes(3)
+def test_many_calls_pass_dead_nodes_and_later_calls_avoid_them(user: User) -> None:
     user.open(healthy)
     user.nodes.silent_node = silent = user.node_of_a_read()
     refusing = user.nodes.servers[(silent + 1) % 3]
@@ -863,8 +759,8 @@ def many_calls_pass_dead_nodes_and_later_calls_avoid_them(user: User) -> None:
     assert (count := count_first_calls_at_silent_node(user, ACQUIRE)) <= 100, count
 
 
-@case(nodes=2)
-def few_of_many_releases_go_to_a_node_that_has_fallen_silent(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_few_of_many_releases_go_to_a_node_that_has_fallen_silent(user: User) -> None:
     user.open(healthy)
     take_many(user)
     user.nodes.silent_node = user.node_of_a_read()
@@ -872,8 +768,7 @@ def few_of_many_releases_go_to_a_node_that_has_fallen_silent(user: User) -> None
     assert (count := count_first_calls_at_silent_node(user, *RELEASES)) <= 100, count
 
 
-@case()
-def lasting_quota_is_reported_as_refused(user: User) -> None:
+def test_lasting_quota_is_reported_as_refused(user: User) -> None:
     quota = problem(429, "quota_exceeded", True, retry_after_ms=2_000)
     user.open(always(ACQUIRE, reply(quota)), request_timeout_ms=3_000)
     # On a busy machine, an attempt can time out. Then the client rightly says that the outcome is unknown.
@@ -881,8 +776,8 @@ def lasting_quota_is_reported_as_refused(user: User) -> None:
 
 
 # Rust only cancels.
-@case(without="rust")
-def refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
+@pytest.mark.without("rust")
+def test_refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
     user.open(at_first((ACQUIRE,), reply(DROP), reply(problem(403, "forbidden"))))
     assert "error" in user.lock()
     eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))
@@ -891,8 +786,7 @@ def refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
     assert user.nodes.to("/v1/leases/revoke")[0].body["lease"] == acquire["lease"]
 
 
-@case()
-def token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
+def test_token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "token")
         file.write_text("\ufefffirst", encoding="utf-16-le")
@@ -904,8 +798,7 @@ def token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
         assert {request.headers["authorization"] for request in user.nodes.requests} == {"Bearer first"}
 
 
-@case()
-def wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User) -> None:
+def test_wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User) -> None:
     rejections = itertools.count(1)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "token")
@@ -925,16 +818,15 @@ def wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User) -> No
         user.hold(timeout_ms=50_000)
 
 
-@case()
-def deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:
+def test_deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:
     grant = if_waiting(change(ttl_ms=2 * SHORT_TTL_MS, remaining_ms=2 * SHORT_TTL_MS, renew_after_ms=5_000))
     user.open(lambda it, answer: problem(503, "no_leader", True) if it.path == RENEW else grant(it, answer))
     user.hold(timeout_ms=50_000)
     assert "no node confirmed" in user.wait_for_loss()
 
 
-@case(without="rust")
-def renewal_from_before_the_grant_is_no_loss(user: User) -> None:
+@pytest.mark.without("rust")
+def test_renewal_from_before_the_grant_is_no_loss(user: User) -> None:
     is_renewing, is_held = threading.Event(), threading.Event()
 
     def answer_late(request: Request, answer: Json) -> Answer | None:
@@ -953,22 +845,21 @@ def renewal_from_before_the_grant_is_no_loss(user: User) -> None:
     user.ok("check")
 
 
-@case()
-def granted_false_means_still_waiting_whatever_the_status(user: User) -> None:
+def test_granted_false_means_still_waiting_whatever_the_status(user: User) -> None:
     answers = iter([Answer({"granted": False}, status) for status in (202, 200, 409, 503)])
     user.open(if_waiting(lambda request, answer: next(answers, None)))
     user.hold(timeout_ms=50_000)
     assert len(waits(user)) >= 5 and len({it.body["request_id"] for it in waits(user)}) == 1, waits(user)
 
 
-@case()
-def lock_that_is_held_back_is_waited_for(user: User) -> None:
+def test_lock_that_is_held_back_is_waited_for(user: User) -> None:
     user.open(always(ACQUIRE, lambda it, _: None if it.body.get("wait_ms") else problem(409, "held_back", True)))
     user.hold(timeout_ms=50_000)
 
 
-@case(nodes=2, without="rust")
-def many_calls_that_fail_together_do_not_flood_the_cluster(user: User) -> None:
+@pytest.mark.nodes(2)
+@pytest.mark.without("rust")
+def test_many_calls_that_fail_together_do_not_flood_the_cluster(user: User) -> None:
     """Each answer earns a retry, so the cancels fail too. And a retry after an attempt of a second is free, so the
     calls have less time than that."""
     arrivals: list[float] = []
@@ -1011,8 +902,7 @@ def read_in_form(user: User, form: Callable[[bytes], bytes]) -> Request:
     return user.nodes.requests[-1]
 
 
-@case()
-def http_responses_of_every_legal_form_are_read(user: User) -> None:
+def test_http_responses_of_every_legal_form_are_read(user: User) -> None:
     interim = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 102 Wait\r\n\r\nHTTP/1.1 103 Hints\r\nlink: </a>\r\n\r\n"
     user.open(healthy)
     for form in (
@@ -1028,24 +918,23 @@ def http_responses_of_every_legal_form_are_read(user: User) -> None:
     read_in_form(user, lambda body: b"HTTP/1.0 200 OK\r\n\r\n" + body)
 
 
-@case(nodes=2)
-def http_redirect_is_not_followed_and_204_has_no_body(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_http_redirect_is_not_followed_and_204_has_no_body(user: User) -> None:
     for status, head in ((204, ""), (307, f"location: {user.nodes.urls[1]}/v1/locks?name=a\r\ncontent-length: 0\r\n")):
         answer = Answer(raw=[f"HTTP/1.1 {status} X\r\n{head}\r\n".encode()])
         user.expect_unavailable(f"HTTP (status )?{status}|cannot be read", reply(answer), endpoints=user.nodes.urls[0])
     assert not any(request.node for request in user.nodes.requests)
 
 
-@case(without="go")
-def http_answer_that_is_too_long_is_refused(user: User) -> None:
+@pytest.mark.without("go")
+def test_http_answer_that_is_too_long_is_refused(user: User) -> None:
     """The Go client refuses it too, but says that it is not from Palisade."""
     body = b" " * (17 << 20) + json.dumps({"lock": "a", "holders": [], "queue": [], "position": "1.0"}).encode()
     for raw in (sized(body), chunked(gzip.compress(body), OK + b"content-encoding: gzip\r\n")):
         user.expect_unavailable("too (long|large)|longer than", reply(Answer(raw=[raw])))
 
 
-@case()
-def http_answer_that_drips_does_not_prolong_a_call(user: User) -> None:
+def test_http_answer_that_drips_does_not_prolong_a_call(user: User) -> None:
     def drip() -> Iterator[bytes]:
         yield OK + b"content-length: 1000000\r\n\r\n"
         while True:
@@ -1056,8 +945,7 @@ def http_answer_that_drips_does_not_prolong_a_call(user: User) -> None:
     eventually("a call fails", lambda: user.lock().get("error") == "unavailable" and user.nodes.to(ACQUIRE))
 
 
-@case()
-def http_headers_and_path_prefix_go_with_every_request(user: User) -> None:
+def test_http_headers_and_path_prefix_go_with_every_request(user: User) -> None:
     def grant_after_a_check(request: Request, answer: Json) -> None:
         eventually("the node is checked", lambda: user.nodes.health_checks)
 
@@ -1076,8 +964,8 @@ def proxy(user: User, password: str = "sesame%40+") -> str:
     return user.nodes.urls[0].replace("//", f"//me:{password}@")
 
 
-@case(nodes=2)
-def http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> None:
+@pytest.mark.nodes(2)
+def test_http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> None:
     ca, _, _ = user.nodes.use_tls()
     for address in ("node.invalid:7101", user.nodes.urls[1].removeprefix("http://")):
         user.open(healthy, endpoints=address.removesuffix(":7101"), proxy=proxy(user))
@@ -1089,8 +977,9 @@ def http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> None:
     assert not any(request.node for request in user.nodes.requests)
 
 
-@case(nodes=2, without="rust")
-def http_proxy_that_refuses_is_named_without_the_password(user: User) -> None:
+@pytest.mark.nodes(2)
+@pytest.mark.without("rust")
+def test_http_proxy_that_refuses_is_named_without_the_password(user: User) -> None:
     plain, secure = user.nodes.urls[1], user.nodes.urls[1].replace("http", "https")
     for url in (plain, secure):
         user.expect_unavailable("proxy.*(407|password)", healthy, endpoints=url, proxy=proxy(user, "sesame"))
@@ -1099,8 +988,7 @@ def http_proxy_that_refuses_is_named_without_the_password(user: User) -> None:
     assert not user.nodes.requests
 
 
-@case()
-def http_request_is_reset_under_tls_and_at_a_proxy(user: User) -> None:
+def test_http_request_is_reset_under_tls_and_at_a_proxy(user: User) -> None:
     ca, _, _ = user.nodes.use_tls()
     plain, secure = user.nodes.urls[0], user.nodes.urls[0].replace("http", "https")
     by_proxy = {"proxy": proxy(user)}
@@ -1113,8 +1001,7 @@ def http_request_is_reset_under_tls_and_at_a_proxy(user: User) -> None:
         assert ends == {"reset"}, options
 
 
-@case()
-def http_gateway_gets_the_certificate_of_the_client(user: User) -> None:
+def test_http_gateway_gets_the_certificate_of_the_client(user: User) -> None:
     ca, certificate, key = user.nodes.use_tls()
     user.nodes.tls.verify_mode = ssl.CERT_REQUIRED
     gateway = {"endpoints": user.nodes.urls[0].replace("http", "https"), "ca": ca}

@@ -3,45 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import signal
 import subprocess
 import time
-import urllib.request
-from dataclasses import dataclass
 from pathlib import Path
 
-from cases import LONG_TTL_MS, RELEASE_TIMEOUT_MS, User, case, healthy
-from cluster import ANY_CERTIFICATE, PALISADED, PATIENCE, Cluster, eventually
-from scripted_nodes import Json
+import pytest
+from cluster import PALISADED, Cluster, eventually
+from users import LONG_TTL_MS, RELEASE_TIMEOUT_MS, RIVAL_LEASE, Rival, User, healthy
 
 HELD, WANTED = "billing/0", "billing/wanted"
 # A renewal is due after 15 s, and has time for several elections.
 TTL_MS = 45_000
-RIVAL_LEASE = "5a" * 16
-
-
-@dataclass
-class Rival:
-    """Holds a lock that the program waits for. It does not use the client under test."""
-
-    url: str
-    token: str | None = None
-
-    def ask(self, path: str, **body: object) -> Json:
-        """Repeats the request until it succeeds."""
-        login = {"authorization": f"Bearer {self.token}"} if self.token else {}
-        content = json.dumps(body).encode() if body else None
-        request = urllib.request.Request(self.url + path, content, {"content-type": "application/json", **login})
-
-        def send() -> Json:
-            with urllib.request.urlopen(request, timeout=PATIENCE, context=ANY_CERTIFICATE) as answer:
-                return dict(json.load(answer))
-
-        return eventually(f"{path} succeeds", send)
-
-    def view(self, name: str) -> Json:
-        return self.ask(f"/v1/locks?name={name}")
 
 
 def hold_and_wait(user: User, rival: Rival) -> int:
@@ -73,8 +46,8 @@ def assert_hold_and_wait_go_on(user: User, rival: Rival, fencing_token: int) -> 
     eventually("the lock is free", lambda: not rival.view(HELD)["holders"])
 
 
-@case(nodes=0)
-def real_leader_dies_while_the_program_holds_and_waits(user: User) -> None:
+@pytest.mark.nodes(0)
+def test_real_leader_dies_while_the_program_holds_and_waits(user: User) -> None:
     with contextlib.closing(Cluster()) as cluster:
         user.open(healthy, endpoints=",".join(cluster.urls))
         # After a few calls, a client moves to the leader.
@@ -92,8 +65,8 @@ def make_token(file: Path) -> str:
     return subprocess.run([PALISADED, "token", *options], check=True, capture_output=True, text=True).stdout
 
 
-@case(nodes=0)
-def real_secure_node_needs_its_ca_and_a_token_that_can_be_replaced(user: User) -> None:
+@pytest.mark.nodes(0)
+def test_real_secure_node_needs_its_ca_and_a_token_that_can_be_replaced(user: User) -> None:
     ca, certificate, key = user.nodes.use_tls()
     # With a byte-order mark, as editors on Windows save it.
     Path(ca).write_text(Path(ca).read_text(), "utf-8-sig")

@@ -7,24 +7,25 @@ import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from cases import (
+import pytest
+from cluster import Cluster, eventually
+from scripted_nodes import Answer, Json, Request
+from users import (
     ACQUIRE,
     LOCK_HELD,
     LONG_TTL_MS,
+    NO_LEADER,
     RELEASES,
     RENEWED_TTL_MS,
+    RIVAL_LEASE,
     SHORT_TTL_MS,
     STILL_WAITING,
+    Rival,
     User,
     always,
-    case,
     healthy,
     reply,
 )
-from cluster import Cluster, eventually
-from cluster_cases import RIVAL_LEASE, Rival
-from outage_cases import NO_LEADER
-from scripted_nodes import Answer, Json, Request
 
 # Seconds in which a client would send a request that it must not send. This is longer than the stop time.
 QUIET_TIME = 2.0
@@ -90,8 +91,8 @@ def assert_logged(user: User, *texts: str) -> None:
         assert text in log, f"{text!r} is not logged"
 
 
-@case(without="rust")
-def lead_campaigns_again_however_the_work_ends_after_a_loss(user: User) -> None:
+@pytest.mark.without("rust")
+def test_lead_campaigns_again_however_the_work_ends_after_a_loss(user: User) -> None:
     start_leading(user)
     for term, how in enumerate(("wraps", "fails", "returns"), start=2):
         take_leadership_away(user)
@@ -102,16 +103,15 @@ def lead_campaigns_again_however_the_work_ends_after_a_loss(user: User) -> None:
     assert_logged(user, "a task has failed", "the work has failed")
 
 
-@case(without="rust")
-def lead_returns_the_error_of_work_that_fails_without_a_loss(user: User) -> None:
+@pytest.mark.without("rust")
+def test_lead_returns_the_error_of_work_that_fails_without_a_loss(user: User) -> None:
     lease = start_leading(user)
     user.ok("end_work", how="fails")
     assert wait_for_end(user) == "work"
     eventually("the lease is revoked", lambda: releases_of(user, lease))
 
 
-@case()
-def lead_revokes_its_old_lease_after_the_work_and_a_long_outage(user: User) -> None:
+def test_lead_revokes_its_old_lease_after_the_work_and_a_long_outage(user: User) -> None:
     revoked = []
 
     def note_revocation(request: Request, answer: Json) -> None:
@@ -131,8 +131,7 @@ def lead_revokes_its_old_lease_after_the_work_and_a_long_outage(user: User) -> N
     assert user.nodes.to(ACQUIRE)[-1].body["lease"] not in revoked
 
 
-@case()
-def lead_resumes_or_withdraws_its_wait_after_a_long_outage(user: User) -> None:
+def test_lead_resumes_or_withdraws_its_wait_after_a_long_outage(user: User) -> None:
     """Otherwise the cluster grants the abandoned request, and nobody leads for a TTL."""
     queued, settled = [], set()
 
@@ -156,8 +155,7 @@ def lead_resumes_or_withdraws_its_wait_after_a_long_outage(user: User) -> None:
     wait_for_term(user, 1)
 
 
-@case()
-def lead_stops_after_a_cancellation_in_an_outage(user: User) -> None:
+def test_lead_stops_after_a_cancellation_in_an_outage(user: User) -> None:
     lease = start_leading(user, SHORT_TTL_MS)
     start_outage(user)
     user.ok("cancel")
@@ -168,8 +166,8 @@ def lead_stops_after_a_cancellation_in_an_outage(user: User) -> None:
     wait_until_releases_stop(user, lease)
 
 
-@case(without="rust go python python-sync typescript")
-def lead_revokes_its_old_lease_only_after_the_loss_callback(user: User) -> None:
+@pytest.mark.without("rust", "go", "python", "python-sync", "typescript")
+def test_lead_revokes_its_old_lease_only_after_the_loss_callback(user: User) -> None:
     """Only Java's `lead` has such a callback."""
     lease = start_leading(user, loss_callback_blocks=True)
     take_leadership_away(user)
@@ -182,8 +180,8 @@ def lead_revokes_its_old_lease_only_after_the_loss_callback(user: User) -> None:
     assert_logged(user, "broken loss callback")
 
 
-@case(without="go java python python-sync typescript")
-def lead_leaves_the_lease_of_a_dropped_leadership_to_expire(user: User) -> None:
+@pytest.mark.without("go", "java", "python", "python-sync", "typescript")
+def test_lead_leaves_the_lease_of_a_dropped_leadership_to_expire(user: User) -> None:
     """In Rust, only `resign` says that the work has stopped."""
     lease = start_leading(user, SHORT_TTL_MS)
     start_outage(user)
@@ -195,8 +193,9 @@ def lead_leaves_the_lease_of_a_dropped_leadership_to_expire(user: User) -> None:
     assert not releases_of(user, lease)
 
 
-@case(nodes=0, without="rust")
-def lead_logs_failing_callbacks_and_calls_them_again(user: User) -> None:
+@pytest.mark.nodes(0)
+@pytest.mark.without("rust")
+def test_lead_logs_failing_callbacks_and_calls_them_again(user: User) -> None:
     def wait_for_reports(count: int) -> None:
         eventually(f"{count} leaders are reported", lambda: user.ok("election")["leader_reports"] >= count)
 

@@ -8,10 +8,15 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from cases import (
+import pytest
+from client_program import PATIENCE
+from cluster import eventually
+from scripted_nodes import DROP, HANG, Answer, Json, Request, Server, problem
+from users import (
     FINISH,
     LOCK_HELD,
     LONG_TTL_MS,
+    NO_LEADER,
     RELEASE_TIMEOUT_MS,
     RELEASES,
     RENEW,
@@ -20,16 +25,11 @@ from cases import (
     STILL_WAITING,
     User,
     always,
-    case,
     change,
     healthy,
     reply,
 )
-from client_program import PATIENCE
-from cluster import eventually
-from scripted_nodes import DROP, HANG, Answer, Json, Request, Server, problem
 
-NO_LEADER = problem(503, "no_leader", True)
 REQUEST_TIMEOUT_MS = 500
 # Longer than any client tries one call with that timeout.
 OUTAGE_MS = 3_000
@@ -41,8 +41,7 @@ def begin_job(user: User, timeout_ms: int, ttl_ms: int = RENEWED_TTL_MS) -> None
     user.program.send("once", name="a", run="v7", ttl_ms=ttl_ms, timeout_ms=timeout_ms)
 
 
-@case()
-def work_that_was_told_to_stop_has_no_result(user: User) -> None:
+def test_work_that_was_told_to_stop_has_no_result(user: User) -> None:
     user.open(healthy)
     answer = user.once(stops=True)
     assert answer.get("error") == "cancelled", answer
@@ -50,8 +49,8 @@ def work_that_was_told_to_stop_has_no_result(user: User) -> None:
     assert not user.nodes.to(FINISH)
 
 
-@case(without="rust go java")
-def work_that_returns_before_its_end_has_failed(user: User) -> None:
+@pytest.mark.without("rust", "go", "java")
+def test_work_that_returns_before_its_end_has_failed(user: User) -> None:
     """In the other languages, the work returns no value to the client."""
     user.open(healthy)
     for kind in ("generator", "futures"):
@@ -61,8 +60,8 @@ def work_that_returns_before_its_end_has_failed(user: User) -> None:
         assert {it.body["result"] for it in user.nodes.to(FINISH) if it.body["lease"] == lease} == {"failed"}, kind
 
 
-@case(without="rust go java")
-def work_that_returns_an_iterator_has_succeeded(user: User) -> None:
+@pytest.mark.without("rust", "go", "java")
+def test_work_that_returns_an_iterator_has_succeeded(user: User) -> None:
     user.open(healthy)
     answer = user.once(returns="iterator")
     assert answer.get("ok", {}).get("ran"), answer
@@ -83,28 +82,26 @@ def assert_job_waits_until_its_limit(user: User, end_outage: Callable[[], object
     assert answer.get("ok", {}).get("ran"), answer
 
 
-@case(nodes=0)
-def job_waits_until_its_limit_if_connections_are_refused(user: User) -> None:
+@pytest.mark.nodes(0)
+def test_job_waits_until_its_limit_if_connections_are_refused(user: User) -> None:
     server = Server(user.nodes, 0)
     user.open(healthy, endpoints=server.url, request_timeout_ms=REQUEST_TIMEOUT_MS)
     assert_job_waits_until_its_limit(user, server.start)
 
 
-@case()
-def job_waits_until_its_limit_if_nodes_hang(user: User) -> None:
+def test_job_waits_until_its_limit_if_nodes_hang(user: User) -> None:
     user.nodes.silent_node = 0
     user.open(healthy, request_timeout_ms=REQUEST_TIMEOUT_MS)
     assert_job_waits_until_its_limit(user, lambda: setattr(user.nodes, "silent_node", None))
 
 
-@case()
-def job_waits_until_its_limit_without_a_quorum(user: User) -> None:
+def test_job_waits_until_its_limit_without_a_quorum(user: User) -> None:
     user.open(reply(NO_LEADER), request_timeout_ms=REQUEST_TIMEOUT_MS)
     assert_job_waits_until_its_limit(user, lambda: setattr(user.nodes, "script", healthy))
 
 
-@case(without="rust")
-def job_cancels_its_unanswered_request_after_a_long_outage(user: User) -> None:
+@pytest.mark.without("rust")
+def test_job_cancels_its_unanswered_request_after_a_long_outage(user: User) -> None:
     """Rust repeats that request instead, because it waits in the queue from the start."""
     ttl_ms, cancels = 3_000, []
 
@@ -121,8 +118,8 @@ def job_cancels_its_unanswered_request_after_a_long_outage(user: User) -> None:
     eventually("the request is cancelled", lambda: unanswered <= set(cancels))
 
 
-@case(without="go")
-def outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
+@pytest.mark.without("go")
+def test_outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
     """Go's `ErrUnavailable` always means that the outcome is unknown."""
 
     def queue_and_fail(request: Request, answer: Json) -> Answer:
@@ -146,8 +143,7 @@ def outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
         assert answer.get("error") == "unavailable" and re.search(UNKNOWN_OUTCOME, answer["message"]), answer
 
 
-@case()
-def job_does_not_wait_for_a_node_that_it_does_not_trust(user: User) -> None:
+def test_job_does_not_wait_for_a_node_that_it_does_not_trust(user: User) -> None:
     user.nodes.use_tls()
     user.open(healthy, endpoints=user.nodes.urls[0].replace("http:", "https:"))
     begin_job(user, HOUR_MS)
@@ -155,8 +151,8 @@ def job_does_not_wait_for_a_node_that_it_does_not_trust(user: User) -> None:
     assert answer.get("error") == "unavailable" and "certificate" in answer["message"], answer
 
 
-@case(without="rust")
-def close_ends_a_wait_in_an_outage(user: User) -> None:
+@pytest.mark.without("rust")
+def test_close_ends_a_wait_in_an_outage(user: User) -> None:
     """Rust has no `close`. A wait ends when its future is dropped."""
     user.open(reply(DROP), request_timeout_ms=HOUR_MS)
     begin_job(user, HOUR_MS, LONG_TTL_MS)
@@ -167,8 +163,8 @@ def close_ends_a_wait_in_an_outage(user: User) -> None:
     user.program.process.communicate(timeout=PATIENCE)
 
 
-@case(without="rust java")
-def wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
+@pytest.mark.without("rust", "java")
+def test_wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
     def queue(request: Request, answer: Json) -> Answer:
         time.sleep(0.05)
         return STILL_WAITING if request.body.get("wait_ms") else LOCK_HELD
@@ -188,8 +184,8 @@ def wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
     assert answer.get("ok", {}).get("ran"), answer
 
 
-@case(without="rust java")
-def lock_is_reported_as_held_if_the_limit_passes_before_the_response(user: User) -> None:
+@pytest.mark.without("rust", "java")
+def test_lock_is_reported_as_held_if_the_limit_passes_before_the_response(user: User) -> None:
     def respond_late(request: Request, answer: Json) -> Answer:
         time.sleep(0.3)
         return LOCK_HELD
@@ -200,8 +196,7 @@ def lock_is_reported_as_held_if_the_limit_passes_before_the_response(user: User)
     assert answer.get("error") == "held", answer
 
 
-@case()
-def close_lets_the_process_exit_in_an_outage(user: User) -> None:
+def test_close_lets_the_process_exit_in_an_outage(user: User) -> None:
     user.open(healthy, request_timeout_ms=5_000)
     user.hold()
     # A renewal of the second lock is due at once, and has minutes for its retries.
@@ -213,8 +208,7 @@ def close_lets_the_process_exit_in_an_outage(user: User) -> None:
     assert user.nodes.to(*RELEASES)
 
 
-@case()
-def holder_keeps_its_token_while_the_issuer_is_down(user: User) -> None:
+def test_holder_keeps_its_token_while_the_issuer_is_down(user: User) -> None:
     def accept_only(token: str, otherwise: Answer) -> None:
         user.nodes.script = lambda it, answer: None if it.headers["authorization"] == f"Bearer {token}" else otherwise
 
