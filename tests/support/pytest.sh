@@ -2,14 +2,21 @@
 # shellcheck source=tests/support/common.sh
 . "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
+# Prints the path of a Python that has pytest and its plugins. Needs PyPI once.
+pytest_python() {
+    local support requirements
+    support=$(dirname "${BASH_SOURCE[0]}")
+    mapfile -t requirements <"$support/requirements.txt"
+    "$support/../../scripts/python-client-env" python3 "${requirements[@]}"
+}
+
 # exec_pytest PROGRAMS PYTEST-ARGUMENT...: runs pytest at the repository's root, in namespaces that end with it. Needs root.
 exec_pytest() {
-    local programs python requirements isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+    local programs python isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     programs=$(realpath "$1")
     cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
     quietly "${isolated[@]}" true || skip "it needs root and namespaces"
-    mapfile -t requirements <tests/election/requirements.txt
-    python=$(scripts/python-client-env python3 "${requirements[@]}")
+    python=$(pytest_python)
 
     export PATH=$programs:$PATH:/usr/sbin PALISADED=$programs/palisaded PYTHONPATH=$PWD/lock-service/client-python/tests
     export PYTHONDONTWRITEBYTECODE=1 INSIDE_NAMESPACES=yes no_proxy='*'
