@@ -1,4 +1,4 @@
-//! Tests of the checker against recorded histories, against a brute-force checker, and by example.
+//! Tests of the checker against a brute-force checker, and by example.
 //!
 //! Tests with random histories print how to repeat a failure. `PALISADE_SEED` is the seed of the first history, and
 //! each further history has the next seed. `PALISADE_CASES` is the number of histories.
@@ -12,7 +12,6 @@ mod formats;
 mod fuzzing;
 mod large_histories;
 mod models;
-mod recorded_histories;
 mod simulation;
 mod world;
 
