@@ -8,7 +8,7 @@ name: palisade
 
 x-node: &node
   image: palisade:0.6.0
-  build: {context: ../.., dockerfile: lock-service/deploy/Dockerfile}
+  pull_policy: never
   restart: on-failure
   stop_grace_period: 30s
   healthcheck:
@@ -26,6 +26,8 @@ x-settings: &settings
 services:
   a:
     <<: *node
+    # The other nodes use this image too. Compose can fail if several services build one tag.
+    build: {context: ../.., dockerfile: lock-service/deploy/Dockerfile}
     ports: ["127.0.0.1:7101:7101"]
     environment: {<<: *settings, PALISADE_NAME: a, PALISADE_ADVERTISE_PEER: "a:7201", PALISADE_ADVERTISE_HTTP: "127.0.0.1:7101"}
     volumes: ["data-a:/var/lib/palisade"]
