@@ -56,6 +56,18 @@ export function sleep(milliseconds: number, signal?: AbortSignal): Promise<void>
   });
 }
 
+/** Waits until `work` has settled, but not for longer than this many milliseconds. */
+export function waitAtMost(milliseconds: number, work: Promise<unknown>): Promise<void> {
+  return new Promise((resolve) => {
+    const end = (): void => {
+      timers().clearTimeout(timer);
+      resolve();
+    };
+    const timer = timers().setTimeout(end, Math.max(milliseconds, 0));
+    work.then(end, end);
+  });
+}
+
 /** Work that can continue for days runs in this async context, outside the trace of the call that has started it. */
 const background = new AsyncResource("palisade-client");
 

@@ -7,7 +7,7 @@
 
 import { setMaxListeners } from "node:events";
 
-import { inBackground, now, sleep } from "./clock.js";
+import { inBackground, now, sleep, waitAtMost } from "./clock.js";
 import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
 import { LeaderSearch } from "./leader-search.js";
@@ -310,11 +310,7 @@ export class Cluster {
   /** Waits for the background releases of these locks, or of all locks without `names`, but only for a limited time. */
   async waitForReleases(names?: readonly string[]): Promise<void> {
     const work = [...this.inBackground].filter(([, others]) => !names || others.some((name) => names.includes(name)));
-    if (work.length === 0) return;
-    const end = new AbortController();
-    const timeout = sleep(MAX_BACKGROUND_WAIT, end.signal);
-    await Promise.race([Promise.all(work.map(([each]) => each)), timeout]);
-    end.abort();
+    if (work.length > 0) await waitAtMost(MAX_BACKGROUND_WAIT, Promise.all(work.map(([each]) => each)));
   }
 
   async close(): Promise<void> {

@@ -1,6 +1,6 @@
 import { randomBytes } from "node:crypto";
 
-import { inBackground, now, sleep, timers } from "./clock.js";
+import { inBackground, now, sleep, timers, waitAtMost } from "./clock.js";
 import { MAX_PAUSE, type Cluster } from "./cluster.js";
 import { LockLostError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
@@ -211,12 +211,13 @@ export class Lease implements ScheduledLease {
 
   /**
    * Ends the lease, which releases its locks and ends its waits. Never fails, and takes two seconds at most. If no node
-   * has confirmed the end by then, the client keeps trying in the background.
+   * has confirmed the end by then, the client keeps trying in the background. See also `freeUntilDeadline`.
    */
   async end(undecidedRequest?: string): Promise<void> {
     if (this.isEnded) return;
+    const { isHolding } = this;
     this.markEnded();
-    await this.free(undecidedRequest);
+    await (isHolding ? this.freeUntilDeadline(undecidedRequest) : this.free(undecidedRequest));
   }
 
   /** Records the result of a job, which releases its lock. Ends the lease even if it throws. */
@@ -228,7 +229,7 @@ export class Lease implements ScheduledLease {
       await this.cluster.call("/v1/finish", { lock, token, lease: this.secret, ...result }, { until });
     } catch (error) {
       if (hasHoldEnded(error)) this.markLost(`its result was not recorded (${error.message})`);
-      await this.free(undefined);
+      await this.freeUntilDeadline();
       if (this.loss) throw this.loss;
       // Other refusals do not tell whether an earlier attempt has recorded the result.
       throw error instanceof RefusedError ? new UnavailableError(error.message, true) : error;
@@ -241,6 +242,16 @@ export class Lease implements ScheduledLease {
     this.isHolding = false;
     this.endedAt = now();
     this.stopRenewals();
+  }
+
+  /**
+   * Like `free`, but does not wait after a loss, or past the local deadline. Some programs stop their work only when the
+   * release returns, and by then the next holder may have started.
+   */
+  private async freeUntilDeadline(undecidedRequest?: string): Promise<void> {
+    const freeing = this.free(undecidedRequest);
+    if (!this.loss) await waitAtMost(Math.min(this.deadline - now(), MAX_RELEASE_WAIT), freeing);
+    this.cluster.freeInBackground(this.names, freeing);
   }
 
   /** Like `end`, for a lease that has already ended in this client. */
@@ -322,9 +333,7 @@ export class Lease implements ScheduledLease {
     this.stopRenewals();
     if (this.lostAt >= this.holdUntil) {
       // After the maximum hold, the program gets `stopTime` to stop. Then the client releases the lock.
-      inBackground(this.options.stopTime, () => {
-        this.cluster.freeInBackground([], this.end());
-      });
+      inBackground(this.options.stopTime, () => void this.end());
     }
     log("%s", this.loss.message);
     this.onLoss?.(this.loss);

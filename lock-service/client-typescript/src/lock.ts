@@ -145,7 +145,11 @@ export class Lock {
     }
   }
 
-  /** Releases the lock. Throws `LockLostError` if the lock was already lost: somebody else may have held it since. */
+  /**
+   * Releases the lock. Throws `LockLostError` at once if the lock was already lost: somebody else may have held it
+   * since. Otherwise waits for the cluster for at most 2 s, and never past the lock's local deadline. In both cases, the
+   * release continues in the background, and `Client.close` waits for it.
+   */
   release(): Promise<void> {
     this.releasing ??= this.checkAndEndLease();
     return this.releasing;
