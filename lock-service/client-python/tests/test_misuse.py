@@ -1,19 +1,25 @@
-"""The idioms of other lock libraries, and wrong arguments. Each works, or fails and leaves no lock behind."""
+"""Unusual callers, which work, and wrong calls, which get a plain error."""
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextlib
 import functools
-import gc
+import importlib.util
 import inspect
 import math
+import subprocess
+import sys
+import sysconfig
+import tempfile
 import threading
 import unittest
 import uuid
 from datetime import date, timedelta
 from decimal import Decimal
 from fractions import Fraction
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -23,6 +29,7 @@ from cluster import PATIENCE, eventually
 from test_retries import Nodes
 
 setUpModule = test_testing.setUpModule
+PROGRAMS = Path(__file__).with_name("programs")
 
 
 class Idioms(unittest.IsolatedAsyncioTestCase):
@@ -38,15 +45,14 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         return self.async_client.lock(self.name, ttl=3600, timeout=PATIENCE, **options)
 
     def assert_becomes_free(self) -> None:
-        gc.collect()
         eventually("the lock is free", lambda: not self.client.holders(self.name))
 
     async def test_with_releases_the_result_of_acquire(self) -> None:
         with self.lock().acquire() as first:
             self.assertEqual(self.client.fence(self.name, first.token), "current")
-        with self.lock(
-            value="the header has several lines",
-        ).acquire() as second:
+        second = self.lock()
+        with contextlib.ExitStack() as stack:
+            self.assertIs(stack.enter_context(second.acquire()), second)
             with self.assertRaisesRegex(RuntimeError, "single-use"), second:
                 self.fail("it is not reentrant")
             self.assertTrue(second.held)
@@ -67,73 +73,93 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             async with lost(await self.async_lock(maximum_hold=0.01).acquire()):
                 self.fail("it is lost")
 
-    async def test_reentrant_with_fails_and_leaves_the_lock_to_its_holder(self) -> None:
-        def enter() -> None:
-            with lock:
-                self.fail("it is not reentrant")
+    async def test_release_after_a_nested_with_says_that_locks_are_not_reentrant(self) -> None:
+        with (lock := self.lock().acquire()):
+            pass
+        self.assertRaises(palisade.LockLost, lock.check)
+        self.assertRaisesRegex(RuntimeError, "not reentrant", lock.release)
+        async with (lock := await self.async_lock().acquire()):
+            pass
+        with self.assertRaisesRegex(RuntimeError, "not reentrant"):
+            await lock.release()
+        self.assert_becomes_free()
 
-        lock = self.lock()
-        lock.acquire()
-        with self.assertRaisesRegex(RuntimeError, "not reentrant"), lock:
-            self.fail("it is not reentrant")
-        lock.check()
-        lock.release()
+    async def test_other_repeated_releases_do_nothing(self) -> None:
+        with self.lock().acquire() as early:
+            early.release()
+        with self.lock() as plain:
+            pass
+        plain.release()
+        with contextlib.ExitStack() as stack:
+            pushed = stack.push(self.lock().acquire())
+        pushed.release()
+        async with self.async_lock() as plain:
+            pass
+        await plain.release()
+        self.assert_becomes_free()
 
+    async def test_with_of_another_thread_or_task_leaves_the_lock_to_its_holder(self) -> None:
         lock = self.lock().acquire()
-        with self.assertRaisesRegex(RuntimeError, "not reentrant"), lock:
-            self.fail("it is not reentrant")
-        self.assertRaisesRegex(RuntimeError, "not reentrant", enter)
-        await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "single-use", enter)
-        lock.check()
+        await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "single-use", lock.__enter__)
         lock.release()
-
-        lock = self.async_lock()
-        if await lock.acquire():
-            with self.assertRaisesRegex(RuntimeError, "not reentrant"):
-                async with lock:
-                    self.fail("it is not reentrant")
+        lock = await self.async_lock().acquire()
+        with self.assertRaisesRegex(RuntimeError, "single-use"):
+            await asyncio.ensure_future(lock.__aenter__())
         lock.check()
         await lock.release()
 
-    async def test_task_whose_with_was_rejected_cannot_release_the_lock_of_a_finished_task(self) -> None:
-        async def misuse() -> None:
-            try:
-                async with lock:
-                    self.fail("it is not reentrant")
-            finally:
-                await lock.release()
+    async def test_each_lock_is_only_its_own_kind_of_context_manager(self) -> None:
+        kinds = (contextlib.AbstractContextManager, contextlib.AbstractAsyncContextManager)
+        self.assertEqual([isinstance(self.lock(), kind) for kind in kinds], [True, False])
+        self.assertEqual([isinstance(self.async_lock(), kind) for kind in kinds], [False, True])
+        self.assertTrue(inspect.iscoroutinefunction(self.async_lock().acquire))
 
-        lock = await asyncio.ensure_future(self.async_lock().acquire())
-        with self.assertRaisesRegex(RuntimeError, "another thread or task holds"):
-            await asyncio.ensure_future(misuse())
-        lock.check()
-        await lock.release()
+    async def test_looking_for_exit_does_not_free_a_lock_whose_object_is_dropped(self) -> None:
+        lock = self.lock()
+        self.assertTrue(hasattr(lock, "__exit__"))
+        with self.assertLogs("palisade") as logs:
+            lock.acquire()
+            del lock
+            eventually("it is logged", lambda: "stays held" in str(logs.output))
+        self.assertTrue(self.client.holders(self.name))
 
-    async def test_lock_of_a_rejected_with_is_released_when_its_object_is_dropped(self) -> None:
-        with self.assertRaisesRegex(RuntimeError, "without acquire"), contextlib.ExitStack() as stack:
-            stack.enter_context(self.lock().acquire())
+    async def test_autospec_has_the_real_signatures(self) -> None:
+        lock, async_lock = (mock.create_autospec(it, instance=True) for it in (palisade.Lock, palisade.AsyncLock))
+        lock.acquire()
+        await async_lock.acquire()
+        async_lock.acquire.assert_awaited_once()
+        self.assertRaises(TypeError, lock.acquire, blocking=False)
+        with self.assertRaises(TypeError):
+            await async_lock.acquire(blocking=False)
+        self.assertRaises(TypeError, mock.create_autospec(palisade.Client)().lock, "a", blocking=False)
+
+    async def test_mocks_with_a_spec_serve_as_callbacks(self) -> None:
+        stop = mock.create_autospec(threading.Event, instance=True)
+        stop.is_set.return_value = False
+        for make in (mock.Mock, mock.MagicMock, mock.create_autospec):
+            work = make(spec=lambda _: None)
+            self.client.record(self.name, work, lost=make(spec=lambda _: None), stop=stop)
+            work.assert_called_once()
+
+    @unittest.skipIf(sys.version_info < (3, 14), "older Pythons evaluate annotations at once")
+    async def test_annotations_may_name_types_that_do_not_exist(self) -> None:
+        command = [sys.executable, PROGRAMS / "deferred_annotations.py", test_testing.node.endpoint]
+        self.assertEqual(subprocess.check_output(command, text=True, timeout=PATIENCE).split(), ["ran"] * 5)
+
+    @unittest.skipUnless(importlib.util.find_spec("Cython"), "only the environment of the newest Python has Cython")
+    def test_compiled_callers_work(self) -> None:
+        with tempfile.TemporaryDirectory() as folder, mock.patch.object(sys, "path", [folder, *sys.path]):
+            translate = [sys.executable, "-m", "cython", PROGRAMS / "compiled.py", "-o", "compiled.c"]
+            build = ["cc", "-shared", "-fPIC", "-I", sysconfig.get_path("include"), "compiled.c", "-o", "compiled.so"]
+            for command in (translate, build):
+                subprocess.run(command, cwd=folder, check=True, timeout=5 * PATIENCE)
+            compiled = importlib.import_module("compiled")
+        tokens: list[int] = []
+        compiled.hold(self.lock, tokens)
+        asyncio.run(compiled.hold_in_task(self.async_lock, tokens))
+        _thread.start_new_thread(compiled.hold, (self.lock, tokens))  # This thread has no frame of Python.
+        eventually("each block has run", lambda: len(tokens) == 6)
         self.assert_becomes_free()
-        with self.assertRaisesRegex(TypeError, "async with"), await self.async_lock().acquire():
-            self.fail("it needs async with")
-        self.assert_becomes_free()
-
-    async def test_blocking_lock_cannot_be_awaited(self) -> None:
-        with self.assertRaisesRegex(TypeError, "AsyncClient"):
-            await self.lock().acquire()
-        with self.assertRaisesRegex(TypeError, "AsyncClient"):
-            async with self.lock().acquire():
-                self.fail("it blocks")
-        self.assertEqual(self.client.holders(self.name), [])
-        with self.lock().acquire() as lock:
-            self.assertFalse(inspect.isawaitable(lock))
-        (await asyncio.to_thread(self.lock().acquire)).release()
-
-    async def test_acquire_with_arguments_names_the_right_form(self) -> None:
-        for arguments, named in (([False], {}), ([], {"blocking": False}), ([], {"timeout": 5})):
-            self.assertRaisesRegex(TypeError, "timeout=0.*LockHeld", self.lock().acquire, *arguments, **named)
-            with self.assertRaisesRegex(TypeError, "timeout=0.*LockHeld"):
-                self.async_lock().acquire(*arguments, **named)
-        self.assertEqual(self.client.holders(self.name), [])
 
     async def test_client_is_a_context_manager_that_releases_no_lock(self) -> None:
         with self.client as client:
@@ -142,14 +168,11 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(await async_client.fence(self.name, lock.token), "current")
         lock.release()
 
-    async def test_other_foreign_forms_name_the_right_one(self) -> None:
-        self.assertRaisesRegex(TypeError, "http://HOST:PORT", palisade.Client, host="localhost", port=6379)
-        self.assertRaisesRegex(TypeError, "timeout=SECONDS.*ttl", self.lock, blocking_timeout=5)
-        self.assertRaisesRegex(TypeError, "timeout=0", self.lock, blocking=False)
+    async def test_wrong_calls_name_the_right_form(self) -> None:
         self.assertRaisesRegex(TypeError, "ttl=15", self.client.lock, "a", 30)
         self.assertRaisesRegex(TypeError, "either", self.client.watch, "a", prefix="b")
         for client in (self.client, self.async_client):
-            self.assertRaisesRegex(TypeError, '@client.with_lock."NAME"', client.with_lock(print), "Ada", cents=5)
+            self.assertRaisesRegex(TypeError, '@client.with_lock."NAME"', client.with_lock(print), "Ada")
         with self.assertRaisesRegex(TypeError, "await lock.run"):
             await self.async_lock().run(coroutine_function)
 
@@ -158,11 +181,6 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             with self.assertRaisesRegex(TypeError, "async def.*`Client`"):
                 await call(self.name, id)
         self.assert_becomes_free()
-
-    async def test_mock_of_an_asynchronous_lock_can_be_awaited(self) -> None:
-        for lock in (mock.create_autospec(palisade.AsyncLock, instance=True), mock.Mock(spec=palisade.AsyncLock)):
-            await lock.acquire()
-            lock.acquire.assert_awaited_once()
 
     async def test_timeout_of_minus_one_tries_once_and_warns(self) -> None:
         with self.assertLogs("palisade") as logs, self.client.lock(self.name, timeout=-1, minimum_hold=-0.0001):
@@ -228,8 +246,8 @@ ACCEPTED = {
     "minimum_hold maximum_hold": "none integer",
     "permits limit": "none true integer negative",
     "shared through_outages retry_failed skip": "none true",
-    "observer lost on_leader": "none function",
-    "work": "function",
+    "observer lost on_leader": "none function nullary",
+    "work": "function nullary",
     "stop": "none event",
     "holders.name fence.name history.name": TEXTS,
     "watch.name prefix after history.run": f"none {TEXTS}",

@@ -19,24 +19,14 @@ from ._secret import hide_inner_frames
 
 F = TypeVar("F", bound=Callable[..., object])
 
-# The options of redis-py and filelock, and what to write instead.
-FOREIGN_OPTIONS = {
-    "blocking": "write timeout=0 to try only once, and catch palisade.LockHeld",
-    "blocking_timeout": "write timeout=SECONDS for the wait, and ttl=SECONDS for the lease",
-    "host": 'write Client("http://HOST:PORT")',
-    "port": 'write Client("http://HOST:PORT")',
-}
-
 
 def guard_arguments(function: F) -> F:
-    """Explains the options of other libraries, and keeps the arguments out of tracebacks."""
+    """Keeps the arguments out of tracebacks."""
 
     @functools.wraps(function)
     def call(*arguments: object, **named: object) -> object:
         outer = sys.exc_info()[1]
         try:
-            for name in named.keys() & FOREIGN_OPTIONS:
-                raise TypeError(f"there is no option {name}: {FOREIGN_OPTIONS[name]}")
             return function(*arguments, **named)
         except BaseException as error:
             del arguments, named
@@ -77,19 +67,18 @@ def check_query(**fields: object) -> None:
 
 
 def check_stop(stop: object) -> None:
-    is_set = getattr(stop, "is_set", None)
-    if stop is not None and not (_takes(is_set) and is_blocking(is_set)):
+    if stop is not None and not callable(getattr(stop, "is_set", None)):
         raise wrong_kind("stop", "an event, such as threading.Event()", stop)
 
 
 def check_callback(name: str, callback: object, argument: str) -> None:
     """The client calls a callback much later, when an error could only be logged."""
-    if callback is not None and not (_takes(callback, argument) and is_blocking(callback)):
+    if callback is not None and not (callable(callback) and is_blocking(callback)):
         raise TypeError(f"{name} must be a plain function that takes {argument}, without `async` or `yield`")
 
 
 def check_work(work: object, is_async: bool) -> None:
-    if not _takes(work, "lock"):
+    if not callable(work):
         raise TypeError("work must be a function that takes the lock: write `lambda lock: ...`")
     if _is_any(work, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
         raise TypeError("work must be a function without `yield`: a generator would run after the release")
@@ -97,8 +86,8 @@ def check_work(work: object, is_async: bool) -> None:
         raise TypeError("work is a coroutine function: use `AsyncClient`")
 
 
-def check_decorated(function: object, others: object, is_async: bool) -> None:
-    if others or not callable(function):
+def check_decorated(function: object, is_async: bool) -> None:
+    if not callable(function):
         raise TypeError('with_lock decorates a function: write `@client.with_lock("NAME")`')
     name = getattr(function, "__name__", "work")
     if is_async and not inspect.iscoroutinefunction(function):
@@ -113,18 +102,9 @@ def is_blocking(function: object) -> bool:
 
 
 def _is_any(function: object, *kinds: Callable[[object], bool]) -> bool:
-    return any(is_kind(function) or is_kind(type(function).__call__) for is_kind in kinds)
-
-
-def _takes(function: Any, *arguments: object) -> bool:
-    # Other callables can have no signature, or that of the function that they wrap.
-    if not (inspect.isfunction(function) or inspect.ismethod(function)) or hasattr(function, "__signature__"):
-        return callable(function)
-    try:
-        inspect.signature(function, follow_wrapped=False).bind(*arguments)
-    except (TypeError, ValueError) as error:
-        return isinstance(error, ValueError)  # A method can wrap a built-in function.
-    return True
+    # An object that only claims to be a function, such as a mock with a `spec`, has no flags that `inspect` can read.
+    has_flags = isinstance(getattr(getattr(function, "__code__", None), "co_flags", 0), int)
+    return has_flags and any(is_kind(function) or is_kind(type(function).__call__) for is_kind in kinds)
 
 
 def run_fields(run: str, max_attempts: int, retry_failed: bool) -> Json:

@@ -9,6 +9,7 @@ import inspect
 import math
 import os
 import socket
+import sys
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
@@ -172,7 +173,6 @@ class BaseClient(Generic[L]):
         self._cluster = Cluster(Nodes(endpoints, credentials, route, timeout), is_async=isinstance(self, AsyncClient))
         self._owner, self._observer = owner, observer
 
-    @guard_arguments
     def lock(
         self,
         name: str | Mapping[str, Any] | None = None,
@@ -326,8 +326,8 @@ class Client(BaseClient[Lock]):
         """
         lock_options = _decorator_options(name, skip, options)
 
-        def decorate(function: Any = None, *others: object, **named: object) -> Callable[..., Any]:
-            check_decorated(function, others or named, is_async=False)
+        def decorate(function: Any) -> Callable[..., Any]:
+            check_decorated(function, is_async=False)
 
             @functools.wraps(function)
             def call(*arguments: Any, **named: Any) -> Any:
@@ -532,8 +532,8 @@ class AsyncClient(BaseClient[AsyncLock]):
         """Like `Client.with_lock`, for coroutine functions. Cancels the work when the lock is lost."""
         lock_options = _decorator_options(name, skip, options)
 
-        def decorate(function: Any = None, *others: object, **named: object) -> Callable[..., Coroutine[Any, Any, Any]]:
-            check_decorated(function, others or named, is_async=True)
+        def decorate(function: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
+            check_decorated(function, is_async=True)
 
             @functools.wraps(function)
             async def call(*arguments: Any, **named: Any) -> Any:
@@ -675,7 +675,12 @@ def _hide_lock_parameter(
 
     Returns what calls `function` with the arguments of `call`, and with the lock if it has this parameter.
     """
-    signature = inspect.signature(function)
+    if sys.version_info >= (3, 14):  # An annotation may name a type that does not exist yet, or only for type checkers.
+        import annotationlib
+
+        signature = inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    else:
+        signature = inspect.signature(function)
     seen = [parameter for parameter in signature.parameters.values() if parameter.name != "lock"]
     call.__signature__ = signature.replace(parameters=seen)  # type: ignore[attr-defined]
     positional = [each.name for each in signature.parameters.values() if each.kind <= each.POSITIONAL_OR_KEYWORD]

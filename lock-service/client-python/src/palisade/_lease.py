@@ -136,8 +136,6 @@ class Lease:
         self.lock_ref: Callable[[], object] = lambda: True
         # The `with` statement that has a reference to the lock object. If the object is deleted, its block has ended.
         self.statement: Statement | None = None
-        # Whether the holder has tried to pass the lock to a `with` statement, and so does not mean to keep it.
-        self.has_failed_with = False
         self.tokens: dict[str, int] = {}
         # What the grant says about the run.
         self.attempt: int | None = None
@@ -279,7 +277,7 @@ class Lease:
     def poll(self, time: float) -> float:
         """Ends an unwanted lease, or reports a lost lock. Returns the time at which it must be called again."""
         if self.lock_ref() is None and self.is_wanted:
-            if self.statement is not None or self.has_failed_with:
+            if self.statement is not None:
                 self.is_wanted = False
             else:
                 # The program may want to hold the lock for as long as it runs.

@@ -9,14 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import inspect
 import sys
 import threading
 import time
 import weakref
 from collections.abc import Coroutine, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, cast
+from typing import Any, Callable, TypeVar, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, call_safely, is_background, warn
@@ -30,12 +29,6 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 Lost = Callable[[LockLost], object]
 
-# For a busy lock, `threading` and redis-py return False, while filelock raises. Either would mislead the others' users.
-ACQUIRE_FORM = (
-    "acquire() takes no arguments: write client.lock(name, timeout=SECONDS).acquire(), with timeout=0 for "
-    "blocking=False, and catch palisade.LockHeld"
-)
-
 
 class _Exit:
     """An `__exit__` method that notices when a `with` statement binds it, which happens before `__enter__`.
@@ -48,22 +41,14 @@ class _Exit:
         self._method = method
 
     def __get__(self, lock: BaseLock | None, kind: type | None = None) -> Any:
-        if lock is not None and lock._owner is None:
-            lock._lease.statement = Statement(sys._getframe(1))
+        if lock is not None:
+            # A compiled caller has no frame.
+            lock._statement = Statement(sys._getframe().f_back or sys._getframe())
         return self._method.__get__(lock, kind)
 
 
 def _ends_with_statement(method: F) -> F:
     return cast(F, _Exit(method))
-
-
-def _mark_as_coroutine_function(function: F) -> F:
-    """Lets `unittest.mock` and similar tools treat a function that returns a coroutine like an `async def`."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:
-        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return function
 
 
 class BaseLock:
@@ -73,8 +58,10 @@ class BaseLock:
         self._cluster, self._lease, self._lost = cluster, lease, lost
         self._is_unused = threading.Lock()  # The first `acquire` locks it, and nothing unlocks it.
         self._owner: object = None
-        # The call of `acquire`, until a `with` statement adopts the lock.
-        self._acquired_at: Statement | None = None
+        # The `with` statement that is about to call `__enter__`.
+        self._statement: Statement | None = None
+        # Whether `acquire` has returned the lock, and whether a `with` block has begun or ended.
+        self._was_acquired = self._has_entered = self._has_exited = False
         # The threads or tasks whose `acquire` failed because this object had already been used.
         self._rejected_callers: list[object] = []
 
@@ -132,26 +119,17 @@ class BaseLock:
         self._owner = self._lease.caller = caller
         self._lease.lock_ref = weakref.ref(self)
 
-    def _adopt(self, caller: object, statement: Statement) -> bool:
-        """Lets `with lock.acquire():` release the lock. Returns False unless the caller holds it through `acquire`.
-
-        Any other `with` may be meant as a reentrant one, after which the application would still rely on the lock.
-        """
-        call, lease = self._acquired_at, self._lease
+    def _enter(self, caller: object) -> bool:
+        """Begins a `with` block. Returns whether it takes over a held lock, as in `with lock.acquire():`."""
         # Before Python 3.12, `wait_for` acquires the lock in a task of its own.
-        is_handed_over = isinstance(self._owner, asyncio.Task) and self._owner.done()
-        if call is None or not (lease.tokens and lease.is_wanted) or not (caller is self._owner or is_handed_over):
-            return False
-        if is_handed_over:  # A finished task refers to its result, so it would keep this object alive.
-            self._owner, lease.caller = object(), caller
-        if not statement.has_in_header(call):
-            self._rejected_callers.append(caller)
-            lease.has_failed_with = True
-            raise RuntimeError(
-                "a lock object is single-use, and not reentrant: write `with client.lock(...):` without acquire()"
-            )
-        lease.statement, self._acquired_at, self._owner = statement, None, caller
-        return True
+        is_owner = caller is self._owner or (isinstance(self._owner, asyncio.Task) and self._owner.done())
+        is_held = self._was_acquired and is_owner and self._lease.is_wanted and not self._has_entered
+        if is_held:
+            self._owner = self._lease.caller = caller
+        else:
+            self._claim(caller)
+        self._lease.statement, self._has_entered = self._statement, True
+        return is_held
 
     def _check_value(self, value: object) -> None:
         if value is not None and not isinstance(value, str):
@@ -171,6 +149,11 @@ class BaseLock:
         if caller is not self._owner and caller in self._rejected_callers:
             raise RuntimeError("another thread or task holds this lock; acquire() has failed in this one")
 
+    def _check_second_release(self) -> None:
+        """A second `release` does nothing, unless the caller has relied on the lock after a nested `with`."""
+        if self._was_acquired and self._has_entered and self._has_exited:
+            raise RuntimeError("locks are not reentrant: the end of `with` has already released this lock")
+
 
 class Lock(BaseLock):
     """A lock for programs with threads. Use each object only once, preferably in a `with` statement."""
@@ -179,17 +162,12 @@ class Lock(BaseLock):
         super().__init__(cluster, lease, lost)
         self._is_updating = threading.Lock()
 
-    def acquire(self, *_arguments: NoReturn, **_named: NoReturn) -> Lock:
+    def acquire(self) -> Lock:
         """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`."""
-        if _arguments or _named:
-            raise TypeError(ACQUIRE_FORM)
-        call = Statement.of_caller()
-        if call.awaits_result():
-            raise TypeError("the locks of `Client` block: use `AsyncClient` with `await` and `async with`")
         self._claim(threading.current_thread())
-        self._acquired_at = call
         try:
             self._wait()
+            self._was_acquired = True
             # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
             for _ in range(9):
                 pass
@@ -210,12 +188,14 @@ class Lock(BaseLock):
             self._check_may_release(threading.current_thread())
         if not self._lease.tokens:
             self._lease.check()  # raises `LockLost`, because the lock has not been acquired
-        if self._lease.is_wanted:  # A second `release` does nothing.
+        if self._lease.is_wanted:
             try:
                 self._lease.check()
             finally:
                 self._lease.is_wanted = False
                 self._end()
+        else:
+            self._check_second_release()
 
     def set_value(self, value: str | None) -> None:
         """Changes the text that others read with `holders`, for each lock of this object. None removes the text.
@@ -235,9 +215,7 @@ class Lock(BaseLock):
                 raise
 
     def __enter__(self) -> Lock:
-        is_held = self._adopt(threading.current_thread(), Statement.of_caller())
-        if not is_held:
-            self._claim(threading.current_thread())
+        is_held = self._enter(threading.current_thread())
         # Do not call `acquire`. Python 3.10 can raise a signal handler's exception after `acquire` has returned and
         # before `__enter__` returns.
         try:
@@ -260,6 +238,8 @@ class Lock(BaseLock):
         except LockLost:
             if error is None:
                 raise
+        finally:
+            self._has_exited = True
 
     def _do_job(self, work: Callable[[Lock], T]) -> T:
         """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""
@@ -320,20 +300,17 @@ class AsyncLock(BaseLock):
     # Created in the loop, which Python 3.9 needs.
     _is_updating: asyncio.Lock | None = None
 
-    @_mark_as_coroutine_function
-    def acquire(self, *_arguments: NoReturn, **_named: NoReturn) -> Coroutine[Any, Any, AsyncLock]:
+    async def acquire(self) -> AsyncLock:
         """Like `Lock.acquire`."""
-        if _arguments or _named:  # Checked at the call, because `if lock.acquire(blocking=False):` awaits nothing.
-            raise TypeError(ACQUIRE_FORM)
-        return self._acquire(Statement.of_caller())
-
-    async def _acquire(self, call: Statement) -> AsyncLock:
         self._claim(asyncio.current_task())
-        self._acquired_at = call
+        await self._acquire()
+        self._was_acquired = True
+        return self
+
+    async def _acquire(self) -> None:
         self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
         try:
             await self._wait()
-            return self
         except BaseException as error:
             self._lease.is_wanted = False
             await self._end(error)
@@ -351,6 +328,8 @@ class AsyncLock(BaseLock):
             finally:
                 self._lease.is_wanted = False
                 await self._end()
+        else:
+            self._check_second_release()
 
     async def set_value(self, value: str | None) -> None:
         """Like `Lock.set_value`."""
@@ -367,9 +346,8 @@ class AsyncLock(BaseLock):
                 raise
 
     async def __aenter__(self) -> AsyncLock:
-        if not self._adopt(asyncio.current_task(), Statement.of_caller()):
-            await self.acquire()
-            self._acquired_at = None
+        if not self._enter(asyncio.current_task()):
+            await self._acquire()
         elif not self.held:
             await self.release()  # raises `LockLost`
         return self
@@ -386,14 +364,8 @@ class AsyncLock(BaseLock):
             except LockLost:
                 if error is None:
                     raise
-
-    if not TYPE_CHECKING:  # Type checkers must still reject `with`.
-
-        def __enter__(self, *_: object) -> NoReturn:
-            self._lease.has_failed_with |= self._owner is not None and self._owner is asyncio.current_task()
-            raise TypeError("the locks of `AsyncClient` need `async with client.lock(...):`")
-
-        __exit__ = __enter__
+            finally:
+                self._has_exited = True
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any
 
 from typing_extensions import assert_type
@@ -135,3 +136,20 @@ async def options(node: TestNode) -> None:
     FakeCluster().async_client(timeout="3")  # type: ignore[arg-type]
     node.client(timout=3)  # type: ignore[call-arg]
     node.async_client(owner=3)  # type: ignore[arg-type]
+
+
+class CountingLock(palisade.Lock):
+    def acquire(self) -> palisade.Lock:
+        return super().acquire()
+
+
+class CountingAsyncLock(palisade.AsyncLock):
+    async def acquire(self) -> palisade.AsyncLock:
+        return await super().acquire()
+
+
+async def locks(lock: palisade.Lock, async_lock: palisade.AsyncLock) -> None:
+    _blocking: AbstractContextManager[palisade.Lock] = lock
+    _asynchronous: AbstractAsyncContextManager[palisade.AsyncLock] = async_lock
+    lock.acquire(False)  # type: ignore[call-arg]
+    await async_lock.acquire(blocking=False)  # type: ignore[call-arg]
