@@ -14,12 +14,13 @@ import threading
 import traceback
 import unittest
 from typing import Any, Callable
+from unittest import mock
 
 import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _keeper
+from palisade import _attempt, _keeper
 from test_retries import GRANT, Nodes, Request
 
 TOKEN = os.urandom(16).hex()
@@ -48,6 +49,19 @@ def crash_report(call: Callable[[], object]) -> str:
         parts += [frame.f_locals for frame, _ in traceback.walk_tb(error.__traceback__)]
         error = error.__cause__ or error.__context__
     return repr(parts)
+
+
+def raised_by(call: Callable[[], object]) -> Any:
+    """Unlike `assertRaises`, this keeps the traceback."""
+    try:
+        call()
+    except BaseException as error:
+        return error
+    raise AssertionError("the call has succeeded")
+
+
+def last_frame(error: BaseException) -> Any:
+    return [frame for frame, _ in traceback.walk_tb(error.__traceback__)][-1]
 
 
 def attributes(value: Any, depth: int = 4) -> list[object]:
@@ -109,6 +123,48 @@ class Secrets(unittest.TestCase):
         self.addCleanup(has_ended.set)
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, dump_and_interrupt))
         self.assert_clean(crash_report(self.client().lock("a", ttl=600).acquire), "SoftLimit")
+
+    def test_error_of_a_signal_handler_keeps_its_frames_variables_and_context(self) -> None:
+        def send_signal() -> None:
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+            has_ended.wait(PATIENCE)
+
+        def save(page: int) -> None:
+            raise OSError
+
+        def handle(*_: object) -> None:
+            page = 7
+            try:
+                save(page)
+            except OSError:
+                raise kind from None
+
+        has_ended, self.on_wait = threading.Event(), send_signal
+        self.addCleanup(has_ended.set)
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handle))
+        for kind in (KeyError, TimeoutError, palisade.Stopped):
+            with self.subTest(kind):
+                error = raised_by(self.client().lock("a", ttl=600).acquire)
+                self.assertIs(type(error), kind)
+                for each, function in ((error, handle), (error.__context__, save)):
+                    self.assertIs(last_frame(each).f_code, function.__code__)
+                    self.assertEqual(last_frame(each).f_locals["page"], 7)
+                self.assert_clean(crash_report(mock.Mock(side_effect=error)), kind.__name__)
+
+    def test_bug_in_a_request_keeps_its_location_and_context(self) -> None:
+        def parse(_: object, status: int, body: bytearray) -> None:
+            try:
+                raise KeyError
+            except KeyError:
+                raise ZeroDivisionError  # noqa: B904
+
+        blocking, in_task = self.client().lock("a"), self.client(palisade.AsyncClient).lock("a")
+        for call in (blocking.acquire, lambda: asyncio.run(in_task.acquire())):
+            with mock.patch.object(_attempt.Attempt, "parse", parse):
+                error = raised_by(call)
+            self.assertIs(last_frame(error).f_code, parse.__code__)
+            self.assertIsInstance(error.__context__, KeyError)
+            self.assert_clean(crash_report(mock.Mock(side_effect=error)), "ZeroDivisionError")
 
     def test_report_of_an_interruption_in_any_function(self) -> None:
         def interrupt_new_function(frame: Any, event: str, _: object) -> None:

@@ -3,37 +3,16 @@
 from __future__ import annotations
 
 import decimal
-import functools
 import inspect
 import math
 import numbers
 import os
-import sys
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Any, Callable, TypeVar, cast
+from typing import Any, Callable
 
 from ._background import warn
 from ._request import Json
-from ._secret import hide_inner_frames
-
-F = TypeVar("F", bound=Callable[..., object])
-
-
-def guard_arguments(function: F) -> F:
-    """Keeps the arguments out of tracebacks."""
-
-    @functools.wraps(function)
-    def call(*arguments: object, **named: object) -> object:
-        outer = sys.exc_info()[1]
-        try:
-            return function(*arguments, **named)
-        except BaseException as error:
-            del arguments, named
-            hide_inner_frames(error, outer)
-            raise
-
-    return cast(F, call)
 
 
 def wrong_kind(name: str, form: str, value: object) -> TypeError:

@@ -42,7 +42,6 @@ from ._arguments import (
     check_work,
     due_field,
     duration,
-    guard_arguments,
     run_fields,
     seconds,
     wait_limit,
@@ -61,6 +60,7 @@ from ._nodes import Nodes
 from ._observer import Observer
 from ._request import Json, Request
 from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_proxy
+from ._secret import hides_arguments
 from ._settings import Credentials, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
@@ -101,7 +101,7 @@ class BaseClient(Generic[L]):
 
     _lock_type: type[L]
 
-    @guard_arguments
+    @hides_arguments
     def __init__(
         self,
         urls: str | Iterable[str] | None = None,

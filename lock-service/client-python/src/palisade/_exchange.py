@@ -7,13 +7,13 @@ import io
 import re
 import socket
 import ssl
-import traceback
 import zlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Callable, cast
 
 from ._attempt import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Attempt, append_piece, no_answer
 from ._background import CHECK_INTERVAL, now
+from ._secret import find_signal_handler, frames_of
 
 # For how long after its time limit a request still reads what has already arrived. If other threads compute, this
 # thread waits for the interpreter at each step, which is not the node's fault.
@@ -134,13 +134,8 @@ def raise_if_interrupted(error: BaseException) -> None:
     """Raises the error again if it comes from a signal handler or another greenlet, and only looks like a socket's."""
     if isinstance(error, http.client.IncompleteRead) and error.__context__:  # It stands for any `ValueError`.
         error = error.__context__
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    frames = frames_of(error)
     # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
     is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)
-    if is_thrown and not SOCKET_TIMEOUT.fullmatch(str(error)):
+    if (is_thrown and not SOCKET_TIMEOUT.fullmatch(str(error))) or find_signal_handler(frames) is not None:
         raise error
-    # Only a signal handler gets the frame that calls it as an argument.
-    for caller, called in zip(frames, frames[1:]):
-        for value in list(called.f_locals.values()):
-            if any(each is caller for each in (value if type(value) is tuple else [value])):
-                raise error

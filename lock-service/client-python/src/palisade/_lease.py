@@ -40,7 +40,7 @@ class Stop(Protocol):
     def is_set(self) -> bool: ...
 
 
-@dataclass
+@dataclass(repr=False)
 class Options:
     """The options of a lock, which `BaseClient.lock` explains. Times are in seconds."""
 

@@ -13,7 +13,7 @@ from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
 from ._nodes import NoAnswer, Nodes, NotConnected
 from ._request import Json, Request
-from ._secret import hide_inner_frames
+from ._secret import clear_inner_frames
 from ._threads import Threads
 from ._trace import continue_trace
 
@@ -41,7 +41,7 @@ class Tasks:
         try:
             return await self._call(request)
         except BaseException as error:
-            hide_inner_frames(error, outer)
+            clear_inner_frames(error, outer)
             raise
 
     async def _call(self, request: Request) -> Json:

@@ -15,7 +15,7 @@ from ._background import Mailbox, now, start
 from ._call import ATTEMPT, PARALLEL_REQUESTS, Call
 from ._nodes import NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request
-from ._secret import hide_inner_frames
+from ._secret import clear_inner_frames
 from ._trace import continue_trace
 
 # How long a fork waits for a node to say whether it leads.
@@ -43,7 +43,7 @@ class Threads:
         try:
             return self._call(request)
         except BaseException as error:
-            hide_inner_frames(error, outer)
+            clear_inner_frames(error, outer)
             raise
 
     def _call(self, request: Request) -> Json:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from .._arguments import guard_arguments
 from .._background import now
 from .._client import AsyncClient, Client
 from .._cluster import Cluster
 from .._request import Json, lease_id
+from .._secret import hides_arguments
 from ._fake_jobs import FakeJobs
 
 if TYPE_CHECKING:
@@ -70,14 +70,14 @@ class FakeCluster:
         self._newest_token = 0
         self._position = 0
 
-    @guard_arguments
+    @hides_arguments
     def client(self, **options: Unpack[FakeOptions]) -> Client:
         """Returns a real client of this cluster, with the options of `Client`."""
         client = Client(ENDPOINT, transport=_Transport(self), **options)
         self._clients.append(client._cluster)
         return client
 
-    @guard_arguments
+    @hides_arguments
     def async_client(self, **options: Unpack[FakeOptions]) -> AsyncClient:
         """Like `client`, for asyncio."""
         client = AsyncClient(ENDPOINT, transport=_Transport(self), **options)

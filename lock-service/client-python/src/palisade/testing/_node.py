@@ -10,9 +10,9 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .._arguments import guard_arguments
 from .._background import now
 from .._client import AsyncClient, Client
+from .._secret import hides_arguments
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -53,12 +53,12 @@ class TestNode:
             self.close()
             raise
 
-    @guard_arguments
+    @hides_arguments
     def client(self, **options: Unpack[ClientOptions]) -> Client:
         """Returns a new client of this node, with the options of `Client`."""
         return Client(self.endpoint, **options)
 
-    @guard_arguments
+    @hides_arguments
     def async_client(self, **options: Unpack[ClientOptions]) -> AsyncClient:
         """Like `client`, for asyncio."""
         return AsyncClient(self.endpoint, **options)
