@@ -147,7 +147,7 @@ class Locks(unittest.TestCase):
             _ = lock.token
         with self.assertRaises(palisade.LockLost):
             lock.release()
-        self.assertEqual(view(self.name)["holders"], [], "it is free all the same")
+        eventually("it is freed all the same", lambda: not view(self.name)["holders"])
 
     def test_a_forked_child_neither_renews_nor_releases_nor_uses_the_locks_of_its_parent(self) -> None:
         lock = self.client.lock(self.name).acquire()

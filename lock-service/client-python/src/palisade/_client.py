@@ -137,7 +137,8 @@ class BaseClient(Generic[L]):
         path_prefix: the path under which a gateway serves the HTTP API, such as `/locks`.
         transport: your own transport of httpx, instead of `proxy`, `ca`, `certificate` and `key`. The client never
             closes it. `AsyncClient` needs an asynchronous one, and then renews its locks in your asyncio loop, so a
-            blocked loop can lose them. `Client` sends each request in a new thread, which costs more CPU time.
+            blocked loop can lose them. Await `close` before the loop ends, or a release may not be sent. `Client` sends
+            each request in a new thread, which costs more CPU time.
             Create the transport after a fork, because a forked child keeps its connections open. Give it
             `limits=httpx.Limits(max_connections=None)`, and a `keepalive_expiry` below the idle time of any load
             balancer, because the client cannot drop its idle connections. To reset the connections of abandoned

@@ -463,13 +463,19 @@ class Lease:
     def ending(self) -> Iterator[list[Request]]:
         """Gives the requests that end the lease, which frees its locks and removes its requests from the queues.
 
-        If the caller's `with` block does not succeed soon, or is interrupted, the background continues.
+        If the caller's `with` block does not succeed soon, or is interrupted, the background continues. An application
+        may stop its work only after the release returns, so the caller never waits past a loss or the deadline.
         """
-        if self.secret is None or self._process != os.getpid():
+        is_own = self._process == os.getpid()
+        if is_own and self.tokens and self._loss not in (None, RELEASED):
+            self.end_later()
+        if self.secret is None or not is_own:
             yield []
             return
         self._loss = self._loss or RELEASED
-        until = now() + min(LONGEST_RELEASE, self._call_timeout)
+        # Only half of the time, because an attempt may need as long for connecting as for the response.
+        left = (self.deadline - now()) / 2 if self.tokens else math.inf
+        until = now() + min(LONGEST_RELEASE, self._call_timeout, left)
         self._caller_ends_until = until + LONGEST_OVERTIME
         try:
             yield self._end_requests(self.secret, now(), until, self.options.traceparent)

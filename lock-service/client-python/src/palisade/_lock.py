@@ -180,8 +180,8 @@ class Lock(BaseLock):
     def release(self) -> None:
         """Frees the lock. Raises `LockLost` if the lock was already lost, so somebody else may have held it.
 
-        It waits up to 5 s, or the client's `timeout` if that is shorter, and then continues in the background. A slow
-        connection can add about 3 s.
+        It waits up to 5 s, the client's `timeout`, or half of the time until the local deadline, whichever is shortest.
+        Then it continues in the background. For a lost lock, it does not wait at all.
         """
         # Call as little as possible before `try`. An exception from a signal handler there would leave the lock held.
         if self._rejected_callers:

@@ -49,8 +49,7 @@ class Tasks:
         while True:
             while pause := call.pause():
                 await asyncio.sleep(pause)
-            if turns:
-                await turns.take()
+            has_turn = turns and await turns.take(request.until)
             try:
                 attempt = call.next_attempt()
                 response = await self._send(attempt)
@@ -60,7 +59,7 @@ class Tasks:
             except NoAnswer as failure:
                 call.record_failure(attempt, failure)
             finally:
-                if turns:
+                if turns and has_turn:
                     turns.give()
 
     async def close(self) -> None:
@@ -103,18 +102,20 @@ class Turns:
         self._free = PARALLEL_REQUESTS
         self._waiting: deque[asyncio.Future[None]] = deque()
 
-    async def take(self) -> None:
+    async def take(self, until: float | None) -> bool:
+        """Returns False if no turn is free in time."""
         if self._free:
             self._free -= 1
-            return
+            return True
         given: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(given)
         try:
-            await given
+            await asyncio.wait({given}, timeout=None if until is None else until - now())
         except asyncio.CancelledError:
-            if given.done() and not given.cancelled():
+            if not given.cancel():
                 self.give()
             raise
+        return not given.cancel()
 
     def give(self) -> None:
         while self._waiting:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import sys
 import time
 import weakref
@@ -51,7 +52,7 @@ class Threads:
         while True:
             while pause := call.pause():
                 time.sleep(pause)
-            turn = turns and turns.take()
+            turn = turns and turns.take(request.until or math.inf)
             try:
                 attempt = call.next_attempt()
                 response = self.send(attempt)
@@ -113,8 +114,9 @@ class Turns:
         # An interrupted thread may never give its turn back. Python then deletes the turn, and `take` creates another.
         self._all: list[weakref.ref[Turn]] = []
 
-    def take(self) -> Turn:
-        while True:
+    def take(self, until: float) -> Turn | None:
+        """Returns None if no turn is free in time."""
+        while (left := until - now()) > 0:
             try:
                 return self._free.pop()
             except IndexError:
@@ -126,10 +128,11 @@ class Turns:
                 return turn
             given: Mailbox[Turn] = Mailbox()
             self._waiting.append(given)
-            if received := given.get(0.2):
+            if received := given.get(min(left, 0.2)):
                 return received
             with contextlib.suppress(ValueError):
                 self._waiting.remove(given)
+        return None
 
     def give(self, turn: Turn) -> None:
         if self._waiting:
