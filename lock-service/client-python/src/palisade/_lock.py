@@ -41,9 +41,8 @@ class _Exit:
         self._method = method
 
     def __get__(self, lock: BaseLock | None, kind: type | None = None) -> Any:
-        if lock is not None:
-            # A compiled caller has no frame.
-            lock._statement = Statement(sys._getframe().f_back or sys._getframe())
+        if lock is not None and (caller := sys._getframe().f_back):  # A compiled caller has no frame.
+            lock._statement = Statement(caller)
         return self._method.__get__(lock, kind)
 
 
@@ -128,7 +127,10 @@ class BaseLock:
             self._owner = self._lease.caller = caller
         else:
             self._claim(caller)
-        self._lease.statement, self._has_entered = self._statement, True
+        self._has_entered = True
+        # From Python 3.15 on, `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
+        if self._statement is not None and self._statement.is_on_stack():
+            self._lease.statement = self._statement
         return is_held
 
     def _check_value(self, value: object) -> None:
