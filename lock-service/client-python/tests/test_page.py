@@ -14,7 +14,8 @@ import django
 from celery import Celery
 from django.conf import settings
 from django.core.management import call_command
-from django.db import connection, models
+from django.db import connection, models, transaction
+from fastapi import FastAPI
 
 from palisade.testing import TestNode
 
@@ -45,6 +46,8 @@ class Page(unittest.TestCase):
         work = iter([True, True, False])
         names: dict[str, Any] = {
             "Report": Report,
+            "app": FastAPI(),
+            "transaction": transaction,
             "compute_report": lambda: "new",
             "render": done.append,
             "make_report": lambda token: None,

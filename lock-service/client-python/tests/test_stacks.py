@@ -5,24 +5,29 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import unittest
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx
+import psycopg
 from celery import Celery
 
 from cluster import PATIENCE, eventually, get
 from palisade.testing import TestNode
+from test_locks import revoke
 
 STACKS = Path(__file__).with_name("stacks")
 # With a shorter TTL, a loaded machine could lose a lock.
 TTL = 4
+GUNICORN = "gunicorn --bind fd://{} --timeout 120 --no-control-socket"
+UVICORN = "uvicorn api:app --loop uvloop --fd {}"
 node: TestNode
 
 
@@ -33,7 +38,8 @@ def setUpModule():
 
 
 def variables(**more):
-    return {**os.environ, "PALISADE_ENDPOINTS": node.endpoint, "TTL": str(TTL), "C_FORCE_ROOT": "1", **more}
+    own = {"PALISADE_ENDPOINTS": node.endpoint, "TTL": str(TTL), "C_FORCE_ROOT": "1", "PYTHONPATH": str(STACKS.parent)}
+    return {**os.environ, **own, **more}
 
 
 @contextlib.contextmanager
@@ -53,18 +59,54 @@ def running(command, files=(), **more):
             server.wait()
 
 
-def ask_web_server(name, command):
-    """Sends two requests at once that want the same lock."""
-
-    def ask(_):
-        with urllib.request.urlopen(f"{url}/{name}", timeout=2 * PATIENCE) as answer:
-            return json.load(answer)
-
+@contextlib.contextmanager
+def web_server(command, **more):
+    """Yields its URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url, files = f"http://127.0.0.1:{listener.getsockname()[1]}", [listener.fileno()]
-        with running([sys.executable, "-m", *command.format(*files).split()], files), ThreadPoolExecutor() as pool:
+        with running([sys.executable, "-m", *command.format(*files).split()], files, **more):
             eventually("it is ready", lambda: get(f"{url}/ready") == {})
-            return list(pool.map(ask, range(2)))
+            yield url
+
+
+def ask_twice(url):
+    """Sends two requests at once that want the same lock."""
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda _: get(url, 2 * PATIENCE), range(2)))
+
+
+def ask_web_server(name, command):
+    with web_server(command) as url:
+        return ask_twice(f"{url}/{name}")
+
+
+@contextlib.contextmanager
+def postgresql():
+    """Yields a connection. Its host is the directory of the server's socket."""
+
+    def connect():
+        with contextlib.suppress(psycopg.OperationalError):
+            return psycopg.connect(host=folder, user="test", dbname="postgres", autocommit=True)
+
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
+    with tempfile.TemporaryDirectory() as folder:
+        as_owner = []
+        if os.getuid() == 0:  # PostgreSQL does not run as root.
+            as_owner = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+            shutil.chown(folder, "postgres")
+        create = [programs / "initdb", "--auth=trust", "--username=test", "--no-sync", "--encoding=UTF8", "--no-locale"]
+        subprocess.run(
+            [*as_owner, *create, folder], cwd=folder, stdout=subprocess.DEVNULL, check=True, timeout=PATIENCE
+        )
+        with subprocess.Popen(
+            [*as_owner, programs / "postgres", "-D", folder, "-h", "", "-k", folder, "--log_min_messages=fatal"],
+            cwd=folder,
+        ) as server:
+            try:
+                with eventually("PostgreSQL is ready", connect) as connection:
+                    yield connection
+            finally:
+                server.send_signal(signal.SIGQUIT)
 
 
 def ask_celery(name, pool):
@@ -103,7 +145,25 @@ class Servers(unittest.TestCase):
                     self.assertEqual(tuple(hold.get("queries", ())), queries)
 
     def test_lock_works_in_fastapi_with_uvloop(self):
-        self.check_holds(ask_web_server, {"fastapi": "uvicorn api:app --loop uvloop --fd {}"}, queries=())
+        self.check_holds(ask_web_server, {"fastapi": UVICORN}, queries=())
+
+    def test_fastapi_reports_a_loss_inside_the_route_but_not_in_a_dependency(self):
+        with web_server(UVICORN) as url, ThreadPoolExecutor() as pool:
+            for route, status in {"invoices": 500, "invoices-with-a-dependency": 200}.items():
+                response = pool.submit(httpx.post, f"{url}/{route}", timeout=PATIENCE, trust_env=False)
+                [holder] = eventually("the route has the lock", lambda: node.client().holders("invoices"))
+                revoke(node, holder["lease_id"])
+                self.assertEqual(response.result().status_code, status, route)
+
+    def test_atomic_requests_loses_an_update_unless_the_view_commits_before_the_release(self):
+        with postgresql() as database, web_server(f"{GUNICORN} bank --threads 2", DATABASE=database.info.host) as url:
+            database.execute("CREATE TABLE account (name text, balance int DEFAULT 0, fence bigint DEFAULT 0)")
+            for form in ("right", "wrong"):
+                database.execute("INSERT INTO account VALUES (%s)", [form])
+                self.assertEqual(ask_twice(f"{url}/{form}/{form}"), [{"accepted": True}] * 2)
+            self.assertEqual(
+                dict(list(database.execute("SELECT name, balance FROM account"))), {"right": 2, "wrong": 1}
+            )
 
     def test_lock_works_in_django_with_gunicorn(self):
         workers = {
@@ -113,7 +173,7 @@ class Servers(unittest.TestCase):
             "gevent": "--worker-class gevent",
             "preload-gevent": "--worker-class gevent --preload",
         }
-        gunicorn = "gunicorn shop --bind fd://{} --timeout 120 --no-control-socket"
+        gunicorn = f"{GUNICORN} shop"
         self.check_holds(ask_web_server, {name: f"{gunicorn} {options}" for name, options in workers.items()})
 
     def test_lock_works_in_django_with_celery(self):

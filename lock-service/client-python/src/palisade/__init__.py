@@ -6,6 +6,7 @@
     with client.lock("invoices") as lock:  # waits, and renews in the background
         db.execute("UPDATE invoice SET sent = true, fence = %s WHERE id = %s AND fence <= %s", ...)
         lock.check()  # raises LockLost once the lock is no longer safe to use
+        db.commit()  # before the release, or the next holder reads the old data
 
 `AsyncClient` offers the same methods for asyncio.
 

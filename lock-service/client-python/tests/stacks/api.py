@@ -3,14 +3,15 @@
 import asyncio
 import os
 import time
+from typing import Annotated
 
 import uvloop
-from fastapi import FastAPI
+from fastapi import Depends, FastAPI
 
 import palisade
 
 app = FastAPI()
-client = palisade.AsyncClient(timeout=60)
+async_client = palisade.AsyncClient(timeout=60)
 TTL = float(os.environ["TTL"])
 
 
@@ -20,9 +21,33 @@ async def ready():
     return {}
 
 
+async def bill(token):
+    """Takes until the test has revoked the lock."""
+    await asyncio.Event().wait()
+
+
+@app.post("/invoices")
+async def send_invoices() -> str:
+    async with async_client.lock("invoices", timeout=30) as lock:
+        await lock.run(bill(lock.token))
+    return "sent"
+
+
+async def locked():
+    async with async_client.lock("invoices", timeout=30) as lock:
+        yield lock
+
+
+@app.post("/invoices-with-a-dependency")
+async def send_invoices_with_a_dependency(lock: Annotated[palisade.AsyncLock, Depends(locked)]) -> str:
+    while lock.held:
+        await asyncio.sleep(0.02)
+    return "sent"
+
+
 @app.get("/{name}")
 async def hold(name: str):
-    async with client.lock(name, ttl=TTL, stop_time=0) as lock:
+    async with async_client.lock(name, ttl=TTL, stop_time=0) as lock:
         began = time.monotonic()
         await asyncio.sleep(TTL + 0.5)
         return {"token": lock.token, "began": began, "ended": time.monotonic()}
