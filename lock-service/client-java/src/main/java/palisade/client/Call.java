@@ -14,6 +14,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
@@ -70,6 +71,7 @@ class Call {
     private final String body;
     private final Question question;
     private long until;
+    private long neverAfter = Long.MAX_VALUE / 2;
     private long firstAttempt = ATTEMPT_TIMEOUT;
     private long attempt;
     private long wait;
@@ -115,6 +117,12 @@ class Call {
      */
     Call until(long time) {
         until = time;
+        return this;
+    }
+
+    /** Sets a second limit. Unlike {@link #until}, it is not put off if the call waits for its turn or a timer is late. */
+    Call neverAfter(long time) {
+        neverAfter = time;
         return this;
     }
 
@@ -197,7 +205,9 @@ class Call {
                 boolean needsTurn = wait == 0 && !isRenewal;
                 if (needsTurn) {
                     long queued = now();
-                    cluster.requests.acquire();
+                    if (!cluster.requests.tryAcquire(neverAfter - queued, TimeUnit.MILLISECONDS)) {
+                        throw finalError();
+                    }
                     until += until == 0 ? 0 : now() - queued;
                 }
                 try {
@@ -232,7 +242,7 @@ class Call {
             // Nor does a wait whose connection broke: it loses a lock that was just granted unless it returns soon.
             boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT || wait > 0 && !hasNodeError;
             pause = isExempt ? pause : Math.max(pause, cluster.takeRetry());
-            long left = until - now();
+            long left = Math.min(until, neverAfter) - now();
             if (pause >= left) {
                 throw finalError();
             }
@@ -250,7 +260,7 @@ class Call {
             began = sent;
             until = until == 0 ? sent + cluster.timeout : until;
         }
-        long left = until - sent;
+        long left = Math.min(until, neverAfter) - sent;
         if (left <= 0 || left < MIN_RETRY_TIME && !failures.isEmpty() || !isNeeded.getAsBoolean()) {
             throw finalError();
         }

@@ -167,6 +167,16 @@ final class Cluster {
         });
     }
 
+    /** Whether the JVM is running its shutdown hooks. */
+    static boolean isJvmExiting() {
+        try {
+            Runtime.getRuntime().removeShutdownHook(new Thread());
+            return false;
+        } catch (IllegalStateException hooksAreRunning) {
+            return true;
+        }
+    }
+
     /** Waits until {@code isDone} is true, for at most 3 s. An interrupt does not end the wait. */
     private static void await(BooleanSupplier isDone) {
         boolean wasInterrupted = false;
@@ -183,7 +193,8 @@ final class Cluster {
     }
 
     /**
-     * Ends all waits, and reports all held locks as lost. Then waits up to 3 s until their holders have closed them.
+     * Ends all waits, and reports all held locks as lost. Then waits up to 3 s until their holders have closed them,
+     * and the releases in the background are done.
      */
     void close() {
         isClosed = true;
@@ -191,7 +202,7 @@ final class Cluster {
         renewals.leases.forEach(lease -> lease.lose("the client was closed"));
         await(() -> {
             nodes.forEach(Node::closeWaits);
-            return renewals.leases.isEmpty();
+            return renewals.leases.isEmpty() && releasing.get() == 0;
         });
         hasEndedRetries = true;
         renewals.leases.clear();

@@ -140,9 +140,11 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Releases the lock. A second call does nothing.
+     * Releases the lock. A second call does nothing. If no node responds within 3 s and before the local deadline, the
+     * release continues in the background.
      *
-     * @throws LockLostException if the lock was already lost: somebody else may have held it since
+     * @throws LockLostException if the lock was already lost: somebody else may have held it since. The release then
+     *     runs in the background, unless the JVM is exiting and the local deadline has not passed.
      */
     @Override
     public void close() {

@@ -433,6 +433,8 @@ class Lease {
             try {
                 if (isGone) {
                     cluster.forget(this);
+                } else if (lossError != null) {
+                    cluster.releaseLater(this::retryRevocation);
                 } else {
                     free();
                 }
@@ -442,9 +444,15 @@ class Lease {
         }
     }
 
-    /** Releases the lock. Throws if the lock was already lost. A second call does nothing. */
+    /**
+     * Releases the lock. Throws if the lock was already lost. A second call does nothing.
+     *
+     * <p>Some applications stop their work only when this returns. So it does not wait for a node after a loss, or past
+     * the local deadline.
+     */
     void release() {
         LockLostException error = null;
+        long waitUntil;
         synchronized (this) {
             if (isReleased) {
                 return;
@@ -457,11 +465,13 @@ class Lease {
             }
             isReleased = true;
             markLost("it has been released");
+            // An exiting JVM could halt before a background thread has sent the revocation.
+            waitUntil = error == null || Cluster.isJvmExiting() ? deadline : now();
         }
         long releasedAt = now();
         try {
             if (isCampaigning == null || Callbacks.awaitReturn(lossListener, stopTime)) {
-                free();
+                free(waitUntil);
             } else {
                 // The listener may still be stopping the leader's work. It may also be waiting for this thread.
                 lossListener.whenComplete((returned, failure) -> cluster.releaseLater(this::free));
@@ -486,16 +496,21 @@ class Lease {
         }
     }
 
+    void free() {
+        free(FOREVER);
+    }
+
     /**
      * Ends the lease, which releases its locks and ends its waits. An interrupt does not stop this method. If no node
-     * confirms the end within {@link #MAX_RELEASE_WAIT}, the client keeps trying in the background.
+     * confirms the end within {@link #MAX_RELEASE_WAIT} and before {@code latest}, the client keeps trying in the
+     * background.
      */
-    void free() {
+    private void free(long latest) {
         boolean wasInterrupted = Thread.interrupted();
         boolean isFree = false;
-        for (long until = now() + MAX_RELEASE_WAIT; !isFree && now() < until; ) {
+        for (long until = now() + MAX_RELEASE_WAIT; !isFree && now() < Math.min(until, latest); ) {
             try {
-                revoke(until);
+                revoke(until, latest);
                 isFree = true;
             } catch (InterruptedException error) {
                 wasInterrupted = true;
@@ -522,7 +537,7 @@ class Lease {
      */
     private void retryRevocation() {
         try {
-            revoke(now() + ttl);
+            revoke(now() + ttl, FOREVER);
         } catch (PalisadeException | InterruptedException error) {
             if (error instanceof UnavailableException && isCampaigning != null && isCampaigning.get()) {
                 // Back off, because some errors come at once.
@@ -536,15 +551,15 @@ class Lease {
         }
     }
 
-    private void revoke(long until) throws InterruptedException {
+    private void revoke(long until, long latest) throws InterruptedException {
         try {
             if (undecidedRequest != null) {
                 // The request may have been granted, or may still arrive. Cancelling it frees the lock even before its
                 // minimum hold is over.
                 Map<String, Object> cancel = Map.of("lease", secret, "request_id", undecidedRequest);
-                call("/v1/cancel", cancel).until(until).release().answer();
+                call("/v1/cancel", cancel).until(until).neverAfter(latest).release().answer();
             }
-            call("/v1/leases/revoke", Map.of("lease", secret)).until(until).release().answer();
+            call("/v1/leases/revoke", Map.of("lease", secret)).until(until).neverAfter(latest).release().answer();
         } catch (RefusedException error) {
             if (!isLeaseGone(error)) {
                 throw error;

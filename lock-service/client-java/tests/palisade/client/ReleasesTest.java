@@ -1,0 +1,183 @@
+package palisade.client;
+
+import static java.time.Duration.ofMillis;
+import static java.time.Duration.ofSeconds;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.BootClock.now;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import palisade.client.ScriptedNodes.Answer;
+import palisade.client.testing.TestNode;
+
+/** Tests that a release never delays the notice of a loss, and that the lease is still revoked. */
+@Timeout(value = 120, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+class ReleasesTest {
+    private static final String REVOKE = "/v1/leases/revoke";
+    private static final Duration HOUR = Duration.ofHours(1);
+    private static final Answer LONG_GRANT =
+            Answer.of(200, Map.of("ttl_ms", HOUR.toMillis(), "renew_after_ms", HOUR.toMillis() / 3, "granted", true));
+
+    /** The long stop time keeps the client from revoking the lease by itself. */
+    private static LockRequest soonLost(PalisadeClient client) {
+        return client.lock("a").ttl(HOUR).stopTime(Duration.ofMinutes(10)).maximumHold(ofMillis(1));
+    }
+
+    /** Takes all of the client's turns, so that no further request can be sent. */
+    private static void blockRequests(PalisadeClient client) {
+        client.cluster.requests.drainPermits();
+    }
+
+    private static Void awaitLoss(PalisadeClient client, Callable<Boolean> isHeld) throws Exception {
+        blockRequests(client);
+        eventually("the lock is lost", () -> !isHeld.call());
+        return null;
+    }
+
+    private static void assertRevokedLater(ScriptedNodes nodes, PalisadeClient client) throws Exception {
+        assertEquals(List.of(), nodes.at(REVOKE));
+        client.cluster.requests.release();
+        eventually("the lease is revoked", () -> !nodes.at(REVOKE).isEmpty());
+    }
+
+    private static void assertShorterThanAWait(long began) {
+        long took = now() - began;
+        assertTrue(took < Lease.MAX_RELEASE_WAIT - 100, "it took " + took + " ms");
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"close", "unlock", "once"})
+    void a_loss_is_reported_before_the_revocation_can_be_sent(String call) throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> LONG_GRANT); var client = nodes.client().build()) {
+            assertThrows(LockLostException.class, () -> {
+                switch (call) {
+                    case "close" -> {
+                        try (var lock = soonLost(client).acquire()) {
+                            awaitLoss(client, lock::isHeld);
+                        }
+                    }
+                    case "unlock" -> {
+                        FencedLock lock = soonLost(client).asLock();
+                        lock.lock();
+                        awaitLoss(client, lock::isHeldByCurrentThread);
+                        lock.unlock();
+                    }
+                    default -> soonLost(client).once("run", lock -> awaitLoss(client, lock::isHeld));
+                }
+            });
+            assertRevokedLater(nodes, client);
+        }
+    }
+
+    @Test
+    void a_release_waits_for_its_turn_only_until_the_local_deadline() throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, ScriptedNodes.GRANT));
+                var client = nodes.client().build()) {
+            HeldLock lock = client.lock("a").acquire();
+            blockRequests(client);
+            lock.close();
+            assertRevokedLater(nodes, client);
+        }
+    }
+
+    @Test
+    void a_release_waits_for_a_silent_node_only_until_the_local_deadline() throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> {
+            Thread.sleep(request.path().equals("/v1/acquire") ? 0 : TEST_TIMEOUT);
+            return Answer.of(200, ScriptedNodes.GRANT);
+        })) {
+            long began = 0;
+            try (var lock = nodes.client().build().lock("a").stopTime(ofSeconds(8)).acquire()) {
+                Thread.sleep(Math.max(lock.check().toMillis() - 300, 0));
+                began = now();
+            } catch (LockLostException busyMachine) {
+                // The sleep has overrun the deadline. The same bound applies.
+            }
+            assertShorterThanAWait(began);
+            eventually("the revocation is retried", () -> nodes.at(REVOKE).size() > 1);
+        }
+    }
+
+    @Test
+    void a_result_that_is_rejected_as_too_late_is_reported_before_the_revocation_is_confirmed() throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> {
+            Thread.sleep(request.path().equals(REVOKE) ? TEST_TIMEOUT : 0);
+            return request.path().equals("/v1/finish") ? Answer.problem(409, "token_stale", false) : LONG_GRANT;
+        })) {
+            var endedAt = new AtomicLong();
+            LockRequest job = nodes.client().build().lock("a");
+            assertThrows(LockLostException.class, () -> job.once("run", lock -> endedAt.set(now())));
+            assertShorterThanAWait(endedAt.get());
+            eventually("the revocation is sent", () -> !nodes.at(REVOKE).isEmpty());
+        }
+    }
+
+    @Test
+    void a_thread_that_knows_of_its_loss_is_not_blocked_by_its_old_lease() throws Exception {
+        try (var node = TestNode.start()) {
+            FencedLock lock = soonLost(node.client(options -> options.timeout(ofMillis(TEST_TIMEOUT)))).asLock();
+            for (int round = 0; round < 20; round++) {
+                assertTrue(lock.tryLock(), "round " + round);
+                eventually("the lock is lost", () -> !lock.isHeldByCurrentThread());
+            }
+        }
+    }
+
+    /** Closes a lost lock just before the JVM halts. */
+    static final class Exiting {
+        public static void main(String[] arguments) throws Exception {
+            var client = PalisadeClient.builder(arguments[0]).timeout(ofMillis(TEST_TIMEOUT)).build();
+            HeldLock lock = soonLost(client).acquire();
+            eventually("the lock is lost", () -> !lock.isHeld());
+            switch (arguments[1]) {
+                case "in main" -> assertThrows(LockLostException.class, lock::close);
+                case "in a shutdown hook" -> Runtime.getRuntime().addShutdownHook(new Thread(lock::close));
+                default -> {
+                    client.cluster.forget(lock.lease); // As after a loss in an outage.
+                    assertThrows(LockLostException.class, lock::close);
+                    client.close();
+                    Runtime.getRuntime().halt(0);
+                }
+            }
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"in main", "in a shutdown hook", "before the client is closed"})
+    void a_process_that_exits_revokes_the_lost_lock_that_it_has_closed(String where) throws Exception {
+        // Only a process that waits sends the second attempt.
+        var attempts = new AtomicInteger();
+        try (var nodes = new ScriptedNodes(2, request -> {
+            if (request.path().equals(REVOKE) && attempts.incrementAndGet() == 1) {
+                Thread.sleep(500);
+                return Answer.problem(503, "no_leader", true);
+            }
+            return LONG_GRANT;
+        })) {
+            Process process = new ProcessBuilder(Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+                    "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), Exiting.class.getName(),
+                    String.join(",", nodes.urls), where).redirectErrorStream(true).start();
+            try {
+                assertTrue(process.waitFor(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
+                assertEquals(0, process.exitValue(), new String(process.getInputStream().readAllBytes()));
+                eventually("the lease is revoked", () -> attempts.get() > 1);
+            } finally {
+                process.destroyForcibly();
+            }
+        }
+    }
+}
