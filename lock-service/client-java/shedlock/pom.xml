@@ -36,6 +36,14 @@
       <version>6.9.2</version>
     </dependency>
     <dependency>
+      <groupId>net.javacrumbs.shedlock</groupId>
+      <artifactId>shedlock-test-support</artifactId>
+      <version>6.6.1</version>
+      <scope>test</scope>
+      <!-- The tests must run against the core of shedlock-spring, which is newer. -->
+      <exclusions><exclusion><groupId>net.javacrumbs.shedlock</groupId><artifactId>shedlock-core</artifactId></exclusion></exclusions>
+    </dependency>
+    <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
       <version>5.14.4</version>

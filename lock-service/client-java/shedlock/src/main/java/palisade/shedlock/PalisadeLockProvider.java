@@ -5,6 +5,7 @@ import java.util.Deque;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import net.javacrumbs.shedlock.core.LockAssert;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -20,7 +21,8 @@ import palisade.client.PalisadeException;
  * and {@code lockAtMostFor} the maximum hold.
  *
  * <p>If a lock is lost or reaches {@code lockAtMostFor}, the thread that acquired it is interrupted, and {@code unlock}
- * throws {@link LockLostException}. So the job must run in that thread, and stop within the stop time.
+ * throws {@link LockLostException}. So the job must run in that thread, and stop within the stop time. A lock
+ * that is left to expire interrupts its thread too, once.
  */
 public final class PalisadeLockProvider implements LockProvider {
     /** The locks of each thread, innermost last. Another thread may unlock them. */
@@ -81,8 +83,19 @@ public final class PalisadeLockProvider implements LockProvider {
             Thread.currentThread().interrupt();
             throw new LockException("interrupted while locking " + job.getName(), error);
         }
+        // ShedLock always unlocks after a job. So between jobs, a lost lock is one that its caller has left to expire.
+        lock.threadLocks.removeIf(earlier -> !earlier.held.isHeld() && !isInsideJob());
         lock.threadLocks.addLast(lock);
         return Optional.of(lock);
+    }
+
+    private static boolean isInsideJob() {
+        try {
+            LockAssert.assertLocked();
+            return true;
+        } catch (IllegalStateException noJob) {
+            return false;
+        }
     }
 
     private static final class JobLock implements SimpleLock {
@@ -106,13 +119,13 @@ public final class PalisadeLockProvider implements LockProvider {
         public void unlock() {
             synchronized (threadLocks) {
                 isUnlocked = true;
-                threadLocks.remove(this);
-                if (threadLocks.stream().anyMatch(outer -> outer.hasInterrupted)) {
+                if (threadLocks.stream().takeWhile(outer -> outer != this).anyMatch(outer -> outer.hasInterrupted)) {
                     thread.interrupt(); // This job may have consumed the interrupt of the job that called it.
                 } else if (hasInterrupted && thread == Thread.currentThread()) {
                     Thread.interrupted(); // From here on, the exception of close reports the loss.
                 }
                 hasInterrupted = false;
+                threadLocks.remove(this);
             }
             held.close();
         }

@@ -12,7 +12,9 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.LockException;
@@ -53,6 +55,16 @@ class PalisadeLockProviderTest {
 
     private SimpleLock hold(String name) {
         return lock(name, HOUR, ZERO).orElseThrow();
+    }
+
+    private void runJob(String name, Runnable job) {
+        var configuration = new LockConfiguration(Instant.now(), name, HOUR, ZERO);
+        new DefaultLockingTaskExecutor(provider).executeWithLock(job, configuration);
+    }
+
+    private void leaveToExpire(String name) {
+        lock(name, Duration.ofMillis(100), ZERO).orElseThrow();
+        assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
     }
 
     /** Leaves the interrupt pending. */
@@ -131,6 +143,34 @@ class PalisadeLockProviderTest {
             assertTrue(Thread.interrupted());
             assertThrows(LockLostException.class, outer::unlock);
         }
+    }
+
+    @Test
+    void an_inner_job_cannot_hide_a_loss_that_came_before_it() {
+        try (var fake = new FakeCluster()) {
+            provider = new PalisadeLockProvider(fake.client());
+            var isInterrupted = new AtomicBoolean();
+            assertThrows(LockLostException.class, () -> runJob("outer", () -> {
+                CompletableFuture.runAsync(() -> fake.lose("outer")).join();
+                assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+                runJob("inner", () -> assertThrows(LockLostException.class, PalisadeLockProvider::fencingToken));
+                isInterrupted.set(Thread.interrupted());
+            }));
+            assertTrue(isInterrupted.get());
+        }
+    }
+
+    @Test
+    void a_lock_that_is_left_to_expire_does_not_disturb_later_jobs() {
+        leaveToExpire("before the jobs");
+        runJob("a", PalisadeLockProvider::fencingToken);
+        assertFalse(Thread.interrupted());
+
+        runJob("a", () -> leaveToExpire("inside a job"));
+        assertFalse(Thread.interrupted());
+        runJob("a", PalisadeLockProvider::fencingToken);
+        assertFalse(Thread.interrupted());
+        assertThrows(IllegalStateException.class, PalisadeLockProvider::fencingToken);
     }
 
     @Test
