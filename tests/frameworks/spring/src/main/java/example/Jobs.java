@@ -1,12 +1,14 @@
 package example;
 
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
+import org.springframework.context.annotation.Profile;
 import org.springframework.integration.support.locks.LockRegistry;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.stereotype.Component;
 import palisade.shedlock.PalisadeLockProvider;
 
 @Component
+@Profile("default")
 class Jobs {
     private final LockRegistry registry;
 
