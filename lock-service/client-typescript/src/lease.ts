@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 
 import { inBackground, now, sleep, timers, waitAtMost } from "./clock.js";
-import { MAX_PAUSE, type Cluster } from "./cluster.js";
+import { MAX_PAUSE, type CallOptions, type Cluster } from "./cluster.js";
 import { LockLostError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
 import { log, warn } from "./log.js";
@@ -234,7 +234,7 @@ export class Lease implements ScheduledLease {
       // Other refusals do not tell whether an earlier attempt has recorded the result.
       throw error instanceof RefusedError ? new UnavailableError(error.message, true) : error;
     }
-    if (this.isCreatedFirst) await this.releaseOnCluster(undefined, now() + MAX_RELEASE_WAIT);
+    if (this.isCreatedFirst) await this.releaseOnCluster(undefined, { until: now() + MAX_RELEASE_WAIT });
   }
 
   private markEnded(): void {
@@ -256,18 +256,19 @@ export class Lease implements ScheduledLease {
 
   /** Like `end`, for a lease that has already ended in this client. */
   async free(undecidedRequest: string | undefined): Promise<void> {
-    if ((await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) === "released") return;
+    if ((await this.releaseOnCluster(undecidedRequest, { until: now() + MAX_RELEASE_WAIT })) === "released") return;
     this.cluster.freeInBackground([], this.retryRelease(undecidedRequest));
   }
 
   /**
    * Tries for one TTL, and for a former leader as long as it campaigns. Leases do not expire during an outage, so its old
-   * lease would block the next election.
+   * lease would block the next election. After a loss, these retries do not keep the process alive.
    */
   private async retryRelease(undecidedRequest: string | undefined): Promise<void> {
     const { ttl, closing, campaignEnd } = this.options;
+    const isBackground = this.loss !== undefined;
     do {
-      const result = await this.releaseOnCluster(undecidedRequest, now() + ttl, closing);
+      const result = await this.releaseOnCluster(undecidedRequest, { until: now() + ttl, closing, isBackground });
       if (result === "released") return;
       if (result === "rejected" || !this.loss || !campaignEnd) break;
       await sleep(MAX_PAUSE, campaignEnd); // Some errors come at once.
@@ -292,15 +293,15 @@ export class Lease implements ScheduledLease {
 
   private async releaseOnCluster(
     undecidedRequest: string | undefined,
-    until: number,
-    closing = this.cluster.closing,
+    { closing = this.cluster.closing, ...others }: CallOptions,
   ): Promise<"released" | "rejected" | "unavailable"> {
+    const options = { closing, ...others };
     try {
       if (undecidedRequest !== undefined) {
         // The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
-        await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, { until, closing });
+        await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, options);
       }
-      await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, { until, closing });
+      await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, options);
       return "released";
     } catch (error) {
       this.failure = ` (${(error as Error).message})`;
