@@ -4,13 +4,6 @@ import { inspect, types } from "node:util";
 
 import type { Json } from "./json.js";
 
-/** The options of Web Locks and node-redlock, and what to write instead. */
-const FOREIGN_OPTIONS = new Map([
-  ["ifAvailable", "write `timeout: 0`, and catch LockHeldError"],
-  ["mode", "write `shared: true`, or nothing for an exclusive lock"],
-  ["retryCount", "limit the wait with the lock's `timeout`"],
-]);
-
 /** The options that have no check of their own. */
 const KINDS: readonly { names: string[]; form: string; accepts: (value: unknown) => boolean }[] = [
   { names: ["token", "pathPrefix", "traceparent"], form: "a string", accepts: (it) => kindOf(it) === "String" },
@@ -25,11 +18,7 @@ const KINDS: readonly { names: string[]; form: string; accepts: (value: unknown)
     form: "the path of a file",
     accepts: (it) => ["String", "URL", "Uint8Array"].includes(kindOf(it)),
   },
-  {
-    names: ["headers", "metadata"],
-    form: "a plain object whose values are strings",
-    accepts: (it) => ["Object", "Module"].includes(kindOf(it)),
-  },
+  { names: ["headers", "metadata"], form: "a plain object whose values are strings", accepts: isObject },
   {
     names: ["shared", "throughOutages", "retryFailed"],
     form: "true or false",
@@ -73,13 +62,9 @@ export function checkMetadata(metadata: unknown = {}): Json | undefined {
 /** Returns the options and the work of a method whose options may be left out. */
 export function splitWork<O extends object, W>(method: string, rest: [W] | [O, W], known: readonly string[]): [O, W] {
   const [options, work] = rest.length === 1 ? [undefined, rest[0]] : rest;
-  const form = `${method} needs a function that does the work as its last argument, after any options`;
-  if (typeof options === "function") throw new TypeError(form);
   const checked = checkOptions(options, known);
-  // A bound call can get further arguments from its caller, such as a scheduler's date.
-  const extra: unknown = (rest as unknown[])[2];
-  const hasLateOptions = Object.keys(extra ?? {}).some((name) => known.includes(name));
-  if (typeof work !== "function" || hasLateOptions) throw new TypeError(form);
+  const form = `${method} needs a function that does the work as its last argument, after any options`;
+  if (typeof work !== "function") throw new TypeError(form);
   if (types.isGeneratorFunction(work)) throw new TypeError(`${form}: a generator would run after the release`);
   return [checked, work];
 }
@@ -87,16 +72,9 @@ export function splitWork<O extends object, W>(method: string, rest: [W] | [O, W
 /** Returns the options. Falsy values, as in `isUrgent && { timeout: 0 }`, stand for none. */
 export function checkOptions<O extends object>(options: O | undefined | false, known: readonly string[]): O {
   if (!options) return {} as O;
-  if (!["Object", "Module"].includes(kindOf(options)) || isSignal(options)) {
-    const example = known.includes("ttl") ? "such as { ttl: 60000, timeout: 5000 }" : `with any of ${known.join(", ")}`;
-    throw wrongKind("options", `an object ${example}`, options);
-  }
+  if (!isObject(options)) throw wrongKind("options", `an object with any of ${known.join(", ")}`, options);
   for (const [name, value] of Object.entries(options)) {
-    if (!known.includes(name)) {
-      throw new TypeError(
-        `unknown option \`${name}\`; ${FOREIGN_OPTIONS.get(name) ?? `known are ${known.join(", ")}`}`,
-      );
-    }
+    if (!known.includes(name)) throw new TypeError(`unknown option \`${name}\`; known are ${known.join(", ")}`);
     const kind = KINDS.find(({ names }) => names.includes(name));
     if (value && kind && !kind.accepts(value)) throw wrongKind(name, kind.form, value);
   }
@@ -116,6 +94,10 @@ export function wrongKind(name: string, form: string, value: unknown): TypeError
 
 function kindOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+function isObject(value: unknown): boolean {
+  return ["Object", "Module"].includes(kindOf(value));
 }
 
 function hasText(value: unknown): boolean {

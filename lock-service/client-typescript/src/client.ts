@@ -121,7 +121,6 @@ export interface OnceOptions extends JobOptions {
 
 type RunWork<T> = (lock: Lock, attempt: Attempt) => T;
 
-const DISPOSERS = [Symbol.dispose, Symbol.asyncDispose];
 const CLIENT_OPTIONS = [
   ...["token", "tokenFile", "ca", "owner", "timeout", "observer"],
   ...["proxy", "certificate", "key", "headers", "pathPrefix", "agent"],
@@ -265,28 +264,10 @@ export class Client {
   lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
     // eslint-disable-next-line prefer-rest-params -- the types must not allow a third argument
     const third: unknown = arguments[2];
-    if ([options, third].some((each) => typeof each === "function")) {
-      return Promise.reject(new TypeError("`lock` takes no function: write withLock(name, options, work)"));
-    }
     // `names.map` also passes an index and the array.
-    if (typeof options === "number" && Array.isArray(third)) options = {};
-    else if (third !== undefined) {
-      return Promise.reject(new TypeError("`lock` takes two arguments: write lock(names, { ttl: 60000 })"));
-    }
-    let mistake: TypeError | undefined;
-    const beforeRequest = (): void => {
-      for (const key of DISPOSERS) Reflect.deleteProperty(locking, key);
-      if (mistake) throw mistake;
-    };
-    const locking = this.checkAndAcquire(names, options, { beforeRequest });
-    // `await using lock = client.lock(name)` fails, and nobody could release the lock that the promise would get.
-    const get = (): never => {
-      mistake = new TypeError("`lock` returns a promise: write `await using lock = await client.lock(name)`");
-      locking.catch(() => undefined); // The caller gets this error now.
-      throw mistake;
-    };
-    for (const key of DISPOSERS) Reflect.defineProperty(locking, key, { get, configurable: true });
-    return locking;
+    if (typeof options === "number" && Array.isArray(third)) return this.checkAndAcquire(names, {});
+    if (third !== undefined) return Promise.reject(new TypeError("`lock` takes two arguments: names and options"));
+    return this.checkAndAcquire(names, options);
   }
 
   /**
@@ -300,15 +281,8 @@ export class Client {
       ownLeaseIds,
       campaignEnd,
       job,
-      beforeRequest,
       closing = this.cluster().closing,
-    }: {
-      ownLeaseIds?: Set<string>;
-      campaignEnd?: AbortSignal;
-      job?: Json;
-      beforeRequest?: () => void;
-      closing?: AbortSignal;
-    } = {},
+    }: { ownLeaseIds?: Set<string>; campaignEnd?: AbortSignal; job?: Json; closing?: AbortSignal } = {},
   ): Promise<Lock> {
     options = checkOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
@@ -353,10 +327,7 @@ export class Client {
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
     };
     const report = new Report(this.observer, wanted.names);
-    return report.observeWait(traceparent, (traceparent) => {
-      beforeRequest?.();
-      return acquire(this.renewer(), { ...wanted, traceparent });
-    });
+    return report.observeWait(traceparent, (traceparent) => acquire(this.renewer(), { ...wanted, traceparent }));
   }
 
   /**
@@ -429,7 +400,6 @@ export class Client {
     what: string | { readonly prefix: string },
     options: { readonly after?: string | undefined; readonly signal?: AbortSignal | undefined } = {},
   ): AsyncGenerator<LockEvent, never, undefined> {
-    if (typeof options === "function") throw new TypeError("`watch` takes options, not a function: use `for await`");
     options = checkOptions(options, ["after", "signal"]);
     if (typeof what !== "string" && !("prefix" in Object(what)))
       throw wrongKind("what", "a lock's name or { prefix }", what);

@@ -117,16 +117,6 @@ export class Lock {
     return this.aborting.signal;
   }
 
-  /** @internal Work that was written for node-redlock takes this object for a signal, and must still see a loss. */
-  get aborted(): boolean {
-    return this.signal.aborted;
-  }
-
-  /** @internal See `aborted`. */
-  get error(): unknown {
-    return this.signal.reason as unknown;
-  }
-
   /**
    * Replaces the `value` of the lock, or of all locks that were acquired together. `null` removes it. Calls for one
    * `Lock` run one after the other, so none overtakes an earlier one.
@@ -153,21 +143,6 @@ export class Lock {
   release(): Promise<void> {
     this.releasing ??= this.checkAndEndLease();
     return this.releasing;
-  }
-
-  /** @internal See `aborted`. */
-  get reason(): unknown {
-    return this.error;
-  }
-
-  /** @internal See `aborted`. Node.js accepts any object with that property as a signal. */
-  addEventListener(...listener: Parameters<EventTarget["addEventListener"]>): void {
-    this.signal.addEventListener(...listener);
-  }
-
-  /** @internal See `addEventListener`. */
-  removeEventListener(...listener: Parameters<EventTarget["removeEventListener"]>): void {
-    this.signal.removeEventListener(...listener);
   }
 
   /** @internal For `using` without `await` in plain JavaScript, which would otherwise fail and keep the lock. */

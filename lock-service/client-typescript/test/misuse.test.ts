@@ -1,8 +1,8 @@
-/** The idioms of other lock libraries, and wrong arguments, as plain JavaScript can pass them. */
+/** Wrong and unusual arguments, as plain JavaScript can pass them. */
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import {
   Client,
@@ -105,25 +105,24 @@ void test("each public parameter rejects wrong values before any request", async
   assert.deepEqual(nodes.requests, []);
 });
 
-void test("the forms of node-redlock and Web Locks name the right form, and take no lock", async () => {
-  const cluster = new FakeCluster();
-  const client = cluster.client({ timeout: TEST_TIMEOUT }) as unknown as Untyped;
-  await assert.rejects(async () => {
-    await using lock = client.lock("a") as unknown as AsyncDisposable;
-    assert.ok(!(lock as unknown));
-  }, /= await client.lock/);
-  await assert.rejects(client.withLock(["a"], 60_000, work), /ttl: 60000/);
-  await assert.rejects(client.withLock(["a"], 60_000, {}, work), /ttl: 60000/);
-  await assert.rejects(client.lock(["a"], 60_000), /ttl: 60000/);
-  await assert.rejects(client.lock(["a"], undefined, 60_000), /ttl: 60000/);
-  await assert.rejects(client.withLock("a", {}, work, { ttl: 60_000 }), /last argument/);
-  await assert.rejects(client.lock("a", work), /withLock/);
-  await assert.rejects(client.lock("a", {}, work), /withLock/);
-  await assert.rejects(client.withLock("a", work, { ttl: 60_000 }), /last argument/);
-  await assert.rejects(client.withLock("a", { ifAvailable: true }, work), /timeout: 0/);
-  await assert.rejects(client.withLock("a", { mode: "shared" }, work), /shared: true/);
+void test("arguments in the wrong place are rejected, and take no lock", async () => {
+  const client = new FakeCluster().client({ timeout: TEST_TIMEOUT }) as unknown as Untyped;
+  await assert.rejects(client.withLock(["a"], 60_000, work), /`options` must be an object/);
+  await assert.rejects(client.withLock("a", work, { ttl: 60_000 }), /`options` must be an object/);
+  await assert.rejects(client.withLock("a", { ifAvailable: true }, work), /unknown option `ifAvailable`/);
+  await assert.rejects(client.lock(["a"], 60_000), /`options` must be an object/);
+  await assert.rejects(client.lock("a", work), /`options` must be an object/);
+  await assert.rejects(client.lock("a", {}, work), /two arguments/);
   await assert.rejects(client.holders(undefined), /`name`/);
   assert.equal(await client.withLock("a", { timeout: 0 }, work), "done");
+});
+
+void test("`lock` returns an ordinary promise, whose properties a logger or a proxy can read", async () => {
+  const cluster = new FakeCluster();
+  const locking = cluster.client({ timeout: TEST_TIMEOUT }).lock("a");
+  for (const key of Reflect.ownKeys(locking)) Reflect.get(locking, key);
+  await using lock = await locking;
+  assert.ok(lock.held);
 });
 
 void test("`using` without `await` releases the lock, and reports a loss", async () => {
@@ -140,27 +139,23 @@ void test("`using` without `await` releases the lock, and reports a loss", async
   }, LockLostError);
 });
 
-void test("work that takes the lock for node-redlock's signal sees a loss", async () => {
+void test("a lock in place of its signal throws at once, and is released", async () => {
   const cluster = new FakeCluster();
-  const running = cluster.client({ timeout: TEST_TIMEOUT }).withLock("a", (signal) => {
-    assert.deepEqual([signal.aborted, signal.error], [false, undefined]);
-    cluster.lose("a");
-    assert.ok(signal.aborted && signal.error instanceof LockLostError);
-  });
-  await assert.rejects(running, LockLostError);
-});
-
-void test("a loss stops a child process that got the lock as its signal", async () => {
-  const cluster = new FakeCluster();
-  let failure: unknown;
-  const running = cluster.client({ timeout: TEST_TIMEOUT }).withLock("a", async (signal) => {
-    const child = spawn("sleep", ["60"], { signal: signal as never });
-    const failed = new Promise((resolve) => child.on("error", resolve));
-    cluster.lose("a");
-    failure = await failed;
-  });
-  await assert.rejects(running, LockLostError);
-  assert.ok(failure instanceof Error && failure.cause instanceof LockLostError);
+  const client = cluster.client({ timeout: TEST_TIMEOUT });
+  const uses: ((signal: AbortSignal) => unknown)[] = [
+    (signal) => sleep(1, undefined, { signal }),
+    (signal) => new Request("http://127.0.0.1", { signal }),
+    (signal) => AbortSignal.any([signal]),
+    (signal) => client.withLock("b", { signal }, work),
+  ];
+  for (const use of uses) {
+    await assert.rejects(
+      client.withLock("a", (lock) => use(lock as never)),
+      TypeError,
+    );
+    assert.ok(!cluster.isHeld("a"));
+    await client.withLock("a", (lock) => use(lock.signal));
+  }
 });
 
 void test("a bound call ignores the argument of its scheduler", async () => {
