@@ -2,6 +2,7 @@
 //
 //	client, err := palisade.New(palisade.Config{Endpoints: []string{"http://127.0.0.1:7101"}})
 //	...
+//	defer client.Close()
 //	lock, err := client.Lock(ctx, "invoices")
 //	if err != nil {
 //		return err
@@ -200,8 +201,9 @@ func New(config Config) (*Client, error) {
 	return c, nil
 }
 
-// Close waits until the client has finished freeing locks in the background, for example after a cancelled Lock. It
-// waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still hold.
+// Close waits until the client has finished freeing locks in the background, for example after a loss or a cancelled
+// Lock. It waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still
+// hold.
 //
 // During an outage, calls that still run then return ErrUnavailable. Otherwise they continue, also through later outages.
 func (c *Client) Close() {

@@ -279,10 +279,22 @@ func (l *lease) handleForgotten(ctx context.Context) {
 
 // release frees all locks of the lease. If no node confirms this within releaseTimeout, release returns an error, and
 // the client keeps trying in the background.
+//
+// It does not wait after a loss, or past the local deadline. Some programs stop their work only when Unlock returns, and
+// by then the next holder may have started.
 func (l *lease) release(ctx context.Context) error {
 	l.markReleased()
+	l.mutex.Lock()
+	isLost, loss, deadline := l.isLost, l.loss, l.deadline
+	l.mutex.Unlock()
+	if isLost {
+		l.revokeInBackground("")
+		return loss
+	}
+	ctx, cancel := context.WithTimeout(ctx, deadline-now())
+	defer cancel()
 	err := l.revoke(ctx, "", now(), minTime(releaseTimeout, l.client.timeout))
-	if errors.Is(err, ErrUnavailable) {
+	if errors.Is(err, ErrUnavailable) || err != nil && ctx.Err() != nil {
 		l.revokeInBackground("")
 	}
 	return err

@@ -467,9 +467,10 @@ func (l *Lock) TokenOf(name string) int64 {
 	return -1
 }
 
-// Unlock releases the lock. It returns ErrLost if the lock was already lost. In that case, somebody else may have held
-// the lock while you worked. If no node confirms the release within 5 s, Unlock returns ErrUnavailable, and the client
-// keeps trying in the background. The lock becomes free after its TTL at the latest.
+// Unlock releases the lock. It returns ErrLost at once if the lock was already lost. In that case, somebody else may have
+// held the lock while you worked. If no node confirms the release within 5 s, or before the lock's local deadline, Unlock
+// returns ErrUnavailable. In both cases, the release continues in the background, and [Client.Close] waits for it. The
+// lock becomes free after its TTL at the latest.
 //
 // Unlock releases the lock even if ctx has ended. A second call changes nothing and returns the same result.
 func (l *Lock) Unlock(ctx context.Context) error {

@@ -18,6 +18,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	defer client.Close()
 	lock, err := client.Lock(ctx, "invoices")
 	if err != nil {
 		log.Fatal(err)

@@ -9,16 +9,21 @@ import (
 	"github.com/go-co-op/gocron/v2"
 )
 
-type locker struct{ client *palisade.Client }
+type locker struct {
+	client   *palisade.Client
+	interval time.Duration
+}
 
 func (l locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
-	lock, err := l.client.TryLock(ctx, "cron/"+job, palisade.MinimumHold(5*time.Minute))
+	lock, err := l.client.TryLock(ctx, "cron/"+job, palisade.MinimumHold(l.interval*95/100))
 	if err != nil {
 		return nil, err
 	}
 	return lock, nil
 }
 
-func newScheduler(client *palisade.Client) (gocron.Scheduler, error) {
-	return gocron.NewScheduler(gocron.WithDistributedLocker(locker{client}))
+func addJob(s gocron.Scheduler, client *palisade.Client, name string, interval time.Duration, task func()) error {
+	_, err := s.NewJob(gocron.DurationJob(interval), gocron.NewTask(task),
+		gocron.WithName(name), gocron.WithDistributedJobLocker(locker{client, interval}))
+	return err
 }
