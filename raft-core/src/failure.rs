@@ -68,8 +68,8 @@ pub enum StartError {
     /// A process with the id of this node answers at another address.
     #[error(
         "node {node} already runs at {address}: this data directory is a copy of another node's, or that process was \
-         not stopped. A node must not vote twice. Stop that process to move the node; for another node, use an empty \
-         directory and `Start::Join`"
+         not stopped. A node must not vote twice. Stop that process to move the node, and delete the file `cloned` \
+         here if it exists; for another node, use an empty directory and `Start::Join`"
     )]
     DuplicateNode {
         /// The id of both.

@@ -130,6 +130,13 @@ pub(crate) fn stored_index(metrics: &Metrics, node: NodeId) -> Option<u64> {
 }
 
 impl Status {
+    /// Whether this node leads, and a majority of the voters responds to it without `absent`.
+    pub(crate) fn leads_without(&self, absent: NodeId) -> bool {
+        let heard = self.members.iter().filter(|it| it.heard == Some(true));
+        let others = heard.map(|it| it.node).filter(|node| *node != absent);
+        self.membership.spare_voters(&others.collect()).is_some()
+    }
+
     pub(crate) fn new(metrics: &Metrics, leader: Option<NodeId>, timing: &SharedTiming) -> Self {
         let committed = metrics.membership_config == metrics.committed_membership_config;
         let membership = Membership::new(&metrics.membership_config, committed);

@@ -1,4 +1,5 @@
-//! A cloned machine: it has the data and the settings of a node, but the node's address is not routed to it.
+//! A cloned machine: it has the data and the settings of a node, but the member's address is not routed to it. It is either
+//! a new copy, or the old machine of a node that was moved by copying its disk.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use itertools::iproduct;
 use raft_core::testbed::clock::note;
 use raft_core::testbed::faults::both_ways;
-use raft_core::testbed::hosts::Wanted;
+use raft_core::testbed::hosts::{Wanted, peer_address};
 use raft_core::testbed::network::{DisturbedLink, Host};
 use raft_core::testbed::random::{self, chance};
 use tokio::time::sleep;
@@ -19,6 +20,7 @@ use super::world::{NODES, World};
 pub const CLONE: usize = NODES.len();
 /// Peers can only detect a clone that they see concurrently with its original, so no other fault occurs for this long.
 pub const DETECTION_TIME: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
@@ -30,6 +32,13 @@ pub fn copy_folder(from: &Path, to: &Path) {
         } else {
             fs::copy(from, to).unwrap();
         }
+    }
+}
+
+async fn shut_down(world: &World, node: usize) {
+    world.host(node).wanted = Wanted::Stopped;
+    while world.host(node).has_process {
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -49,15 +58,47 @@ impl ClonedMachine {
         Self { world, original }
     }
 
-    /// Clones a random node, either while it runs or after a shutdown. After a shutdown, either machine boots first.
+    /// Moves a node to a new address by copying its disk. The result is its old machine, which is still down.
+    pub async fn left_behind_by(world: Arc<World>, moved: usize) -> Self {
+        shut_down(&world, moved).await;
+        let old = Self::of(world.clone(), moved);
+        // The old machine keeps its address, and exits if it reaches the new one at start-up.
+        world.host(CLONE).is_clone = false;
+        world.node(CLONE).may_fail = true;
+        let mut settings = world.node(moved).settings.clone();
+        (settings.listen_peer, settings.initial_peers) = (Some(peer_address(10 + moved)), None);
+        world.node(moved).log.clear();
+        world.start(moved, settings);
+        while !world.node(moved).log.contains("this node's new addresses") {
+            sleep(POLL_INTERVAL).await;
+        }
+        old
+    }
+
+    /// Boots the clone without a network, so that it finds nobody at start-up. Then its network returns.
+    pub async fn boot_offline(&self) {
+        let links = NODES.map(|node| (Host::Node(CLONE), Host::Node(node)));
+        let _outage = self.world.testbed.hold_back(&both_ways(links.into()));
+        self.world.host(CLONE).wanted = Wanted::Running;
+        sleep(DETECTION_TIME).await;
+    }
+
+    /// Either moves a random node and lets its old machine return, or clones the node while it runs or after a shutdown.
+    /// After a shutdown, either machine boots first.
     pub async fn boot_randomly(world: Arc<World>) -> Self {
         let original = random::one_of(&NODES);
+        if chance(0.4) {
+            let old = Self::left_behind_by(world, original).await;
+            if chance(0.5) {
+                old.boot_offline().await;
+            }
+            old.world.host(CLONE).wanted = Wanted::Running;
+            sleep(DETECTION_TIME).await;
+            return old;
+        }
         let mut machines = [original, CLONE];
         if chance(0.7) {
-            world.host(original).wanted = Wanted::Stopped;
-            while world.host(original).has_process {
-                sleep(Duration::from_millis(100)).await;
-            }
+            shut_down(&world, original).await;
             machines.rotate_left(random::one_of(&[0, 1]));
         }
         let clone = Self::of(world, original);
@@ -84,8 +125,8 @@ impl ClonedMachine {
         if chance(0.5) {
             self.world.host(CLONE).wanted = Wanted::Killed;
             sleep(random::millis(10..3_000)).await;
-            self.world.host(CLONE).wanted = Wanted::Running;
         }
+        self.world.host(CLONE).wanted = Wanted::Running;
         sleep(random::millis(3_000..10_000)).await;
     }
 

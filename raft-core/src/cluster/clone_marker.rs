@@ -1,6 +1,7 @@
 //! Persists that this node is a clone, so that peers still reject it after a restart in a partition without its original.
 //!
-//! The marker is a file of its own, because older builds treat an unknown field in the identity as corruption.
+//! `network::processes` says what clears the marker. It is a file of its own, because older builds treat an unknown field
+//! in the identity as corruption.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,15 +17,13 @@ const FILE: &str = "cloned";
 pub(crate) struct CloneMarker {
     pub data_directory: PathBuf,
     pub processes: Arc<Processes>,
-    /// Whether the settings have a new peer address. Such a node may take over once the old process has stopped.
-    pub is_moving: bool,
 }
 
 impl CloneMarker {
     /// Call this before the first handshake.
     pub async fn load(&self) -> io::Result<()> {
         let file = self.data_directory.join(FILE);
-        if !self.is_moving && blocking(move || file.try_exists()).await? {
+        if blocking(move || file.try_exists()).await? {
             self.processes.record_rejection(Rejection::NotAtAddress);
         }
         Ok(())
@@ -39,8 +38,8 @@ impl CloneMarker {
             self.store(rejection == Some(Rejection::NotAtAddress)).await;
             if let Some(rejection) = rejection {
                 tracing::error!(
-                    "this node is {rejection}. It cannot vote until its peers reach it at the member's address. Stop one of \
-                     the two copies. If this one is to remain, restart it afterwards"
+                    "this node is {rejection}. It cannot vote. Stop one of the two copies. If this one is to remain, delete \
+                     the file `{FILE}` from its data directory, if it exists, and restart it"
                 );
             } else if was_rejected {
                 tracing::info!(
@@ -56,10 +55,10 @@ impl CloneMarker {
 
     /// A failure is only logged: a running clone stays rejected, and a stopped one would restart without its marker.
     pub async fn store(&self, is_clone: bool) {
-        let (directory, is_wanted) = (self.data_directory.clone(), is_clone && !self.is_moving);
+        let directory = self.data_directory.clone();
         let stored = blocking(move || {
             let file = directory.join(FILE);
-            match (file.try_exists()?, is_wanted) {
+            match (file.try_exists()?, is_clone) {
                 (false, true) => File::create(file)?.sync_all()?,
                 (true, false) => fs::remove_file(file)?,
                 _ => return Ok(()),

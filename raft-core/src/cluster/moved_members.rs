@@ -2,8 +2,10 @@
 //!
 //! A node that has moved asks the leader to change its addresses in the membership. If a majority has moved, there is
 //! no leader, because all nodes call the old addresses. So a node without a leader also tries the peer addresses in its
-//! settings. If a member answers there, the node calls that member at this address until the membership has changed.
-//! The handshake checks the cluster and the node id, as on every connection.
+//! settings. If a member answers there, the node also calls it at this address until the membership has changed.
+//!
+//! Such a *detour* is a guess: the settings can also name the old machine of a member that has moved. So the process
+//! there is checked like one that connects from anywhere: see `network::processes`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +37,7 @@ pub(crate) async fn follow_moved_members(
         let detours = find_detours(&coordinator, &bootstrap).await;
         for (node, Detour { old, new }) in &detours {
             if log.should_log(new) {
-                tracing::info!(%node, "a member has moved from {old} to {new}");
+                tracing::info!(%node, "a member responds at {new}, and may have moved from {old}");
             }
         }
         has_detours = !detours.is_empty();

@@ -13,6 +13,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::select_ok;
 use parking_lot::Mutex;
 use raft_core_shared::host_names::HostNames;
 use tokio::io::{AsyncWriteExt, BufWriter};
@@ -60,6 +62,8 @@ pub(crate) enum CallError {
 enum Route {
     /// Through the member's address.
     Address(NodeId),
+    /// Through an address from the settings, at which a process of the member was found. It may be an old copy.
+    Detour(NodeId),
     /// Through a spare connection that the member has opened.
     Spare(NodeId),
     /// Through any other address. Such a connection carries no Raft messages, so the process is not checked.
@@ -69,7 +73,7 @@ enum Route {
 impl Route {
     fn node(self) -> Option<NodeId> {
         match self {
-            Self::Address(node) | Self::Spare(node) => Some(node),
+            Self::Address(node) | Self::Detour(node) | Self::Spare(node) => Some(node),
             Self::Unverified(node) => node,
         }
     }
@@ -204,16 +208,27 @@ impl Dialer {
         route: Route,
         is_spare: bool,
     ) -> io::Result<Established> {
-        let to = route.node();
-        let address = &self.detours.address_of(to, address);
         let step = STEP_TIMEOUT.max(self.timing.get().delay_cap);
-        let open = async {
+        let open = async |address: &str, route: Route| {
             let connect = self.channel.connect(address, &self.names);
             let stream = within(2 * step, connect).await?;
             within(step, self.handshake(stream, address, route, is_spare)).await
         };
-        let opened = open.await;
-        if let (Err(_), Some(peer)) = (&opened, to) {
+        let opened = if let Route::Address(to) = route
+            && let Some(detour) = self.detours.address_of(to, address)
+        {
+            // The detour may lead to an old copy. Spare connections are the regular check of the member's address, so for
+            // them, a nearer copy must not win.
+            let around = async {
+                sleep(if is_spare { step } else { Duration::ZERO }).await;
+                open(&detour, Route::Detour(to)).await
+            };
+            let first = select_ok([open(address, route).boxed(), around.boxed()]).await;
+            first.map(|(established, _)| established)
+        } else {
+            open(address, route).await
+        };
+        if let (Err(_), Some(peer)) = (&opened, route.node()) {
             count_failed_connection(peer);
         }
         opened.map_err(tls::with_explanation)
@@ -254,10 +269,11 @@ impl Dialer {
             version: VERSION,
             cluster: self.cluster,
             from: self.me,
-            to,
+            to: to.filter(|_| !matches!(route, Route::Detour(_))),
             is_spare,
             process: self.processes.own(),
             is_starting: self.is_starting,
+            may_readmit: matches!(route, Route::Address(to) if self.processes.may_readmit(to)),
         };
         stream.write.write_all(&frame::encode(0, &hello)?).await?;
         stream.write.flush().await?;
@@ -267,7 +283,9 @@ impl Dialer {
                 Route::Address(to) if !self.is_starting => {
                     self.processes.admit_at_address(to, process, sent_at)
                 }
-                Route::Spare(to) => self.processes.admit_caller(to, process, source),
+                Route::Detour(to) | Route::Spare(to) => {
+                    self.processes.admit_caller(to, process, source)
+                }
                 Route::Address(_) | Route::Unverified(_) => Ok(Arc::default()),
             }
         };

@@ -21,12 +21,10 @@ impl Detours {
         *self.0.lock() = detours;
     }
 
-    /// Returns the address to call for `node`, if the caller has the address `known` for it.
-    pub(super) fn address_of(&self, node: Option<NodeId>, known: &str) -> String {
+    /// Returns the other address at which `node` was found, if the caller has the address `known` for it.
+    pub(super) fn address_of(&self, node: NodeId, known: &str) -> Option<String> {
         let detours = self.0.lock();
-        match node.and_then(|node| detours.get(&node)) {
-            Some(detour) if detour.old == known => detour.new.clone(),
-            _ => known.to_owned(),
-        }
+        let detour = detours.get(&node).filter(|detour| detour.old == known)?;
+        Some(detour.new.clone())
     }
 }

@@ -21,7 +21,8 @@ pub(super) struct Hello {
     /// `None` if the caller belongs to no cluster. It may then only ask bootstrap questions.
     pub cluster: Option<ClusterId>,
     pub from: NodeId,
-    /// The node that the caller wants to reach; `None` during the bootstrap.
+    /// The node whose address the caller has dialled. `None` during the bootstrap and on a detour, so that the called
+    /// process does not conclude that it has the member's address.
     pub to: Option<NodeId>,
     /// Whether this is a spare connection: the caller sends no requests, and answers the requests of the called node.
     // Older builds neither send nor read this field. They leave a spare connection idle.
@@ -32,6 +33,9 @@ pub(super) struct Hello {
     /// Whether the caller is still starting. It only reads the membership, so even a clone is accepted.
     #[serde(deserialize_with = "default_if_absent")]
     pub is_starting: bool,
+    /// Whether the caller leads a quorum without the called member, and has dialled its address. Builds before 0.7.0 do not set it.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub may_readmit: bool,
 }
 
 /// A random number that a node chooses at each start. All processes of builds before 0.6.0 have the default.

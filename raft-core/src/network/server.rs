@@ -42,6 +42,9 @@ const MIN_REQUEST_BYTES: usize = 16 << 10;
 /// A caller that belongs to no cluster is disconnected after this idle time.
 const NON_MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const MARKED: &str =
+    "the called process was rejected as a clone, and the leader has not readmitted it";
+
 /// Answers the questions of nodes that belong to no cluster yet.
 pub(crate) trait BootstrapHandler: Send + Sync + 'static {
     fn answer(self: Arc<Self>, question: Request) -> BoxFuture<'static, Reply>;
@@ -377,9 +380,11 @@ impl Handshaker {
             .body;
         let admitted = match refusal(&hello, self.node, self.cluster) {
             Some(why) => Err((why, None)),
-            None => self
-                .admit(&hello, &stream, opener)
-                .map_err(|rejection| (rejection.to_string(), Some(rejection))),
+            None => match self.admit(&hello, &stream, opener) {
+                // The response omits this process's id, or the caller would use it as the one at the member's address.
+                _ if self.stays_rejected(&hello) => Err((MARKED.to_owned(), None)),
+                admitted => admitted.map_err(|rejection| (rejection.to_string(), Some(rejection))),
+            },
         };
         let process = self.processes.own();
         let welcome = match &admitted {
@@ -410,6 +415,13 @@ impl Handshaker {
         }
     }
 
+    /// Whether this process is a marked clone, and the caller is a running member that cannot readmit it.
+    fn stays_rejected(&self, hello: &Hello) -> bool {
+        let is_running_member =
+            hello.cluster.is_some() && !hello.is_starting && hello.from != self.node;
+        is_running_member && self.processes.is_marked() && !hello.may_readmit
+    }
+
     /// Checks the process of a caller that may send Raft messages.
     fn admit(
         &self,
@@ -435,7 +447,7 @@ impl Handshaker {
         // A rejected caller may have an outdated address, so it confirms nothing.
         let permit = admit()?;
         if opener == Opener::Caller && hello.to.is_some() {
-            self.processes.confirm_own_address();
+            self.processes.confirm_own_address(hello.may_readmit);
         }
         Ok(permit)
     }

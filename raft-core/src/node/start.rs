@@ -212,6 +212,13 @@ async fn start_parts(
     };
     let raft = start_raft(&config, identity, network, &log, applier).await?;
     addresses.follow(raft.metrics());
+    let (contact, metrics) = (liveness.clone(), raft.metrics());
+    let leads_without = move |node| {
+        contact
+            .status(&metrics.borrow_watched())
+            .leads_without(node)
+    };
+    dialer.processes.follow_leadership(leads_without);
 
     // Create what the tasks share.
     let (queue, queued) = mpsc::channel(admission.most_proposals());
@@ -383,16 +390,22 @@ async fn check_for_original(
         .flatten()
         .map(|stored| Membership::new(stored, false));
     let newest = stored.max_by_key(|membership| membership.version);
+    let is_moving = newest.is_some_and(|it| other_address(me, &config.member, &it).is_some());
     let marker = CloneMarker {
         data_directory: config.data_directory.clone(),
         processes: dialer.processes.clone(),
-        is_moving: newest.is_some_and(|it| other_address(me, &config.member, &it).is_some()),
     };
     marker.load().await?;
     let has_peers = has_other_members(&memberships, me);
     let checked = refuse_duplicate(&dialer.for_start_up(), me, &config.member, memberships).await;
-    // Only a peer can clear the marker.
-    if has_peers && matches!(checked, Err(StartError::DuplicateMachine { .. })) {
+    let is_clone = match checked {
+        Err(StartError::DuplicateMachine { .. }) => true,
+        // The error tells the operator of a moving node to stop the old process, and to start this one again.
+        Err(StartError::DuplicateNode { .. }) => !is_moving,
+        _ => false,
+    };
+    // No other node could clear the marker of a single node.
+    if has_peers && is_clone {
         marker.store(true).await;
     }
     checked.map(|()| marker)

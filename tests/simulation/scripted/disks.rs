@@ -53,6 +53,11 @@ impl Cluster {
         ClonedMachine::of(self.world.clone(), node)
     }
 
+    /// See [`ClonedMachine::left_behind_by`].
+    pub async fn move_by_copying(&self, node: usize) -> ClonedMachine {
+        ClonedMachine::left_behind_by(self.world.clone(), node).await
+    }
+
     /// The snapshot's node must be down.
     pub fn roll_back(&self, snapshot: &DiskSnapshot) {
         note(format_args!("script: disk of n{} goes back", snapshot.node));

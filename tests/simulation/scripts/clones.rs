@@ -25,6 +25,15 @@ async fn replace_by_clone(cluster: &Cluster, original: usize) -> ClonedMachine {
     clone
 }
 
+/// Moves node 2 by copying its disk. Its old machine then returns from a network outage, and is rejected.
+async fn return_old_machine(cluster: &Cluster) -> ClonedMachine {
+    let old = cluster.move_by_copying(2).await;
+    old.boot_offline().await;
+    cluster.at(1).until_finding("clone", "n2").await;
+    sleep(DETECTION_TIME).await;
+    old
+}
+
 /// Puts each copy into a majority of its own, and restarts the nodes `restarted`.
 async fn assert_only_original_votes(
     cluster: &Cluster,
@@ -185,6 +194,133 @@ fn rejected_clone_votes_once_it_has_the_address() {
         cluster.restart([CLONE]).await;
         cluster.at(0).take("job", 1).await;
         assert!(!reports_clone(&cluster.at(0)).await);
+    });
+}
+
+#[test]
+fn rejected_clone_stays_rejected_with_a_new_address() {
+    script(3, async |cluster| {
+        let clone = boot_clone(cluster, 2).await;
+        cluster.configure(CLONE, |own| {
+            (own.listen_peer, own.initial_peers) = (Some(cluster.peer_address(12)), None);
+        });
+        assert_only_original_votes(cluster, &clone, 2, &[0, CLONE]).await;
+    });
+}
+
+#[test]
+fn rejected_clone_with_the_address_does_not_complete_a_quorum() {
+    script(3, async |cluster| {
+        let clone = boot_clone(cluster, 2).await;
+        let _partition = clone.partition_with(0);
+        sleep(seconds(5)).await;
+        clone.take_address();
+        sleep(seconds(15)).await;
+        cluster.at(1).granted(&Acquire::new("job")).await;
+        let client = cluster.at(0).with_timeout(seconds(30));
+        client.acquire(&Acquire::new("job")).await.expect(503);
+    });
+}
+
+#[test]
+fn old_machine_of_a_moved_node_stays_rejected() {
+    script(3, async |cluster| {
+        let old = return_old_machine(cluster).await;
+        assert_only_original_votes(cluster, &old, 2, &[]).await;
+    });
+}
+
+#[test]
+fn old_machine_stays_rejected_by_a_peer_that_has_missed_the_move() {
+    script(3, async |cluster| {
+        cluster.stop(0).await;
+        let old = return_old_machine(cluster).await;
+        assert_only_original_votes(cluster, &old, 2, &[0]).await;
+    });
+}
+
+#[test]
+fn leader_that_needs_the_old_machine_for_its_quorum_does_not_readmit_it() {
+    script(3, async |cluster| {
+        cluster.stop(0).await;
+        cluster.move_by_copying(2).await;
+        let cut = |pair| cluster.disturb_between(pair, Disturbance::HoldsBack);
+        let _partition = [[0, 1], [0, 2], [CLONE, 2]].map(cut);
+        // While no peer sees both copies, nothing prevents a second quorum.
+        let unseen = cut([CLONE, 1]);
+        cluster.restart([0, CLONE]).await;
+        drop(unseen);
+        sleep(seconds(20)).await;
+        cluster.at(1).granted(&Acquire::new("job")).await;
+        let client = cluster.at(0).with_timeout(seconds(30));
+        client.acquire(&Acquire::new("job")).await.expect(503);
+    });
+}
+
+#[test]
+fn old_machine_that_has_exited_at_start_up_stays_rejected() {
+    script(3, async |cluster| {
+        let old = cluster.move_by_copying(2).await;
+        let boot = cluster.run([CLONE]);
+        cluster.assert_fails(CLONE, &["already runs"], boot).await;
+        assert_only_original_votes(cluster, &old, 2, &[CLONE]).await;
+    });
+}
+
+#[test]
+fn failovers_do_not_replace_a_moved_node_by_its_old_machine() {
+    script(3, async |cluster| {
+        return_old_machine(cluster).await;
+        for node in [0, 1, 0, 1] {
+            // The other of the two has no leader meanwhile, and so tries the addresses in its settings.
+            cluster.pause([node, 2]).await;
+            sleep(seconds(4)).await;
+            cluster.restart([node, 2]).await;
+            sleep(DETECTION_TIME).await;
+        }
+        assert!(!cluster.log(2).contains("this node is rejected"));
+        assert!(!cluster.log(CLONE).contains("can vote again"));
+    });
+}
+
+#[test]
+fn copy_with_a_new_address_takes_over_when_its_original_has_stopped() {
+    script(3, async |cluster| {
+        let copy = cluster.clone_machine(2);
+        cluster.configure(CLONE, |own| {
+            (own.listen_peer, own.initial_peers) = (Some(cluster.peer_address(12)), None);
+        });
+        let boot = cluster.run([CLONE]);
+        cluster.assert_fails(CLONE, &["already runs"], boot).await;
+        cluster.stop(2).await;
+        copy.take_address();
+        cluster.restart([CLONE]).await;
+        cluster.until_logged(CLONE, "new addresses").await;
+    });
+}
+
+#[test]
+fn majority_that_moves_at_once_is_not_cloned() {
+    script(3, async |cluster| {
+        for (first_address, moved) in [(10, &NODES[1..]), (20, &NODES[..])] {
+            cluster.kill(moved.to_vec()).await;
+            let address = |node| cluster.peer_address(first_address + node);
+            let join: Vec<_> = moved.iter().map(|it| address(*it).to_string()).collect();
+            for &node in moved {
+                cluster.configure(node, |own| {
+                    (own.listen_peer, own.initial_peers) = (Some(address(node)), None);
+                    own.join = Some(join.clone());
+                });
+            }
+            within(seconds(10), "the move", cluster.restart(moved.to_vec())).await;
+            for &node in moved {
+                cluster
+                    .until_logged(node, "this node's new addresses")
+                    .await;
+            }
+            sleep(DETECTION_TIME).await;
+        }
+        assert_votes_without_alarm(cluster, 2).await;
     });
 }
 

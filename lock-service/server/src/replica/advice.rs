@@ -45,8 +45,8 @@ pub fn explain_error(error: &StartError) -> String {
             .to_owned(),
         StartError::DuplicateNode { node, address } => format!(
             "node {node} already runs at {address}: this data directory is a copy of another node's, or that process \
-             was not stopped. A node must not vote twice. Stop that process to move the node; for another node, give an \
-             empty directory and --join"
+             was not stopped. A node must not vote twice. Stop that process to move the node, and delete the file \
+             `cloned` here if it exists; for another node, give an empty directory and --join"
         ),
         StartError::SecondCluster(found) => explain_second_cluster(found),
         // The unit's `pause-before-restart` looks for these words.

@@ -3,7 +3,18 @@
 //!
 //! Every process sends a random id in its handshakes, and `rules` decides which process of a member this node uses. A
 //! rejected clone is told so, and declares that in its later handshakes. So peers that have never seen the original, or
-//! have restarted since, reject it too. This ends when a peer reaches the clone at the member's address.
+//! have restarted since, reject it too.
+//!
+//! # What ends a rejection
+//!
+//! | rejection | is kept | ends when |
+//! |---|---|---|
+//! | [`Rejection::SecondProcess`]: either process may be the clone | until the process exits | any peer reaches the process at the member's address |
+//! | [`Rejection::NotAtAddress`]: the other process has the member's address | in the marker file | a leader that has a quorum without the member reaches the process at the member's address, or an operator deletes the file and restarts the node |
+//!
+//! Nothing else ends it: no timeout, no new address in the settings, and no call on a detour. A peer without a quorum
+//! may have missed a move, so its address for the member can be that of the old machine. Therefore a marked process
+//! never completes a quorum that did not exist without it.
 
 mod rules;
 #[cfg(test)]
@@ -11,7 +22,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rand::RngExt;
@@ -32,9 +43,11 @@ const MAX_NODES: usize = 256;
 pub(crate) struct Processes {
     id: ProcessId,
     timing: SharedTiming,
-    /// The strongest rejection of this process since a peer last reached it at its address.
+    /// The strongest rejection of this process that has not ended.
     pub own_rejection: watch::Sender<Option<Rejection>>,
     members: Mutex<BTreeMap<NodeId, MemberProcesses>>,
+    /// Empty until openraft has started.
+    leads_without: OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>,
 }
 
 impl Processes {
@@ -44,7 +57,25 @@ impl Processes {
             timing,
             own_rejection: watch::Sender::default(),
             members: Mutex::default(),
+            leads_without: OnceLock::new(),
         }
+    }
+
+    /// Sets the function that says whether this node leads a quorum without a given member.
+    pub fn follow_leadership(
+        &self,
+        leads_without: impl Fn(NodeId) -> bool + Send + Sync + 'static,
+    ) {
+        self.leads_without.get_or_init(|| Box::new(leads_without));
+    }
+
+    pub(super) fn may_readmit(&self, node: NodeId) -> bool {
+        self.leads_without.get().is_some_and(|leads| leads(node))
+    }
+
+    /// Whether only a leader or an operator can end the rejection of this process.
+    pub(super) fn is_marked(&self) -> bool {
+        *self.own_rejection.borrow() == Some(Rejection::NotAtAddress)
     }
 
     pub(super) fn own(&self) -> Process {
@@ -66,9 +97,10 @@ impl Processes {
     }
 
     /// Records that a peer has reached this process at the member's address.
-    pub(super) fn confirm_own_address(&self) {
+    pub(super) fn confirm_own_address(&self, may_readmit: bool) {
+        let has_ended = |it: &mut Rejection| may_readmit || *it != Rejection::NotAtAddress;
         self.own_rejection
-            .send_if_modified(|own| own.take().is_some());
+            .send_if_modified(|own| own.take_if(has_ended).is_some());
     }
 
     /// See [`MemberProcesses::admit_at_address`].

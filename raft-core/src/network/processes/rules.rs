@@ -114,10 +114,18 @@ impl MemberProcesses {
                 return Err(Rejection::Undecided);
             }
             let has_overlapped = self.rejected.iter().any(|it| it.id == id && it.is_clone);
+            let displaced = Process {
+                id: current.id,
+                is_clone: false,
+            };
             if current.has_connections() && (has_overlapped || current.at_address.is_none()) {
                 self.suspend(now, timing);
             }
             self.current = None;
+            if has_overlapped {
+                // It may only be cut off. If it calls again, it must not look like a restart.
+                self.record_caller(displaced, None, now);
+            }
         }
         self.rejected.retain(|it| it.id != id);
         let current = self.current.get_or_insert_with(|| Current::new(id, now));

@@ -110,6 +110,22 @@ fn clone_stays_rejected_until_it_has_the_address() {
 }
 
 #[test]
+fn process_that_has_lost_the_address_to_its_clone_is_no_restart() {
+    play(&[
+        AtAddress(1, 0, USED),
+        Calls(2, Err(Undecided)),
+        Responds(0),
+        ConnectionsClose,
+        AtAddress(2, 0, USED),
+        Responds(0),
+        ConnectionsClose,
+        Reported(0),
+        Passes(60_000),
+        Calls(1, Err(SecondProcess)),
+    ]);
+}
+
+#[test]
 fn original_replaces_a_connected_clone_after_a_failover() {
     play(&[
         Calls(2, USED),
