@@ -63,16 +63,17 @@ def test_failed_on_lost_is_retried_while_another_leads(election: Election, scrip
     assert election.wait_for_leader() is two
 
 
-def test_on_elected_waits_for_a_retry_of_on_lost(election: Election) -> None:
+def test_candidate_does_not_campaign_during_a_retry_of_on_lost(election: Election) -> None:
     one = election.add(STRICT, LONG_TTL)
     election.wait_for_leader()
     two = election.add(STRICT, LONG_TTL, on_lost=f"if mkdir tried; then {FAIL}; fi; {BLOCK}")
     eventually("the retry runs", lambda: two.calls() == ["lost", "lost"])
+    three = election.add(STRICT, LONG_TTL)
     one.stop()
-    eventually("the standby has the lock", lambda: status_of(f"{two.url}/leader") == 503)
-    time.sleep(1)  # Time for a wrong promotion.
+    eventually("the next standby leads", three.is_leader)
     assert two.calls() == ["lost", "lost"]
     two.unblock()
+    three.stop()
     assert election.wait_for_leader() is two
 
 

@@ -14,7 +14,7 @@ impl Backoff {
         self.0 = (self.0 * 2).clamp(FIRST, LONGEST);
     }
 
-    pub(super) async fn wait(&self) {
-        tokio::time::sleep(self.0).await;
+    pub(super) fn delay(&self) -> Duration {
+        self.0
     }
 }

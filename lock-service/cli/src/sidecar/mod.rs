@@ -29,9 +29,8 @@ use lock_client::{
     smallest_ttl,
 };
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::arguments::SidecarArguments;
 use self::watchdog::Step;
@@ -160,37 +159,27 @@ impl Sidecar {
         Ok(status)
     }
 
-    /// Campaigns, and meanwhile retries a failed `--on-lost`. Returns the outcome as the error if the sidecar must end.
+    /// Campaigns between the retries of a failed `--on-lost`. Returns the outcome as the error if the sidecar must end.
     async fn stand_by(&mut self) -> Result<Leadership, Outcome> {
-        let is_decided = Notify::new();
-        let campaign = async {
-            self.backoff.wait().await;
-            let leadership = campaign_while_healthy(&self.candidate, &self.health).await;
-            leadership.map_err(|error| explain_rejection(error, self.arguments.ttl))
-        };
-        let decide = async {
-            let decision = tokio::select! {
-                biased;
-                end = wait_for_end(&mut self.signals, &self.health) => Err(end),
-                leadership = campaign => leadership.map_err(Err),
+        let first_campaign = Instant::now() + self.backoff.delay();
+        let mut clean_up_backoff = Backoff::default();
+        loop {
+            clean_up_backoff.increase();
+            let campaign = async {
+                sleep_until(first_campaign).await;
+                campaign_while_healthy(&self.candidate, &self.health).await
             };
-            is_decided.notify_one();
-            decision
-        };
-        // A running --on-lost is not cancelled, because --on-elected must not overtake it.
-        let clean_up = async {
-            let mut backoff = Backoff::default();
-            while self.needs_clean_up {
-                backoff.increase();
-                tokio::select! {
-                    biased;
-                    () = is_decided.notified() => break,
-                    () = backoff.wait() => {}
+            tokio::select! {
+                biased;
+                end = wait_for_end(&mut self.signals, &self.health) => return Err(end),
+                leadership = campaign => {
+                    return leadership.map_err(|error| Err(explain_rejection(error, self.arguments.ttl)));
                 }
-                self.needs_clean_up = !Hooks::clean_up(&self.arguments).await;
+                () = sleep(clean_up_backoff.delay()), if self.needs_clean_up => {}
             }
-        };
-        tokio::join!(decide, clean_up).0
+            // The candidacy is withdrawn, because --on-elected would have to wait for this hook, which can hang.
+            self.needs_clean_up = !Hooks::clean_up(&self.arguments).await;
+        }
     }
 
     /// Leads once, from `--on-elected` to the end of `--on-lost`. Returns the outcome if the sidecar must end.
