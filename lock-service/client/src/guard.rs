@@ -334,8 +334,10 @@ impl LockGuard {
         finished
     }
 
-    /// Releases the locks and waits for the answer. Stop using the guarded resource first. If no node answers in time,
-    /// the client keeps trying in the background until the lease has ended.
+    /// Releases the locks and waits for the answer. Stop using the guarded resource first. If no node answers within the
+    /// request timeout and before the local deadline, the client keeps trying in the background until the lease has ended.
+    /// So after [`Loss::NotRenewed`], this returns [`Error::Unknown`] at once. Call
+    /// [`Client::settle`](crate::Client::settle) before the runtime stops, or the lock stays held for its TTL.
     ///
     /// # Errors
     /// [`Error::Refused`] with `token_stale`, `lease_ended` or `lease_not_found` if there was nothing left
@@ -344,11 +346,16 @@ impl LockGuard {
     ///
     /// Cancellation safe: if the future is dropped, the client releases the locks in the background.
     pub async fn release(mut self) -> Result<ReleaseResponse, Error> {
+        let mut timeout = self.keep_alive.client.request_timeout;
+        // A caller may step down only after this returns, which must be before another client can get the lock.
+        if matches!(self.check(), Ok(_) | Err(Loss::NotRenewed { .. })) {
+            timeout = timeout.min(self.view.time_to_deadline());
+        }
         self.end_hold();
         self.view.lose(Loss::NotHeld);
         self.give_up();
         let release = self.begin_release();
-        let client = &self.keep_alive.client;
+        let client = self.keep_alive.client.with_timeout(timeout);
         client.clean_up_and_wait("release a lock", release).await
     }
 

@@ -185,6 +185,14 @@ impl View {
         }
     }
 
+    /// The time until the lease's local deadline. Zero if the lease is lost.
+    pub(crate) fn time_to_deadline(&self) -> Duration {
+        match &*self.state.borrow() {
+            Ok(live) => live.deadline.saturating_since(self.clock.now()),
+            Err(_) => Duration::ZERO,
+        }
+    }
+
     pub(crate) async fn next_state(&mut self) -> HoldState {
         let before = self.clone();
         tokio::select! {
