@@ -119,13 +119,15 @@ def release_lost_lock_in_a_short_outage(user: User) -> set[str]:
 
 @pytest.mark.without("rust")
 def test_close_after_a_loss_still_revokes(user: User) -> None:
-    """Rust has no `close`. Its program calls `settle` before it exits."""
+    """Rust has no `close`."""
     released = release_lost_lock_in_a_short_outage(user)
     user.ok("close")
     assert released, "`close` has not waited for the revocation"
 
 
+@pytest.mark.without("rust")
 def test_process_that_exits_after_a_loss_still_revokes(user: User) -> None:
+    """After this kind of loss, Rust's `release` returns the cluster's response, and so waits for it."""
     released = release_lost_lock_in_a_short_outage(user)
     user.program.process.communicate(timeout=PATIENCE)
     assert released, "the process has exited before the revocation"
