@@ -11,6 +11,7 @@ from cluster import eventually
 from scripted_nodes import HANG, Answer, Json, Request
 from users import (
     ACQUIRE,
+    LOCK_HELD,
     NO_LEADER,
     RELEASES,
     RENEW,
@@ -106,12 +107,32 @@ def test_release_does_not_wait_past_the_local_deadline(user: User) -> None:
     assert_one_is_prompt(user, release_just_in_time)
 
 
-def release_lost_lock_in_a_short_outage(user: User) -> set[str]:
-    """The outage ends soon after the release returns, so only a client that keeps trying gets through."""
+def hold_until_lost(user: User) -> None:
     user.open(healthy)
     user.hold(ttl_ms=RENEWED_TTL_MS)
     user.nodes.script = always(RENEW, change(holds=[]))
     user.wait_for_loss()
+
+
+def test_acquire_right_after_a_loss_does_not_meet_the_old_lease(user: User) -> None:
+    releases: list[Request] = []
+
+    def free_at_second_release(request: Request, answer: Json) -> Answer | None:
+        if request.path in RELEASES:
+            releases.append(request)
+        if len(releases) >= 2:
+            return None
+        return LOCK_HELD if request.path == ACQUIRE else NO_LEADER
+
+    hold_until_lost(user)
+    user.nodes.script = free_at_second_release
+    timed_unlock(user)
+    user.hold()
+
+
+def release_lost_lock_in_a_short_outage(user: User) -> set[str]:
+    """The outage ends soon after the release returns, so only a client that keeps trying gets through."""
+    hold_until_lost(user)
     user.nodes.script = reply(NO_LEADER)
     timed_unlock(user)
     return serve_releases(user, since=time.monotonic() + 0.3)

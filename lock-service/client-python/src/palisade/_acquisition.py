@@ -64,6 +64,9 @@ class Acquisition:
         """Returns how long to sleep before asking again, or 0 if the next request may be sent."""
         if self._renewal is None:
             self._check_stop()
+        freeing = self._local.keeper.freeing
+        if self._lease.secret is None and any(now() < freeing.get(lock["name"], 0) for lock in self._options.locks):
+            return 0.001  # A request that does not wait would find this client's previous lease.
         return max(min(self._resume_at - now(), CHECK_INTERVAL), 0.0)
 
     def next_request(self) -> Request:

@@ -13,6 +13,7 @@ import functools
 import os
 import threading
 import time
+from collections.abc import Collection
 from typing import Protocol
 
 from ._attempt import PROBE, Attempt
@@ -72,6 +73,8 @@ class Keeper:
         self._releases = Workers(PARALLEL_RELEASES)
         # By secret. Any thread may add or remove a lease. Each change is a single atomic operation.
         self.leases: dict[str, Lease] = {}
+        # The locks that the background is freeing, and until when a new request for them should wait for that.
+        self.freeing: dict[str, float] = {}
         # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
         self._is_running = _thread.allocate_lock()
         # Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
@@ -95,10 +98,11 @@ class Keeper:
     def remove(self, secret: str) -> None:
         self.leases.pop(secret, None)
 
-    def end_later(self, requests: list[Request], retry: Retry | None = None) -> None:
+    def end_later(self, requests: list[Request], retry: Retry | None = None, held: Collection[str] = ()) -> None:
         """Sends the requests that end a lease, in the background. Calls `retry` if no node responds."""
         unfinished.add(id(requests))
-        self._releases.submit(functools.partial(self._end, requests, retry))
+        self.freeing.update(dict.fromkeys(held, now() + LONGEST_END))
+        self._releases.submit(functools.partial(self._end, requests, retry, held))
 
     def resume(self) -> bool:
         """Starts the thread if it is needed. Returns False if that is impossible."""
@@ -166,7 +170,7 @@ class Keeper:
                 warn("a renewal has failed: %r", error)
             renewal.record_error(error)
 
-    def _end(self, requests: list[Request], retry: Retry | None) -> None:
+    def _end(self, requests: list[Request], retry: Retry | None, held: Collection[str]) -> None:
         try:
             for request in requests:
                 self._background.call(request)
@@ -177,6 +181,8 @@ class Keeper:
             elif not (isinstance(error, Refused) and error.code in LEASE_IS_GONE):
                 warn("a lock could not be released and becomes free after its TTL: %s", error)
         finally:
+            for name in held:
+                self.freeing.pop(name, None)
             unfinished.discard(id(requests))
 
     def _probe(self, node: Node) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any, Callable, NamedTuple, Protocol
 
@@ -97,7 +97,7 @@ class Keeping(Protocol):
 
     def check_by(self, time: float) -> None: ...
 
-    def end_later(self, requests: list[Request], retry: Retry | None = None) -> None: ...
+    def end_later(self, requests: list[Request], retry: Retry | None = None, held: Collection[str] = ()) -> None: ...
 
 
 class Lease:
@@ -508,7 +508,7 @@ class Lease:
         def retry() -> list[Request]:
             return requests() if self.is_campaigning() else []
 
-        self._keeper.end_later(requests(), retry if self.tokens else None)
+        self._keeper.end_later(requests(), retry if self.tokens else None, self.tokens)
         self.forget_secret()
 
     def _end_requests(self, secret: str, since: float, until: float, traceparent: str | None) -> list[Request]:

@@ -3,7 +3,9 @@ package palisade.client;
 import static palisade.client.BootClock.now;
 
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -60,6 +62,8 @@ final class Cluster {
     private final ExecutorService warnings = pool("palisade-log", 1, MAX_QUEUED_WARNINGS);
     /** How many tasks of {@code releases} are queued or running. */
     private final AtomicInteger releasing = new AtomicInteger();
+    /** The locks that the background is freeing, and until when a new request for them should wait for that. */
+    final Map<Object, Long> freeing = new ConcurrentHashMap<>();
     private boolean hasShutdownHook;
     private double retryBudget = MAX_RETRY_BUDGET;
     private long budgetUpdatedAt = now();

@@ -103,7 +103,7 @@ public final class FencedLock implements Lock {
             try {
                 hold.lock.close();
             } catch (LockLostException threadKnowsIt) {
-                hold.lock.lease.free(); // Waits for the revocation, so that the old lease does not block the new request.
+                // The lease is ended all the same, so it does not block the new request.
             }
         }
         HeldLock lock = wanted.acquire();

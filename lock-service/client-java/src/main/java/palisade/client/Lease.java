@@ -434,7 +434,7 @@ class Lease {
                 if (isGone) {
                     cluster.forget(this);
                 } else if (lossError != null) {
-                    cluster.releaseLater(this::retryRevocation);
+                    revokeLater();
                 } else {
                     free();
                 }
@@ -524,11 +524,18 @@ class Lease {
         if (isFree) {
             cluster.forget(this);
         } else {
-            cluster.releaseLater(this::retryRevocation);
+            revokeLater();
         }
         if (wasInterrupted) {
             Thread.currentThread().interrupt();
         }
+    }
+
+    private void revokeLater() {
+        if (isHeld) {
+            locks.forEach(lock -> cluster.freeing.put(lock.get("name"), now() + MAX_RELEASE_WAIT));
+        }
+        cluster.releaseLater(this::retryRevocation);
     }
 
     /**
@@ -548,6 +555,7 @@ class Lease {
             }
         } finally {
             cluster.forget(this);
+            locks.forEach(lock -> cluster.freeing.remove(lock.get("name")));
         }
     }
 

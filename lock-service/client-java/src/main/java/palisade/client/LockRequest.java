@@ -341,6 +341,10 @@ public final class LockRequest {
         long wait = 0;
         UnavailableException outage = null;
         Lease abandoned = null;
+        // Otherwise, a request that does not wait would find this client's previous lease.
+        while (locks.stream().anyMatch(lock -> now() < client.cluster.freeing.getOrDefault(lock.get("name"), Long.MIN_VALUE))) {
+            Thread.sleep(1);
+        }
         while (true) {
             Lease lease = client.newLease(this);
             lease.reporter = reporter;
