@@ -57,18 +57,27 @@ def eventually(promise: str, condition: Callable[[], T], limit: float = PATIENCE
         time.sleep(0.02)
 
 
+# Abstract sockets that are named after the newest ports, so that concurrent test processes choose other ports.
+reservations: list[socket.socket] = []
+
+
 def free_ports(count: int) -> list[int]:
     """Ports that are free on all addresses. Outgoing connections do not use them, so they stay free."""
     found: list[int] = []
     while len(found) < count:
         port = random.randrange(10_000, 32_000)
+        reservation = socket.socket(socket.AF_UNIX)
         with socket.socket() as probe:
             try:
+                reservation.bind(f"\0palisade-test-port-{port}")
                 probe.bind(("", port))
             except OSError:
+                reservation.close()
                 continue
-        if port not in found:
-            found.append(port)
+        found.append(port)
+        reservations.append(reservation)
+    while len(reservations) > 100:
+        reservations.pop(0).close()
     return found
 
 
