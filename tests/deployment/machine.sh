@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Empty systems of this machine's distribution, in namespaces. Loads tests/support/common.sh.
+# Empty systems in namespaces. Loads tests/support/common.sh.
 
 # shellcheck source=tests/support/common.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../support/common.sh"
@@ -13,12 +13,12 @@ needs_machines() {
 # dependencies_of DEB: prints the packages that it needs, with commas.
 dependencies_of() { dpkg-deb --field "$1" Depends | sed 's/ ([^)]*)//g; s/ //g'; }
 
-# empty_system PACKAGE,PACKAGE...: prints the path of an archive of a system that has only these packages. It stays in ~/.cache,
-# because making it takes a minute.
+# empty_system PACKAGE,PACKAGE... [CODENAME]: prints the path of an archive of a system that has only these packages. By default it
+# is of this machine's distribution. It stays in ~/.cache, because making it takes a minute.
 empty_system() {
     local cache=${XDG_CACHE_HOME:-$HOME/.cache}/palisade-systems distribution archive
     # shellcheck source=/dev/null
-    distribution=$(. /etc/os-release && echo "$VERSION_CODENAME")
+    distribution=${2:-$(. /etc/os-release && echo "$VERSION_CODENAME")}
     archive=$cache/$distribution-$(sha256sum <<<"$1" | cut -c1-12).tar
     if [[ ! -f $archive ]]; then
         mkdir -p "$cache"

@@ -3,6 +3,9 @@
 //!
 //! The machines share this machine's network, for its package registries. So the tests must run one at a time.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -17,7 +20,9 @@ use crate::{root, run_block};
 const URL: &str = "https://git.example.com/team/palisade.git";
 const RELEASE: &str = "/srv/release";
 
-/// `make test` compiles everything, and then runs all tests.
+const DEBIAN_13: &str = "trixie";
+
+/// `make package` compiles everything twice.
 const LONGEST_COMMAND: Duration = Duration::from_secs(2 * 3_600);
 
 /// The commands that stay in the foreground, so that the reader goes on in a second terminal.
@@ -44,45 +49,84 @@ press_ctrl_c() {
 #[test]
 #[ignore = "the campaign `newcomer` runs it"]
 fn readme_works_in_a_clone() {
-    let mut reader = Reader::new("git");
-    reader.enter(&format!("git clone {URL} && cd palisade"));
-    reader.follow_whole_page("README.md");
+    follow_readme(&mut Reader::new("git"));
 }
 
-/// For each name, a test that installs from the Git URL, and one that installs from the files of a release.
+/// The package of this machine may need libraries that Debian 13 lacks, so the first reader builds one for the others.
+#[test]
+#[ignore = "the campaign `newcomer` runs it"]
+fn readme_package_and_first_steps_work_on_debian_13() {
+    let release = TempDir::new().unwrap();
+    std::fs::set_permissions(&release, Permissions::from_mode(0o755)).unwrap();
+    let new_reader = |source| Reader::on_debian(DEBIAN_13, release.path(), source);
+
+    let mut builder = new_reader("git");
+    follow_readme(&mut builder);
+    builder.enter("make package");
+    let package = "home/newcomer/palisade/target/dist/palisade.deb";
+    let copy = release.path().join("palisade_debian13.deb");
+    std::fs::copy(builder.system.join(package), copy).unwrap();
+    drop(builder);
+
+    tutorial(new_reader("release"));
+    for first_steps in [library, go, java, python, rust, typescript] {
+        first_steps(new_reader("git"));
+    }
+}
+
+/// For each function, a test that installs from the Git URL, and one that installs from the files of a release.
 macro_rules! from_git_and_release {
-    ($($name:ident: $test:expr;)*) => {$(
+    ($($name:ident),*) => {$(
         mod $name {
             use super::*;
 
             #[test]
             #[ignore = "the campaign `newcomer` runs it"]
-            fn works_from_git() { $test(Reader::new("git")) }
+            fn works_from_git() { $name(Reader::new("git")) }
 
             #[test]
             #[ignore = "the campaign `newcomer` runs it"]
-            fn works_from_a_release() { $test(Reader::new("release")) }
+            fn works_from_a_release() { $name(Reader::new("release")) }
         }
     )*};
 }
 
-from_git_and_release! {
-    tutorial: install_and_follow_tutorial;
-    library: |mut reader: Reader| reader.follow_first_steps("docs/reference/library.md");
-    go: |reader| use_client(reader, "docs/reference/go.md");
-    java: |reader| use_client(reader, "docs/reference/java.md");
-    python: |reader| use_client(reader, "docs/reference/python.md");
-    rust: |reader| use_client(reader, "docs/reference/rust-client.md");
-    typescript: |mut reader: Reader| {
-        // The page asks for a later Node.js than Debian 12 has.
-        reader.enter(". /opt/use-node");
-        use_client(reader, "docs/reference/typescript.md");
-    };
+from_git_and_release!(tutorial, library, go, java, python, rust, typescript);
+
+fn follow_readme(reader: &mut Reader) {
+    reader.enter(&format!("git clone {URL} && cd palisade"));
+    reader.follow_whole_page("README.md");
 }
 
-fn install_and_follow_tutorial(mut reader: Reader) {
+fn tutorial(mut reader: Reader) {
     reader.follow_first_steps("docs/start/install.md");
     reader.follow_whole_page("docs/start/tutorial.md");
+}
+
+fn library(mut reader: Reader) {
+    reader.follow_first_steps("docs/reference/library.md");
+}
+
+fn go(reader: Reader) {
+    use_client(reader, "docs/reference/go.md");
+}
+
+fn java(reader: Reader) {
+    use_client(reader, "docs/reference/java.md");
+}
+
+fn python(reader: Reader) {
+    use_client(reader, "docs/reference/python.md");
+}
+
+fn rust(reader: Reader) {
+    use_client(reader, "docs/reference/rust-client.md");
+}
+
+fn typescript(mut reader: Reader) {
+    // The page asks for a later Node.js than Debian 12 has.
+    reader.enter(". /opt/use-node");
+    use_client(reader, "docs/reference/typescript.md");
 }
 
 fn use_client(mut reader: Reader, page: &str) {
@@ -96,15 +140,34 @@ struct Reader {
     shell: Shell,
     /// `git` or `release`.
     source: &'static str,
+    /// The root directory of the reader's machine.
+    system: PathBuf,
 }
 
 impl Reader {
+    /// Uses this machine's distribution, and the files in `PALISADE_RELEASE`.
     fn new(source: &'static str) -> Self {
+        Self::start(source, |_| {})
+    }
+
+    fn on_debian(codename: &str, release: &Path, source: &'static str) -> Self {
+        Self::start(source, |machine| {
+            machine.arg(codename).env("PALISADE_RELEASE", release);
+        })
+    }
+
+    fn start(source: &'static str, configure: impl FnOnce(&mut Command)) -> Self {
         let folder = TempDir::with_prefix("palisade-newcomer-").unwrap();
+        let system = folder.path().join("root");
         let mut machine = Command::new(root().join("tests/handbook/new-machine"));
-        machine.args([folder.path().join("root"), folder.path().join(SCRIPTS)]);
+        machine.arg(&system).arg(folder.path().join(SCRIPTS));
+        configure(&mut machine);
         let shell = Shell::spawn(machine, folder, LONGEST_COMMAND);
-        let mut reader = Self { shell, source };
+        let mut reader = Self {
+            shell,
+            source,
+            system,
+        };
         reader.enter(FIRST_TERMINAL);
         reader
     }
