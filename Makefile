@@ -1,5 +1,5 @@
-# `make run` and `make test` are all that a new machine needs. `make run`, packages and campaigns use the profile `release`,
-# and everything else the profile `dev`. CARGO_TARGET_DIR is honoured.
+# `make run` and `make test` are all that a new machine needs. All targets but the package share one build, in target/release.
+# CARGO_TARGET_DIR is honoured.
 
 NODES ?= 3
 DATA ?= ./palisade-data
@@ -21,8 +21,11 @@ export PATH := $(tools)/bin:$(PATH)
 target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
     | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
 seed = $(if $(SEED),PALISADE_SEED='$(SEED)')
-# Cargo derives the features of dependencies from the selected packages. With one selection, all binaries share compiled crates.
-build_release = cargo build --release --locked --package lock-service --package palisade-cli --package jepsen
+programs_dir = $(target_dir)/release
+# Cargo derives the features of dependencies from the selected packages. It adds those of dev-dependencies only if a test or an
+# example is selected. So every build selects the whole workspace and one small test, and no crate is compiled twice.
+cargo_options = --release --workspace --locked
+cargo_build = cargo build $(cargo_options) --test=shared_table
 client_interfaces = python go java typescript
 
 .PHONY: help
@@ -31,7 +34,7 @@ help:
 	@echo '  make run              start a cluster of $(NODES) nodes on this machine, in $(DATA)'
 	@echo '  make build            palisaded and palisade, in target/release'
 	@echo '  make tester           the fault tester palisade-jepsen, in target/release'
-	@echo '  make package          a .deb for Debian 12, Ubuntu 22.04 and newer systems'
+	@echo '  make package          a .deb with optimised binaries, for this system and newer ones'
 	@echo '  make release          runs the campaigns, and writes what one would publish; nothing is uploaded'
 	@echo '  make book             the handbook as HTML, in target/book'
 	@echo '  make set-up           install what building needs; the other targets do this themselves'
@@ -60,11 +63,11 @@ set-up:
 
 .PHONY: build tester run
 build: set-up
-	$(build_release) --bin palisaded --bin palisade
+	$(cargo_build) --bin palisaded --bin palisade
 tester: set-up
-	$(build_release) --bin palisade-jepsen
+	$(cargo_build) --bin palisade-jepsen
 run: build
-	exec '$(target_dir)/release/palisaded' dev --nodes $(NODES) --data '$(DATA)'
+	exec '$(programs_dir)/palisaded' dev --nodes $(NODES) --data '$(DATA)'
 
 .PHONY: package package-test release
 package:
@@ -83,7 +86,7 @@ test-platforms: test-aarch64 test-images
 test-aarch64: programs
 	@scripts/set-up aarch64
 	tests/deployment/build-aarch64 '$(target_dir)'
-	tests/deployment/test-architectures '$(target_dir)/debug' '$(target_dir)/aarch64/emulated'
+	tests/deployment/test-architectures '$(programs_dir)' '$(target_dir)/aarch64/emulated'
 test-images:
 	@scripts/set-up images
 	tests/deployment/test-images
@@ -101,25 +104,24 @@ check: lint
 	scripts/version --check
 	tests/campaigns/planted-bugs/run check
 	cargo deny --locked check --hide-inclusion-graph bans licenses sources
-	cargo clippy --workspace --all-targets --locked -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --no-deps --locked --quiet --features raft-core/simulation
+	cargo clippy $(cargo_options) --all-targets -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc $(cargo_options) --lib --no-deps --quiet --features raft-core/simulation
 lint:
 	@scripts/set-up test clients
 	scripts/lint
 fix: set-up
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	cargo clippy $(cargo_options) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
-# One build for all tests, with the examples that they start. With fewer packages, cargo would choose other features, and
-# compile again.
+# The binaries, the tests, and the examples that the tests start.
 .PHONY: programs
 programs:
 	@scripts/set-up test
-	cargo build --workspace --locked --bins --test '*' $(addprefix --example=,benchmark counter kv kv-2 fenced_file tour judge_client)
+	$(cargo_build) --bins --test '*' $(addprefix --example=,benchmark counter kv kv-2 fenced_file tour judge_client)
 
 # Tests of whole clusters mostly wait, so there are twice as many threads as CPUs.
 threads = RUST_TEST_THREADS=$$((2 * $$(nproc)))
-test_programs = cargo test --workspace --locked --no-fail-fast --test '*'
+test_programs = cargo test $(cargo_options) --no-fail-fast --test '*'
 long_simulations = searches:: failover_table:: log::
 
 # The scripts only compute, so they get the time in which the other two parts wait.
@@ -130,50 +132,51 @@ test: programs
 	    test-products test-scripts test-console
 test-products: programs
 	$(threads) $(test_programs) -- $(addprefix --skip=,scripts:: $(long_simulations))
-	'$(target_dir)/debug/examples/counter'
+	'$(programs_dir)/examples/counter'
 test-scripts: programs
 	nice $(test_programs) -- scripts:: $(addprefix --skip=,$(long_simulations))
 test-console: programs
-	tests/console/run '$(target_dir)/debug'
-	tests/compatibility/check-interfaces '$(target_dir)/debug' --without rust $(client_interfaces)
+	tests/console/run '$(programs_dir)'
+	tests/compatibility/check-interfaces '$(programs_dir)' --without rust $(client_interfaces)
 
-# The Rust tests that `make test` leaves out, and the test of its summary.
+# The Rust tests that `make test` leaves out, and the tests of the builds and of its summary.
 .PHONY: test-internals
 test-internals: programs
+	tests/deployment/test-builds
 	$(threads) cargo unit-tests --locked --no-fail-fast
-	cargo test --workspace --locked --no-fail-fast --doc
-	cargo test --workspace --locked --no-fail-fast --example=fenced_file --example=test_your_code
+	cargo test $(cargo_options) --no-fail-fast --doc
+	cargo test $(cargo_options) --no-fail-fast --example=fenced_file --example=test_your_code
 	$(test_programs) -- $(long_simulations)
 	"$$(scripts/python-client-env python3 $$(cat tests/console/requirements.txt))" -B -m pytest -q -p no:cacheprovider tests/summary
 
 .PHONY: test-clients test-library test-protocols test-deployment
 test-clients: programs
 	@scripts/set-up clients
-	tests/clients/test-clients suites '$(target_dir)/debug'
-	tests/frameworks/run '$(target_dir)/debug'
-	tests/compatibility/check-interfaces '$(target_dir)/debug' --only $(client_interfaces)
+	tests/clients/test-clients suites '$(programs_dir)'
+	tests/frameworks/run '$(programs_dir)'
+	tests/compatibility/check-interfaces '$(programs_dir)' --only $(client_interfaces)
 test-library: programs
 	@scripts/set-up check
-	tests/compatibility/check-interfaces '$(target_dir)/debug' --only rust
+	tests/compatibility/check-interfaces '$(programs_dir)' --only rust
 	tests/compatibility/test-library '$(target_dir)'
 test-protocols: programs
 	@scripts/set-up clients
-	tests/protocols/openapi/schemathesis '$(target_dir)/debug/palisaded'
-	tests/protocols/schedules/run '$(target_dir)/debug'
-	tests/protocols/workload-tokens/run '$(target_dir)/debug'
-	tests/protocols/redis-clients/test-redis-clients '$(target_dir)/debug/palisaded' -q test_generated_commands.py test_generated_scripts.py
+	tests/protocols/openapi/schemathesis '$(programs_dir)/palisaded'
+	tests/protocols/schedules/run '$(programs_dir)'
+	tests/protocols/workload-tokens/run '$(programs_dir)'
+	tests/protocols/redis-clients/test-redis-clients '$(programs_dir)/palisaded' -q test_generated_commands.py test_generated_scripts.py
 test-deployment: programs
 	@scripts/set-up check clients package deploy
 	tests/deployment/test-set-up
 	tests/deployment/check-deploy
-	tests/election/run '$(target_dir)/debug'
-	tests/alerts/run '$(target_dir)/debug'
+	tests/election/run '$(programs_dir)'
+	tests/alerts/run '$(programs_dir)'
 	tests/deployment/test-publishing
-	scripts/package '$(target_dir)/debug'
-	tests/deployment/test-package '$(target_dir)/debug'
-	tests/deployment/test-recipes '$(target_dir)/debug'
+	scripts/package '$(programs_dir)'
+	tests/deployment/test-package '$(programs_dir)'
+	tests/deployment/test-recipes '$(programs_dir)'
 	scripts/build-static '$(target_dir)' dev
-	tests/deployment/test-static '$(target_dir)/debug/palisaded' '$(target_dir)/static-dev/palisade'
+	tests/deployment/test-static '$(programs_dir)/palisaded' '$(target_dir)/static-dev/palisade'
 
 .PHONY: campaigns list-campaigns
 campaigns: set-up
@@ -192,17 +195,17 @@ bench-peers:
 bench-fleet:
 	@scripts/set-up test bench
 	$(if $(PROGRAMS),,$(MAKE) build)
-	tests/benchmarks/fleet/run '$(or $(PROGRAMS),$(target_dir)/release)' $(OPTIONS)
+	tests/benchmarks/fleet/run '$(or $(PROGRAMS),$(programs_dir))' $(OPTIONS)
 
 .PHONY: interfaces
 interfaces: programs
 	@scripts/set-up check clients
-	tests/compatibility/check-interfaces '$(target_dir)/debug' --write
+	tests/compatibility/check-interfaces '$(programs_dir)' --write
 
 # For a commit that is released.
 .PHONY: stored-data
 stored-data: programs
-	PATH="$(target_dir)/debug:$$PATH" tests/compatibility/stored-data make "tests/compatibility/stored/$$(git rev-parse --short HEAD).tar.gz"
+	PATH="$(programs_dir):$$PATH" tests/compatibility/stored-data make "tests/compatibility/stored/$$(git rev-parse --short HEAD).tar.gz"
 
 # The names that the handbooks of earlier releases give to campaigns.
 earlier_names = attack find-old-bugs fuzz jepsen simulate soak test-kubernetes test-operations test-redis-programs \

@@ -84,7 +84,7 @@ impl Run {
     pub async fn of(test: &str, seed: u64) -> Self {
         let faults = env::var(FAULTS).map_or(String::new(), |names| format!("{FAULTS}={names} "));
         let replay = format!(
-            "{faults}{SEED}={seed} {TRACE}=1 cargo test --workspace --test simulation {test} -- --exact --nocapture"
+            "{faults}{SEED}={seed} {TRACE}=1 cargo test --release --test simulation {test} -- --exact --nocapture"
         );
         // A child that is killed cannot remove its own folder.
         let folder = tempfile::tempdir().unwrap();

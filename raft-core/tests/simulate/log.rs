@@ -93,7 +93,7 @@ const TAIL: usize = 200;
 fn how_to_replay(seed: u64) -> String {
     format!(
         "replay: PALISADE_SEED={seed} PALISADE_CASES=1 \
-         cargo test --workspace --test simulate log::"
+         cargo test --release --test simulate log::"
     )
 }
 
