@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use hyper::Method;
 use lock_api::path;
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http, SendAcquire, run_palisaded};
+use tests::{Acquire, Cluster, Http, SendAcquire, run_palisaded, run_to_end};
+use tokio::process::Command;
 
 pub async fn back_up(http: &Http, folder: &Path) -> PathBuf {
     let backup = http.open(Method::GET, path::BACKUP, None).await.unwrap();
@@ -53,6 +54,12 @@ async fn backup_has_everything_that_was_acknowledged() {
         restore(&damaged, &new, "", 1).await;
         assert!(!new.exists());
     }
+    let backup = folder.path().join("palisade.backup");
+    run_to_end(Command::new("gzip").arg(&backup), 0).await;
+    let verify = format!("verify --backup {}.gz", backup.display());
+    let (printed, said) = run_palisaded(&verify, 2).await;
+    assert!(printed.ends_with("not checked\n"), "{printed}");
+    assert!(said.contains("`gzip -d`"), "{said}");
 }
 
 #[tokio::test]

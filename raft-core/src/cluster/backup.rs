@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,6 +24,13 @@ use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, LogId, Member, NodeId, SnapshotMeta, StoredMembership};
 
 const BACKUP: &checksummed_file::Magic = b"PALIBACK";
+/// Common compression programs, and how their files begin.
+const COMPRESSORS: [(&str, &[u8]); 4] = [
+    ("gzip", b"\x1f\x8b"),
+    ("zstd", b"\x28\xb5\x2f\xfd"),
+    ("xz", b"\xfd7zXZ"),
+    ("bzip2", b"BZh"),
+];
 
 /// The origin of a backup. Its encoding is a disk format: add fields only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,12 +80,26 @@ pub(super) fn read_backup<M: StateMachine>(
 ) -> Result<(BackupInfo, M), StartError> {
     let read = || -> io::Result<_> {
         let file = Arc::new(File::open(path)?);
+        check_is_not_compressed(&file)?;
         let info = checksummed_file::verify(&file, BACKUP, "its header")?;
         let state = restore_machine(machine, &mut checksummed_file::body(&file, BACKUP)?)?;
         Ok((info, state))
     };
     let what = format!("backup {}", path.display());
     Ok(read().map_err(|error| with_context(what, error))?)
+}
+
+/// A compressed backup may be intact, so it must not be reported as corrupt.
+fn check_is_not_compressed(file: &File) -> io::Result<()> {
+    let mut start = Vec::new();
+    file.take(BACKUP.len() as u64).read_to_end(&mut start)?;
+    match COMPRESSORS.iter().find(|(_, it)| start.starts_with(it)) {
+        Some((program, _)) => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("it is compressed; decompress it first with `{program} -d`"),
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Creates a data directory from a backup. The node that starts there is the only member of a **new** cluster, which

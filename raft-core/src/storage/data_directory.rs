@@ -142,11 +142,12 @@ impl Identity {
         bootstrapped.or(self.joined.as_ref().map(|joined| joined.cluster))
     }
 
-    /// Locks a directory and reads its identity, without changing anything. Blocking.
+    /// Locks a directory against nodes and reads its identity, without changing anything. Blocking.
     pub fn peek(directory: &Path) -> Result<(Option<File>, Self), StartError> {
         // A copied directory may have no lock file. Then no process is using the directory.
         let lock = match File::open(directory.join(LOCK)) {
-            Ok(file) => Some(lock(file, directory)?),
+            // NFS gives an exclusive lock only on a file that is open for writing.
+            Ok(file) => Some(lock(file, File::try_lock_shared, directory)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(in_directory(directory)(error)),
         };
@@ -209,9 +210,13 @@ pub(crate) struct DataDirectory {
     lock: Option<File>,
 }
 
-/// Takes the exclusive right to use a data directory, until the file is dropped.
-fn lock(file: File, directory: &Path) -> Result<File, StartError> {
-    match file.try_lock() {
+/// Locks a data directory with `try_lock`, until the file is dropped.
+fn lock(
+    file: File,
+    try_lock: fn(&File) -> Result<(), TryLockError>,
+    directory: &Path,
+) -> Result<File, StartError> {
+    match try_lock(&file) {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse(directory.display().to_string())),
         Err(TryLockError::Error(error)) => Err(in_directory(directory)(error)),
@@ -286,7 +291,7 @@ fn open_locked(path: &Path) -> Result<File, StartError> {
     let mut builder = OpenOptions::new();
     let options = builder.create(true).truncate(false).write(true);
     let file = options.open(path.join(LOCK)).map_err(in_directory(path))?;
-    lock(file, path)
+    lock(file, File::try_lock, path)
 }
 
 impl DataDirectory {
@@ -485,6 +490,15 @@ mod tests {
                 .contains("start the node again")
         );
         assert_eq!(Identity::read(&path).unwrap(), other);
+    }
+
+    #[test]
+    fn peek_keeps_out_a_node_without_an_exclusive_lock() {
+        let folder = tempfile::tempdir().unwrap();
+        drop(DataDirectory::open(folder.path()).unwrap());
+        let _readers = [(); 2].map(|()| Identity::peek(folder.path()).unwrap());
+        let node = DataDirectory::open(folder.path());
+        assert!(matches!(node, Err(StartError::InUse(_))), "{node:?}");
     }
 
     #[test]
