@@ -8,3 +8,4 @@ pub mod certificate_verifier;
 pub mod certificates;
 pub mod host_names;
 pub mod input_file;
+pub mod reloadable;

@@ -9,8 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ::metrics::gauge;
 use humantime::format_rfc3339_seconds;
-use parking_lot::Mutex;
 use raft_core_shared::certificate_verifier::CertificateVerifier;
+use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -23,7 +23,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::certificate_chain::chain_validity;
 use super::certificate_files::{certificates, certificates_with_key, read_certificate_file};
-use super::log_throttle::LogThrottle;
 use crate::config::{MutualTls, Pem};
 use crate::metrics::CERTIFICATE_EXPIRY;
 use crate::runtime::blocking;
@@ -35,18 +34,8 @@ pub(crate) struct Tls {
     settings: MutualTls,
     /// The `host:port` at which peers reach this node.
     own_address: String,
-    current: Mutex<Current>,
-    refusals: LogThrottle,
+    configs: Reloadable<TlsConfigs, 3>,
 }
-
-struct Current {
-    /// The contents of the files when they were last loaded.
-    texts: Texts,
-    configs: TlsConfigs,
-}
-
-/// The contents of certificate, key and CA.
-type Texts = [Vec<u8>; 3];
 
 #[derive(Clone)]
 pub(super) struct TlsConfigs {
@@ -62,8 +51,7 @@ impl Tls {
         Ok(Self {
             settings,
             own_address: own_address.to_owned(),
-            current: Mutex::new(Current { texts, configs }),
-            refusals: LogThrottle::default(),
+            configs: Reloadable::new(texts, configs),
         })
     }
 
@@ -86,23 +74,15 @@ impl Tls {
 
     /// Reloads the files if they have changed. If the new files are unusable, keeps the old configuration. Blocking.
     fn reload_if_changed(&self) -> TlsConfigs {
-        let mut current = self.current.lock();
-        let reloaded = read(&self.settings).and_then(|texts| {
-            if texts != current.texts {
-                current.configs = load(&self.settings, &texts, &self.own_address)?;
-                current.texts = texts;
-                tracing::info!("new peer connections use the renewed certificates");
-            }
-            Ok(())
-        });
-        if let Err(why) = reloaded
-            && self.refusals.should_log(&why)
-        {
-            tracing::error!(
+        let load = |texts: &_| load(&self.settings, texts, &self.own_address);
+        match self.configs.reload(|| read(&self.settings), load) {
+            Reload::Unchanged => {}
+            Reload::Done => tracing::info!("new peer connections use the renewed certificates"),
+            Reload::Failed(why) => tracing::error!(
                 "the changed peer certificates cannot be used, so the old ones stay: {why}"
-            );
+            ),
         }
-        current.configs.clone()
+        self.configs.current()
     }
 }
 
@@ -111,7 +91,7 @@ pub fn check_peer_certificates(settings: &MutualTls, own_address: &str) -> Resul
     Tls::open(settings.clone(), own_address).map(drop)
 }
 
-fn read(settings: &MutualTls) -> Result<Texts, String> {
+fn read(settings: &MutualTls) -> Result<Contents<3>, String> {
     let read = |what, pem: &Pem| match pem {
         Pem::Text(text) => Ok(text.clone()),
         Pem::File(path) => read_certificate_file(&format!("the peer {what} {pem}"), path),
@@ -126,7 +106,7 @@ fn read(settings: &MutualTls) -> Result<Texts, String> {
 /// Builds the configuration and checks this node's certificate like a peer would.
 fn load(
     settings: &MutualTls,
-    [chain, key, authorities]: &Texts,
+    [chain, key, authorities]: &Contents<3>,
     own_address: &str,
 ) -> Result<TlsConfigs, String> {
     let provider = raft_core_shared::certificates::crypto_provider();
