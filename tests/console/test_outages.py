@@ -11,7 +11,7 @@ def test_page_survives_node_failures_and_reports_them(cluster: GuardedCluster, p
     expect_texts(page, "All 3 nodes are healthy.")
 
     cluster.kill(0)
-    expect_texts(page, "n0 has been unreachable for", "If one more fails", "which served this page, is not available")
+    expect_texts(page, "n0 is unreachable.", "If one more fails", "which served this page, is not available")
     cluster.acquire("after/failure", "carol")
     follow(page, "← Locks")
     page.get_by_role("searchbox").fill("carol")

@@ -25,8 +25,6 @@ const state = {
   /** Who reads this page, and what the lock table says of itself. */
   status: null,
   cluster: null,
-  /** When this page noticed that a member does not answer, by node id. */
-  silentSince: new Map(),
   /** When all nodes stopped answering. */
   lostAt: null,
   /** What is searched for, by view. */
@@ -885,8 +883,7 @@ function health() {
   const { verdict, leader } = cluster;
   if (!verdict) return ['quiet', `${leader ? `${leader.name} is the leader` : 'No leader'}. This node has an older version, and does not report cluster health.`];
   const silent = cluster.members.filter((member) => !member.reachable && !member.diverged);
-  const time = (member) => duration(performance.now() - (state.silentSince.get(member.node_id) ?? performance.now()));
-  const sentences = silent.map((member) => `${member.name} has been unreachable for ${time(member)}. `);
+  const sentences = silent.map((member) => `${member.name} is unreachable. `);
   const findings = verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic === 'sick' ? 'unhealthy' : topic), ` ${text}`));
   if (!verdict.can_grant) return ['bad', [...sentences, 'No new lock is granted.', ...findings]];
   if (silent.length + findings.length > 0) {
@@ -978,10 +975,6 @@ async function refresh() {
     state.status = await get('/console/status');
     state.wasRejected = false;
     if (!state.cluster.leader || state.base !== location.origin) reconsider();
-    for (const member of state.cluster.members) {
-      if (member.reachable) state.silentSince.delete(member.node_id);
-      else if (!state.silentSince.has(member.node_id)) state.silentSince.set(member.node_id, started);
-    }
     follow(view.events?.(subject) ?? null);
     const data = await view.load(subject);
     // An answer to an older question may arrive last.
