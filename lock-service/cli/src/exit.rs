@@ -104,17 +104,20 @@ impl From<Error> for Failure {
 }
 
 /// Explains that the cluster refused the value of an option because it is outside the cluster's limits. The message
-/// names the option, the allowed values, and the setting that changes the limit.
-pub(crate) fn outside_limits(
-    problem: &Problem,
-    flag: &str,
-    given: Duration,
-    setting: &str,
-) -> String {
+/// names the option, the allowed values, and the setting that changes the limit, if the node has named it.
+pub(crate) fn outside_limits(problem: &Problem, flag: &str, given: Duration) -> String {
     let detail = problem
         .detail
         .split_once("`: ")
         .map_or(problem.detail.as_str(), |(_, detail)| detail);
+    let given = duration::show(given);
+    let (detail, change) = match detail.split_once(" (the setting `") {
+        Some((detail, rest)) => (
+            detail,
+            format!(" {}={given}", rest.trim_end_matches(['`', ')', '.'])),
+        ),
+        None => (detail, String::new()),
+    };
     // The API gives durations in milliseconds. Show them with units.
     let detail = detail
         .split(' ')
@@ -124,10 +127,9 @@ pub(crate) fn outside_limits(
         })
         .join(" ")
         .replace(" ms", "");
-    let given = duration::show(given);
     format!(
-        "{flag} {given} is outside the limits of this cluster: {}. An administrator can change them, for example with \
-         `palisade settings {setting}={given}`",
+        "{flag} {given} is outside the limits of this cluster: {}. An administrator can change them with \
+         `palisade settings{change}`",
         detail.trim_end_matches('.')
     )
 }

@@ -306,7 +306,7 @@ fn describe_error(
             format!("{error}. --record and --once need a cluster of version 0.3.0 or later.")
         }
         Error::Refused { problem } => {
-            let outside = |flag, value, setting| outside_limits(problem, flag, value, setting);
+            let outside = |flag, value| outside_limits(problem, flag, value);
             match problem.field.as_deref() {
                 Some("next_due_unix_ms") if problem.is_unknown_field() => {
                     "--schedule needs a cluster of version 0.4.0 or later".to_owned()
@@ -314,11 +314,9 @@ fn describe_error(
                 Some("next_due_unix_ms" | "scheduled_unix_ms" | "next_scheduled_unix_ms") => {
                     format!("{error}. Check this machine's clock, and --overdue-after.")
                 }
-                Some("ttl_ms") => outside("--ttl", arguments.ttl, "ttl_max_ms"),
+                Some("ttl_ms") => outside("--ttl", arguments.ttl),
                 Some("one_of") => problem.detail.replacen("`one_of`", "--one-of", 1),
-                Some("minimum_hold_ms") => {
-                    outside("--at-least", arguments.at_least, "lock_delay_max_ms")
-                }
+                Some("minimum_hold_ms") => outside("--at-least", arguments.at_least),
                 _ => error.to_string(),
             }
         }

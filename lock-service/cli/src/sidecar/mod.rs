@@ -355,7 +355,7 @@ async fn resign_when_reachable(election: Election, leadership: Leadership) {
 fn explain_rejection(error: Error, ttl: Duration) -> Failure {
     match error {
         Error::Refused { problem } if problem.field.as_deref() == Some("ttl_ms") => {
-            Failure::usage(outside_limits(&problem, "--ttl", ttl, "ttl_max_ms"))
+            Failure::usage(outside_limits(&problem, "--ttl", ttl))
         }
         error => error.into(),
     }

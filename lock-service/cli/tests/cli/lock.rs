@@ -239,6 +239,7 @@ fn lock_reports_a_command_that_cannot_run() {
 #[test]
 fn lock_explains_a_refusal() {
     let limits = "`field`: it must be 2000 to 3600000 ms";
+    let limits_of = |setting: &str| format!("{limits} (the setting `{setting}`)");
     let holder = json!({
         "holder_owner": "billing-7", "holder_lease_id": "0123456789abcdef0123456789abcdef",
     });
@@ -248,14 +249,21 @@ fn lock_explains_a_refusal() {
         (
             "--ttl=2h",
             "invalid_request",
-            json!({"field": "ttl_ms", "detail": limits}),
+            json!({"field": "ttl_ms", "detail": limits_of("ttl_max_ms")}),
             2,
             ["it must be 2.0s to 60m0s", "settings ttl_max_ms=2h"],
         ),
         (
+            "--ttl=2h",
+            "invalid_request",
+            json!({"field": "ttl_ms", "detail": limits}),
+            2,
+            ["it must be 2.0s to 60m0s", "`palisade settings`"],
+        ),
+        (
             "--at-least=7h",
             "invalid_request",
-            json!({"field": "minimum_hold_ms", "detail": limits}),
+            json!({"field": "minimum_hold_ms", "detail": limits_of("lock_delay_max_ms")}),
             2,
             ["--at-least", "palisade settings lock_delay_max_ms=7h"],
         ),

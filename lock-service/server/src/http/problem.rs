@@ -121,6 +121,7 @@ pub fn refused(refusal: &Refusal, position: Position) -> Failure {
 fn describe_refusal(refusal: &Refusal) -> Problem {
     let plain = |code: ErrorCode, hint: &str| Problem::new(code, format!("{refusal}{hint}"));
     let invalid = |field: &str, hint: &str| *invalid_field(field, format!("{refusal}{hint}")).0;
+    let beyond = |field, setting: &str| invalid(field, &format!(" (the setting `{setting}`)"));
     match refusal {
         Refusal::NotBootstrapped => Problem {
             retry_after_ms: Some(200),
@@ -136,23 +137,20 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
         }
         Refusal::InvalidSettings(error) => invalid(&error.setting, ""),
         Refusal::ModelVersionGoesBack { .. } => invalid("model_version", ""),
-        Refusal::TooLong { field, .. } => invalid(
-            match field {
-                Field::LockName => "lock",
-                Field::Owner => "owner",
-                Field::Metadata => "metadata",
-                Field::Value => "value",
-            },
-            "",
-        ),
+        Refusal::TooLong { field, .. } => match field {
+            Field::LockName => beyond("lock", "name_max_bytes"),
+            Field::Owner => beyond("owner", "owner_max_bytes"),
+            Field::Metadata => beyond("metadata", "metadata_max_bytes"),
+            Field::Value => beyond("value", "value_max_bytes"),
+        },
+        Refusal::LockCount { given: 1.., .. } => beyond("locks", "locks_per_lease_max"),
         Refusal::LockCount { .. } | Refusal::LockNamedTwice { .. } | Refusal::JobNeedsOneLock => {
             invalid("locks", "")
         }
         Refusal::PermitsOutOfBounds { .. } => invalid("permits", ""),
-        Refusal::LockDelayTooLong { .. } => invalid("lock_delay_ms", ""),
-        Refusal::MinimumHoldTooLong { .. } | Refusal::MinimumHoldNotExclusive { .. } => {
-            invalid("minimum_hold_ms", "")
-        }
+        Refusal::LockDelayTooLong { .. } => beyond("lock_delay_ms", "lock_delay_max_ms"),
+        Refusal::MinimumHoldTooLong { .. } => beyond("minimum_hold_ms", "lock_delay_max_ms"),
+        Refusal::MinimumHoldNotExclusive { .. } => invalid("minimum_hold_ms", ""),
         // Only Redis clients get `LockDiffers` and `SecretNeeded`, and they do not see the error code.
         Refusal::NeedsModelVersion { .. }
         | Refusal::LockDiffers { .. }
@@ -196,8 +194,12 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
                 ),
             )
         },
+        Refusal::TokenCount { given: 1.., .. } => beyond("tokens", "locks_per_lease_max"),
         Refusal::TokenCount { .. } => invalid("tokens", ""),
-        Refusal::TtlOutOfBounds { .. } => invalid("ttl_ms", ""),
+        Refusal::TtlOutOfBounds {
+            given_ms, min_ms, ..
+        } if given_ms < min_ms => beyond("ttl_ms", "ttl_min_ms"),
+        Refusal::TtlOutOfBounds { .. } => beyond("ttl_ms", "ttl_max_ms"),
         Refusal::TtlDiffers { .. } => invalid("ttl_ms", "; omit it, or send the TTL of the lease"),
         Refusal::LeaseExists => invalid("lease", ""),
         Refusal::RequestMismatch => invalid("request_id", ""),
