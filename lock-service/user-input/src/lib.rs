@@ -6,13 +6,16 @@
 
 mod duration;
 mod files;
+mod listen;
 mod number;
 mod pem;
 mod printable;
+mod replacement;
 mod text;
 
 pub use duration::duration;
 pub use files::read_file;
+pub use listen::bind;
 pub use number::{AmbiguousNumber, check_unambiguous};
 pub use pem::to_pem;
 pub use printable::{is_hidden, printable, printable_except};
@@ -21,4 +24,6 @@ pub use raft_core_shared::certificates::{
     InvalidCertificates, certificates, crypto_provider, is_der, tidy_pem,
 };
 pub use raft_core_shared::input_file::InputFile;
+pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
+pub use replacement::copy_owner_and_mode;
 pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};

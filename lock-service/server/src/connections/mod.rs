@@ -3,7 +3,6 @@
 pub mod certificate;
 pub mod client_connections;
 mod handshake_queue;
-pub mod listen;
 pub mod plain_request;
 pub mod presence;
 pub mod refused_callers;

@@ -21,6 +21,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// `GET /metrics`. Also answers before this node is a member of a cluster.
 pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl IntoResponse, Failure> {
     caller.check_somewhere(Role::Read)?;
+    let collected = app.exposition.collect_process_metrics().await;
+    collected.map_err(|error| Failure::internal(&error))?;
     let mut of_verdict = String::new();
     if let Ok(service) = app.service() {
         let cluster = app.verdicts.describe(service, LEADER_TIMEOUT).await?;

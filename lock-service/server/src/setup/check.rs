@@ -14,10 +14,10 @@ use humantime::format_rfc3339_seconds;
 use raft_core::{Start, StartError};
 use rustix::fs::{Access, access, statvfs};
 use rustix::process::geteuid;
+use user_input::bind;
 
 use super::grant_read::grant_read;
 use crate::cluster_clock::unix_ms;
-use crate::connections::listen::bind;
 use crate::files::file_owner::existing_part;
 use crate::replica::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::settings::config::{ServeArgs, ServeConfig};

@@ -19,7 +19,6 @@ use crate::auth::Auth;
 use crate::cluster_clock::ClusterClock;
 use crate::connections::certificate::Certificate;
 use crate::connections::client_connections::{ClientListener, Listener, max_connections};
-use crate::connections::listen;
 use crate::events::EventBroadcaster;
 use crate::http::http_server;
 use crate::redis::{self, Listen, Port, TtlPolicy};
@@ -80,7 +79,7 @@ fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
 
 /// Binds an address without listening on it. Connections are refused until the caller listens.
 fn bind(address: SocketAddr) -> Result<TcpSocket, ServeError> {
-    listen::bind(address).map_err(|error| ServeError::Listen { address, error })
+    user_input::bind(address).map_err(|error| ServeError::Listen { address, error })
 }
 
 /// Where a node accepts connections: on ports of its machine, or in the simulation.
@@ -140,7 +139,7 @@ impl Ports for TcpPorts {
         let (address, clients) = (socket.local_addr()?, self.clients.clone());
         let mut bound = Some(socket);
         Ok(Some(Box::new(move || {
-            let socket = bound.take().map_or_else(|| listen::bind(address), Ok)?;
+            let socket = bound.take().map_or_else(|| user_input::bind(address), Ok)?;
             // No idle timeout, because Redis clients keep their connections open.
             Ok(clients.accept_clients(socket.listen(BACKLOG)?, None))
         })))

@@ -16,6 +16,8 @@ use lock_model::{EventKind, LockTable, Usage};
 use metrics_exporter_prometheus::{
     BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
+use metrics_process::Collector;
+use tokio::task::{JoinError, spawn_blocking};
 
 use crate::cluster_clock::tokens_ahead;
 use crate::redis_lease::is_redis_lease;
@@ -104,7 +106,8 @@ declare! {
     describe_gauge CERTIFICATE_EXPIRY = "palisade_certificate_expiry_timestamp_seconds", Seconds:
         "When this node's HTTPS certificate expires, in Unix time; absent without one.";
     describe_gauge BACKUP_TIME = "palisade_backup_timestamp_seconds", Seconds:
-        "When this node last sent a complete backup, in Unix time; 0 if it has sent none since its start.";
+        "When this node last sent a complete backup, in Unix time; 0 if it has sent none since its start. The receiver \
+         may have failed to store it.";
     describe_gauge AUTH_FILE_HASH = "palisade_auth_file_hash", Count:
         "A hash of the access tokens in --auth-file; equal on all nodes whose files have the same ones, 0 without a file.";
     describe_counter GRANTS = "palisade_grants_total", Count:
@@ -128,6 +131,8 @@ declare! {
 pub struct Exposition {
     recorder: PrometheusHandle,
     started: Instant,
+    /// `None` unless this node has a process of its own.
+    process: Option<Collector>,
 }
 
 impl Exposition {
@@ -143,17 +148,27 @@ impl Exposition {
         let exposition = Self {
             recorder: recorder.handle(),
             started: Instant::now(),
+            process: None,
         };
         Ok((exposition, recorder))
     }
 
     pub fn install() -> Result<Self, BuildError> {
-        let (exposition, recorder) = Self::new()?;
+        let (mut exposition, recorder) = Self::new()?;
         ::metrics::set_global_recorder(recorder).map_err(BuildError::FailedToSetGlobalRecorder)?;
         describe();
         raft_core::metrics::describe();
+        exposition.process.insert(Collector::default()).describe();
         gauge!(BACKUP_TIME).set(0.0);
         Ok(exposition)
+    }
+
+    /// Updates the `process_*` metrics. It uses another thread, because it may list many thousand file descriptors.
+    pub async fn collect_process_metrics(&self) -> Result<(), JoinError> {
+        match self.process.clone() {
+            Some(process) => spawn_blocking(move || process.collect()).await,
+            None => Ok(()),
+        }
     }
 
     /// All metrics in Prometheus's text format.

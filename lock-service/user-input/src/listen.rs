@@ -1,4 +1,4 @@
-//! Binds the ports of a node.
+//! Binds the addresses that users give to a node or a sidecar.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

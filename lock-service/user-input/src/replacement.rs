@@ -1,0 +1,92 @@
+//! Lets a new file take the place of a user's file, so that the same users can read it.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{self, Path};
+
+use rustix::fs::{XattrFlags, fsetxattr, getxattr};
+
+const ACL: &str = "system.posix_acl_access";
+const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
+/// The mode of a directory such as /tmp: sticky, and writable by all.
+const SHARED_DIRECTORY: u32 = 0o1002;
+
+/// Gives `new` the owner, group, mode and ACL of the file at `path`, if there is one. Returns `false`, and changes
+/// nothing, if this process may not give it that owner or group, or if any user could have planted the file.
+/// Blocking.
+///
+/// # Errors
+/// Fails if a file cannot be examined, or if the mode or the ACL cannot be set.
+pub fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
+    let old = match fs::metadata(path) {
+        Ok(old) if old.is_file() => old,
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => return Ok(true),
+    };
+    let own = new.metadata()?;
+    if may_be_planted(path, own.uid())? {
+        return Ok(false);
+    }
+    // Some file systems have no owners or modes, and reject even calls that change nothing.
+    let is_owner_kept = (old.uid(), old.gid()) == (own.uid(), own.gid())
+        || fchown(new, Some(old.uid()), Some(old.gid())).is_ok()
+        // After `chown USER FILE`, the group is still root's. That is irrelevant if the group has no access.
+        || (old.uid() == own.uid() && old.mode() & 0o070 == 0);
+    if !is_owner_kept {
+        return Ok(false);
+    }
+    if old.mode() != own.mode() {
+        new.set_permissions(Permissions::from_mode(old.mode() & 0o777))?;
+    }
+    // This fails if the file has no ACL, or if its file system has none.
+    let mut acl = vec![0; MAX_ATTRIBUTE_BYTES];
+    if let Ok(length) = getxattr(path, ACL, &mut acl[..]) {
+        fsetxattr(new, ACL, &acl[..length], XattrFlags::empty())?;
+    }
+    Ok(true)
+}
+
+/// Whether a stranger has made the file in a directory such as /tmp, perhaps to get a secret. This is the rule of
+/// Linux's `fs.protected_regular`.
+fn may_be_planted(path: &Path, user: u32) -> io::Result<bool> {
+    let path = path::absolute(path)?;
+    let directory = fs::metadata(path.parent().unwrap_or(&path))?;
+    let owner = fs::symlink_metadata(&path)?.uid();
+    let is_shared = directory.mode() & SHARED_DIRECTORY == SHARED_DIRECTORY;
+    Ok(is_shared && owner != user && owner != directory.uid())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::chown;
+
+    use nix::unistd::geteuid;
+    use tempfile::NamedTempFile;
+
+    use super::*;
+
+    #[test]
+    fn new_file_gets_the_owner_and_mode_unless_the_old_one_may_be_planted() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        let replace = || {
+            let new = NamedTempFile::new_in(&directory).unwrap();
+            let is_kept = copy_owner_and_mode(&path, new.as_file()).unwrap();
+            let new = new.as_file().metadata().unwrap();
+            (is_kept, new.uid(), new.mode() & 0o7777)
+        };
+        let me = geteuid().as_raw();
+        assert_eq!(replace(), (true, me, 0o600));
+        fs::write(&path, "").unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        fs::set_permissions(&directory, Permissions::from_mode(0o1777)).unwrap();
+        assert_eq!(replace(), (true, me, 0o640));
+        if geteuid().is_root() {
+            chown(&path, Some(65_534), Some(65_533)).unwrap();
+            assert_eq!(replace(), (false, me, 0o600));
+            fs::set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
+            assert_eq!(replace(), (true, 65_534, 0o640));
+        }
+    }
+}
