@@ -4,6 +4,7 @@ use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::exit::say;
@@ -32,7 +33,21 @@ pub(crate) fn protect_stdout() {
     let age = metadata.created().ok().and_then(|at| at.elapsed().ok());
     let is_new = age.is_some_and(|age| age < JUST_CREATED);
     let is_private = is_new && output.set_permissions(Permissions::from_mode(MODE)).is_ok();
-    if !is_private && mode & 0o004 != 0 {
+    if !is_private {
+        warn_if_public(mode);
+    }
+}
+
+/// Prepares `new` to replace the file at `path`, as [`user_input::copy_owner_and_mode`] does, and warns if everybody
+/// can then read it.
+pub(crate) fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
+    let is_copied = user_input::copy_owner_and_mode(path, new)?;
+    warn_if_public(new.metadata()?.permissions().mode());
+    Ok(is_copied)
+}
+
+fn warn_if_public(mode: u32) {
+    if mode & 0o004 != 0 {
         say(
             "everybody on this machine can read the file that gets this secret; run `chmod 600` on it",
         );

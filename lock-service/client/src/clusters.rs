@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
-use user_input::{NotText, decode_text};
+use user_input::{NotText, copy_owner_and_mode, decode_text};
 
 use crate::{Endpoint, Error};
 
@@ -110,7 +110,8 @@ impl StoredClusters {
         })
     }
 
-    /// Replaces the file, which only this user can read. If that fails, the old file stays.
+    /// Replaces the file, and keeps its owner and mode. Only this user can read a new file. If the write fails, the old
+    /// file stays.
     pub fn save(&self) -> Result<PathBuf, Error> {
         let path = Self::path().ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;
         self.write(&path)
@@ -126,6 +127,7 @@ impl StoredClusters {
             .create(folder)?;
         // `NamedTempFile` creates a file that only this user can read.
         let mut file = NamedTempFile::new_in(folder)?;
+        copy_owner_and_mode(path, file.as_file())?;
         serde_json::to_writer_pretty(&mut file, self)?;
         file.write_all(b"\n")?;
         file.as_file().sync_all()?;

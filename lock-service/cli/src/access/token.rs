@@ -23,7 +23,7 @@ use crate::confirmation::confirm;
 use crate::duration;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::output::{Output, or_dash, time};
-use crate::private_file::protect_stdout;
+use crate::private_file::{copy_owner_and_mode, protect_stdout};
 use crate::text::{date, unix_time};
 
 /// How long `add` waits to learn whether a node can fetch an issuer's keys. A node gives up after 10 s.
@@ -187,12 +187,19 @@ impl NewToken {
     }
 }
 
-/// Writes an access token into a temporary file beside `path`. Only this user can read the file.
+/// Writes an access token into a temporary file beside `path`. It has the owner and mode of the file at `path`. If
+/// there is none, only this user can read it.
 fn write(token: &str, path: &Path) -> io::Result<NamedTempFile> {
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
     let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    // An application that cannot read the new token loses its locks when the old one expires.
+    if !copy_owner_and_mode(path, file.as_file())? {
+        return Err(io::Error::other(
+            "the new file cannot keep its owner and group. Run this command as its owner, or name another file",
+        ));
+    }
     writeln!(file, "{token}")?;
     file.as_file().sync_all()?;
     Ok(file)

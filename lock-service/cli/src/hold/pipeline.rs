@@ -187,6 +187,7 @@ async fn prepare_file(client: &Client, path: &Path) -> Result<NamedTempFile, Fai
 }
 
 fn store(mut file: NamedTempFile, path: &Path, secret: &LeaseSecret) -> std::io::Result<()> {
+    crate::private_file::copy_owner_and_mode(path, file.as_file())?;
     writeln!(file, "{}", secret.reveal())?;
     file.persist(path)?;
     Ok(())

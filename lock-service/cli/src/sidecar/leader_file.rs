@@ -1,9 +1,11 @@
 //! The file in which a sidecar names the leader. The sidecar's watchdog removes the file when the leadership ends.
 
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::Path;
-use std::{fs, io};
 
 use serde::Deserialize;
+use user_input::copy_owner_and_mode;
 
 use crate::exit::say;
 
@@ -12,9 +14,15 @@ use crate::exit::say;
 /// even on a full disk.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let partial = path.with_added_extension("new");
-    let written =
-        fs::write(&partial, format!("{text}\n")).and_then(|()| fs::rename(&partial, path));
-    written.or_else(|error| {
+    let write = || {
+        // Follow no link: whoever can write to the directory would become the owner of its target.
+        remove_if_exists(&partial)?;
+        let mut file = File::create_new(&partial)?;
+        copy_owner_and_mode(path, &file)?;
+        file.write_all(format!("{text}\n").as_bytes())?;
+        fs::rename(&partial, path)
+    };
+    write().or_else(|error| {
         remove_if_exists(&partial)?;
         remove_if_exists(path)?;
         Err(error)

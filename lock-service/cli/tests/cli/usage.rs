@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -483,6 +483,17 @@ fn files_with_secrets_are_private() {
     }
     tokens.insert(std::fs::read_to_string(printed).unwrap());
     assert_eq!(tokens.len(), 3);
+    // A rotation keeps what the operator has set up for the application.
+    std::fs::set_permissions(&token, Permissions::from_mode(0o640)).unwrap();
+    if nix::unistd::geteuid().is_root() {
+        std::os::unix::fs::chown(&token, Some(65_534), Some(65_533)).unwrap();
+    }
+    let owner = |path: &Path| path.metadata().map(|it| (it.uid(), it.gid())).unwrap();
+    let before = owner(&token);
+    let rotate = format!("token rotate a --out {}", token.display());
+    assert_ends(&run(&server, &rotate), 0, &[]);
+    assert_eq!((owner(&token), mode(&token)), (before, 0o640));
+    assert!(tokens.insert(std::fs::read_to_string(&token).unwrap()));
     assert!(tokens.iter().all(|token| token.trim_end().len() == 64));
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
 }

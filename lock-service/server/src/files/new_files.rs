@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use tempfile::{NamedTempFile, TempDir};
+use user_input::copy_owner_and_mode;
 
 use crate::files::toml_file;
 
@@ -74,7 +75,7 @@ pub fn write_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
         .with_context(|| cannot("write", path))
 }
 
-/// Replaces a file atomically.
+/// Replaces a file atomically, and keeps its owner and mode. `mode` is for a file that does not exist yet.
 pub fn replace_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
     write_partial(path, mode, text)
         .and_then(|partial| Ok(partial.persist(path)?))
@@ -88,6 +89,7 @@ fn write_partial(path: &Path, mode: u32, text: &str) -> io::Result<NamedTempFile
     partial.write_all(text.as_bytes())?;
     let file = partial.as_file();
     file.set_permissions(Permissions::from_mode(mode))?;
+    copy_owner_and_mode(path, file)?;
     file.sync_all()?;
     Ok(partial)
 }
