@@ -53,7 +53,7 @@ SERVICES = {
     "app/leader": command_of(manifest("app-with-sidecar.yaml")["template"]["spec"]["initContainers"][0])
     .replace("$(POD_NAME)", "pod'$N'")
     .replace("$(POD_IP)", "127.0.1.'$N'")
-    .replace("0.0.0.0", "127.0.1.$N"),
+    .replace("[::]", "127.0.1.'$N'"),
 }
 
 

@@ -79,9 +79,10 @@ spec:
           args:
             - sidecar
             - --id=$(POD_NAME)
+            # For an IPv6 address, write [$(POD_IP)]:8080.
             - --value=$(POD_IP):8080
             - --election=app/leader
-            - --http=0.0.0.0:4040
+            - --http=[::]:4040
             # If a leader is killed, the next one leads after at most this and a second.
             - --ttl=10s
             # The sidecar resigns --stop-time after the health check has failed twice, even if the app is still running. So an app

@@ -9,7 +9,7 @@ metadata:
 data:
   haproxy.cfg: |
     listen app
-        bind :8080
+        bind :::8080 v4v6
         mode http
         timeout connect 1s
         timeout client 30s

@@ -58,8 +58,10 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
 ---
 # Source: palisade/templates/services.yaml
 # For clients: any node that is ready.
@@ -77,6 +79,7 @@ spec:
   ports:
     - name: http
       port: 7101
+      appProtocol: https
       targetPort: http
 ---
 # Source: palisade/templates/services.yaml
@@ -97,8 +100,10 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
 ---
 # Source: palisade/templates/services.yaml
 apiVersion: v1
@@ -116,8 +121,10 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
 ---
 # Source: palisade/templates/services.yaml
 apiVersion: v1
@@ -135,8 +142,10 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
 ---
 # Source: palisade/templates/services.yaml
 apiVersion: v1
@@ -154,8 +163,10 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
 ---
 # Source: palisade/templates/services.yaml
 apiVersion: v1
@@ -173,8 +184,10 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
 
 ---
 # Source: palisade/templates/statefulset.yaml

@@ -28,6 +28,8 @@ use crate::text::unix_time;
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// At this limit, a new connection closes the oldest. This leaves file descriptors for hooks and the client.
 const MAX_CONNECTIONS: usize = 256;
+/// How many connections can wait to be accepted.
+pub(super) const BACKLOG: u32 = 1_024;
 /// How often an event stream without events sends a comment.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 

@@ -28,7 +28,6 @@ use lock_client::{
     BootTime, Candidate, Client, Election, Error, HoldState, HoldWatch, Leadership, Loss, fits,
     smallest_ttl,
 };
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -83,7 +82,8 @@ struct Sidecar {
 impl Sidecar {
     async fn start(client: Client, arguments: SidecarArguments) -> Result<Self, Failure> {
         let address = arguments.http;
-        let listener = TcpListener::bind(address).await.map_err(|error| {
+        let listener = user_input::bind(address).and_then(|it| it.listen(http::BACKLOG));
+        let listener = listener.map_err(|error| {
             Failure::usage(format_args!(
                 "cannot serve HTTP on {address}: {error}; choose with --http"
             ))

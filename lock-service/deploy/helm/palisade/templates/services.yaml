@@ -1,5 +1,6 @@
 {{- $name := include "palisade.name" . -}}
 {{- $redisPort := include "palisade.redisPort" . -}}
+{{- /* All ports use TLS. Without appProtocol, a service mesh would guess the protocol from the name of a port. */ -}}
 # Which pods belong together. Its names lead to the pods' own addresses, which change.
 apiVersion: v1
 kind: Service
@@ -15,11 +16,14 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
     {{- with $redisPort }}
     - name: redis
       port: {{ . }}
+      appProtocol: tls
     {{- end }}
 ---
 # For clients: any node that is ready.
@@ -39,10 +43,12 @@ spec:
   ports:
     - name: http
       port: 7101
+      appProtocol: https
       targetPort: http
     {{- with $redisPort }}
     - name: redis
       port: {{ . }}
+      appProtocol: tls
     {{- end }}
 {{- range $pod := until (max 5 .Values.replicaCount | int) }}
 ---
@@ -63,10 +69,13 @@ spec:
   ports:
     - name: peer
       port: 7201
+      appProtocol: tls
     - name: http
       port: 7101
+      appProtocol: https
     {{- with $redisPort }}
     - name: redis
       port: {{ . }}
+      appProtocol: tls
     {{- end }}
 {{- end }}
