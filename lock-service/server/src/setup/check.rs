@@ -87,15 +87,17 @@ pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
 fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<bool> {
     let started = config.node.check();
     let runs = matches!(started, Err(StartError::InUse(_)));
-    let found = if runs {
-        let why = "a process uses the data directory, so the node is probably running. Its ports are not checked";
-        Ok(Some(why.to_owned()))
+    if runs {
+        report.add(
+            "the node is running, so its ports are not checked",
+            Ok(None),
+        )?;
     } else {
-        started
+        let found = started
             .map(|refusal| refusal.map(|why| format!("{why}. {AGAINST_NEW_CLUSTER}")))
-            .map_err(|error| anyhow!(explain_error(&error)))
-    };
-    report.add("start", found)?;
+            .map_err(|error| anyhow!(explain_error(&error)));
+        report.add("start", found)?;
+    }
     let can_always_begin = matches!(config.node.start, Start::InitialPeers(_))
         && config.node.bootstrap_until.is_none();
     if can_always_begin {

@@ -262,7 +262,7 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
         let target = scp_target(&hosts[0]);
         text += &format!("    scp -r {folder}/{name}/. {target}:{config_dir}\n");
     }
-    text += "\nStart the service on each of them:\n";
+    text += "\nInstall the package on each of them, and start the service:\n    apt install ./palisade.deb\n";
     if args.single {
         text += &format!("    palisaded init --config {config_dir}/{SETTINGS}    # only once\n");
     }

@@ -69,7 +69,7 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts], offline: bool) -> anyhow::Res
         text += &format!("\n{}\n", unasked.trim_end());
     }
     Ok(format!(
-        "{text}\nThen check and start each of them:\n    \
+        "{text}\nThen install the package on each new machine. Check and start each node:\n    \
          palisaded check --config {config_dir}/{SETTINGS}\n    \
          systemctl enable --now palisaded\n\n\
          Give your clients the new addresses. Here:\n    {}\n",
