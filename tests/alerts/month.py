@@ -1,6 +1,5 @@
 """Operates a cluster for a month as the handbook says: jobs and a backup every night, and each routine procedure."""
 
-import signal
 from datetime import timedelta
 from pathlib import Path
 
@@ -49,9 +48,8 @@ def upgrade(site: Deployment) -> None:
 
 
 def renew_certificates(site: Deployment) -> None:
-    for node, process in site.nodes.items():
+    for node in site.nodes:
         site.run(f"palisaded renew {node} && cp palisade-cluster/{node}.renewed/* palisade-cluster/{node}")
-        process.send_signal(signal.SIGHUP)
         site.run(f"until palisaded renew {node} --confirm; do sleep 0.2; done")
         site.stay(2 * MINUTE)
 

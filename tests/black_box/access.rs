@@ -71,7 +71,7 @@ impl Guarded {
 }
 
 #[tokio::test]
-async fn sighup_reloads_the_file_of_access_tokens() {
+async fn node_reloads_the_file_of_access_tokens() {
     let (reader, reader_entry) = make_token("dashboard --role read").await;
     let (admin, admin_entry) = make_token("ops --role admin").await;
     let guarded = Guarded::start(1, &[&reader_entry]).await;
@@ -89,6 +89,11 @@ async fn sighup_reloads_the_file_of_access_tokens() {
     let problem = gone.expect_problem(401, "unauthenticated");
     assert!(problem["detail"].to_string().contains("token is not valid"));
     let granted = Acquire::new("job").granted(&guarded.http(&admin)).await;
+    // Kubernetes changes the file without a signal.
+    let file = guarded.folder.path().join("tokens.toml");
+    std::fs::write(file, admin_entry + &reader_entry).unwrap();
+    let is_back = async || guarded.http(&reader).get(path::LOCKS).await.status == 200;
+    until("the node accepts the added access token", is_back).await;
     let log = guarded.cluster.log(0);
     for secret in [&*reader, &admin, granted.request.lease()] {
         assert!(!log.contains(secret), "a secret is in the log");
@@ -239,7 +244,8 @@ fn rules(lease: &Value) -> Vec<Rule> {
 /// Returns whether an access token with this `role` and optional `prefix` is enough for `needs`.
 fn fulfils(role: &str, prefix: Option<&str>, needs: Needs) -> bool {
     if role == "backup" {
-        return matches!(needs, Needs::Nothing | Needs::Backups);
+        // It also has the role `lock` on the job that records backups.
+        return needs == Needs::Backups || fulfils("lock", Some("palisade/backup"), needs);
     }
     let rank = |role: &str| ROLES.iter().position(|known| *known == role).unwrap();
     match needs {
@@ -557,7 +563,7 @@ async fn trusts(ca: &Path, address: SocketAddr) -> bool {
 }
 
 #[tokio::test]
-async fn sighup_reloads_the_certificate_of_https() {
+async fn node_reloads_the_certificate_of_https() {
     const HERE: &str = "IP:127.0.0.1";
     let (old, new) = (Authority::create(), Authority::create());
     let folder = tempfile::tempdir().unwrap();
@@ -589,12 +595,13 @@ async fn sighup_reloads_the_certificate_of_https() {
     assert!(trusts(&old.ca(), address).await);
 
     new.issue("new", HERE).install(&files);
-    reload(&cluster, "reloaded the HTTPS certificate").await;
+    // This needs no signal.
+    cluster.until_logged(0, &["reloaded the HTTPS"]).await;
     assert!(trusts(&new.ca(), address).await);
     assert!(!trusts(&old.ca(), address).await);
     drop(silent);
 
-    let warning = "(--advertise-http) reject --http-cert";
+    let warning = "--advertise-http, so clients may reject it";
     assert!(!cluster.log(0).contains(warning));
     new.issue("elsewhere", "DNS:elsewhere").install(&files);
     reload(&cluster, warning).await;

@@ -1,31 +1,35 @@
-//! `status`, `may-stop` and `palisaded check` report certificates that clients reject, and files that prevent a restart.
+//! `status`, `may-stop` and `palisaded check` report certificates that clients may reject, and files that prevent a restart.
 
 use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use nix::sys::signal::Signal;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
 };
-use tests::{Cluster, eventually, run_to_end};
+use tests::{Cluster, eventually, run_to_end, send_signal};
 use tokio::process::Command;
 
 const DAY_SECONDS: i64 = 86_400;
 
 #[derive(Clone, Copy)]
 struct Chain {
+    days: i64,
     intermediate_days: i64,
     host: &'static str,
     usages: &'static [ExtendedKeyUsagePurpose],
 }
 
 const VALID: Chain = Chain {
+    days: 400,
     intermediate_days: 400,
     host: "127.0.0.1",
     usages: &[ServerAuth, ClientAuth],
 };
-const EXPIRED: Chain = Chain {
+const EXPIRED: Chain = Chain { days: -1, ..VALID };
+const EXPIRED_CA: Chain = Chain {
     intermediate_days: -1,
     ..VALID
 };
@@ -97,6 +101,7 @@ impl Secured {
         )
         .unwrap();
         let mut params = CertificateParams::new([chain.host.to_owned()]).unwrap();
+        params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(in_days(chain.days));
         params.extended_key_usages = chain.usages.to_vec();
         key.serialize_pem() + &params.signed_by(&key, &ca).unwrap().pem() + &ca.pem()
     }
@@ -142,7 +147,6 @@ async fn node_whose_certificate_clients_reject_is_no_spare() {
             "serverAuth",
             75,
         ),
-        (WRONG_HOST, "advertise_http", 75),
         (VALID, "2 of 3 voters are healthy", 0),
     ] {
         secured.cluster.terminate(1).await;
@@ -152,6 +156,22 @@ async fn node_whose_certificate_clients_reject_is_no_spare() {
             secured.until_prints("members may-stop n1", reason).await,
             Some(status)
         );
+    }
+    secured.cluster.kill9_all();
+}
+
+#[tokio::test]
+async fn node_whose_certificate_some_clients_accept_is_healthy_with_a_warning() {
+    let mut secured = Secured::start(VALID).await;
+    for (chain, warning) in [
+        (EXPIRED_CA, "n2 has a CA in its certificate chain"),
+        (WRONG_HOST, "n2 has a certificate that is not valid for"),
+    ] {
+        secured.replace(1, "http", &secured.issue(chain));
+        secured.until_prints("status", "n2 cannot restart").await;
+        send_signal(secured.cluster.pid(1), Signal::SIGHUP);
+        secured.until_prints("status", warning).await;
+        secured.until_prints("status", "3 of 3 voters").await;
     }
     secured.cluster.kill9_all();
 }
@@ -183,8 +203,9 @@ async fn node_may_not_stop_while_a_file_prevents_its_restart() {
             secured.until_prints("members may-stop n2", &reason).await,
             Some(75)
         );
-        secured.replace(1, kind, &original);
         secured.until_prints("status", "3 of 3 voters").await;
+        secured.replace(1, kind, &original);
+        secured.until_prints("members may-stop n2", "yes").await;
     }
     secured.cluster.kill9_all();
 }
@@ -211,9 +232,8 @@ async fn certificates_expire_with_their_intermediate_ca() {
         "{report}"
     );
 
-    // A renewal counts only after a reload, although the restart check loads it. The broken key shows that it has.
-    secured.replace(0, "http", &secured.issue(VALID));
-    secured.replace(0, "peer", "");
+    // The metrics describe the certificates in use, and not a rejected one on the disk.
+    secured.replace(0, "http", &secured.issue(WRONG_HOST));
     secured.until_prints("status", "n1 cannot restart").await;
     let mut curl = Command::new("curl");
     curl.args([

@@ -121,3 +121,26 @@ async fn serve_advises_chown_if_it_may_not_use_its_data() {
         "{said}"
     );
 }
+
+#[tokio::test]
+async fn sighup_applies_the_log_level_of_the_settings_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("palisaded.toml");
+    fs::write(&file, "log_level = 'error'").unwrap();
+    let settings = file.clone();
+    let builder = Cluster::builder(1).customise(move |_, command| {
+        command.env_remove("PALISADE_LOG");
+        command.arg("--config").arg(&settings);
+    });
+    let cluster = builder.start().await;
+    assert!(!cluster.log(0).contains("serving"));
+    for (level, logged) in [
+        ("verbose", "`log_level` must be off, error"),
+        ("debug", r#""level":"DEBUG""#),
+    ] {
+        assert!(!cluster.log(0).contains(logged));
+        fs::write(&file, format!("log_level = '{level}'")).unwrap();
+        send_signal(cluster.pid(0), Signal::SIGHUP);
+        cluster.until_logged(0, &[logged]).await;
+    }
+}

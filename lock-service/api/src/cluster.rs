@@ -107,7 +107,7 @@ open_enum! {
         KeepsCrashing = "keeps_crashing",
         /// Clients reject its HTTPS certificate.
         CertificateInvalid = "certificate_invalid",
-        /// It could not serve again after a restart, because its configuration or a file named there is unusable.
+        /// It could not serve again after a restart. Since 0.7.0, a finding with the topic `files` reports this instead.
         CannotRestart = "cannot_restart",
     }
 }

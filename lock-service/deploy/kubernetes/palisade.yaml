@@ -258,8 +258,6 @@ spec:
                   export PALISADE_JOIN="$PALISADE_INITIAL_PEERS"
                   unset PALISADE_INITIAL_PEERS PALISADE_BOOTSTRAP_UNTIL
               fi
-              # palisaded is process 1. It reads renewed certificates and tokens.toml again.
-              while sleep 3600; do kill -HUP 1; done &
               exec palisaded serve
           env:
             - name: POD_NAME

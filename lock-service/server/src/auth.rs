@@ -1,7 +1,7 @@
 //! Authentication and authorization: access tokens, each with a role and lock name prefixes.
 //!
 //! An access token is valid if its SHA-256 hash is in the lock table or in this node's --auth-file. Neither stores the
-//! access tokens themselves. SIGHUP reloads the file. If the reload fails, the old entries stay valid. Access tokens
+//! access tokens themselves. The node reloads the file. If that fails, the old entries stay valid. Access tokens
 //! are never logged.
 //!
 //! A workload's access token is no secret. It names an issuer, an audience and a subject, and the workload sends a token
@@ -29,28 +29,33 @@ use derive_more::From;
 use lock_api::{Principal, TokenHash, Workload};
 pub use lock_model::Role;
 use lock_model::{AccessToken, AccessTokens, LockTable, TokenChange, TokenTerms};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
+use user_input::{Contents, Reload, Reloadable};
 
 pub use self::discovery::{IssuerAccess, IssuerFile, discovery_address};
 pub use self::file::make_token;
-use self::file::{FileTokens, read_file};
+use self::file::{FileTokens, load_file, read_file};
 pub use self::jwt::{MAX_CLAIM_BYTES, Rejection};
 pub use self::keys::KeySet;
 pub use self::workloads::{FailingIssuer, VerifyError};
 use self::workloads::{Trust, Verified, Verifier};
 use crate::cluster_clock::unix_ms;
+use crate::files::{Trigger, is_stream};
 use crate::telemetry::metrics::auth_file_loaded;
 
 /// The name of a new cluster's first access token.
 const ADMIN: &str = "admin";
+/// The job with which `backup-palisade` records each verified backup.
+const BACKUP_JOB: &str = "palisade/backup";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, From)]
 #[serde(try_from = "String")]
 pub enum FileRole {
     #[from]
     OnLocks(Role),
-    /// May only read backups.
+    /// May only read backups, and run the job [`BACKUP_JOB`].
     Backup,
 }
 
@@ -124,12 +129,15 @@ impl TokenOwner {
             prefixes.push(String::new());
         }
         let grant = |prefix| match role {
-            FileRole::OnLocks(role) => Some(Grant { role, prefix }),
-            FileRole::Backup => None,
+            FileRole::OnLocks(role) => Grant { role, prefix },
+            FileRole::Backup => Grant {
+                role: Role::Lock,
+                prefix: BACKUP_JOB.to_owned(),
+            },
         };
         Self {
             name,
-            grants: prefixes.into_iter().filter_map(grant).collect(),
+            grants: prefixes.into_iter().map(grant).collect(),
             reads_backups: role == FileRole::Backup,
             hash,
             expires_unix_ms: None,
@@ -182,7 +190,10 @@ impl Caller {
 
 #[derive(Debug, Default)]
 pub struct Auth {
-    path: Option<PathBuf>,
+    /// The --auth-file, and the number of its entries.
+    file: Option<(PathBuf, Reloadable<usize, 1>)>,
+    /// What the last reload has read.
+    last_read: Mutex<Option<Contents<1>>>,
     tokens: watch::Sender<Tokens>,
     verifier: Verifier,
 }
@@ -235,13 +246,18 @@ impl Auth {
     /// Reads the --auth-file at `path`, if any. `initial_admin` is the hash in --initial-admin. Blocking.
     pub fn open(path: Option<&Path>, initial_admin: Option<TokenHash>) -> anyhow::Result<Self> {
         let initial_admin = initial_admin.map(administrator).transpose()?;
-        let may_be_empty = initial_admin.is_some();
-        let file = path.map(|path| read_file(path, may_be_empty)).transpose()?;
-        if file.is_none() {
+        let (source, file) = if let Some(path) = path {
+            let contents = read_file(path).map_err(anyhow::Error::msg)?;
+            let file = load_file(path, &contents, initial_admin.is_some())?;
+            let entries = Reloadable::new(contents, file.entries);
+            (Some((path.to_owned(), entries)), Some(file))
+        } else {
             auth_file_loaded([0; 32]);
-        }
+            (None, None)
+        };
         Ok(Self {
-            path: path.map(Path::to_owned),
+            file: source,
+            last_read: Mutex::default(),
             tokens: watch::Sender::new(Tokens {
                 file,
                 initial_admin,
@@ -251,17 +267,42 @@ impl Auth {
         })
     }
 
-    /// Reloads the file, and returns the number of its entries, or `None` without a file. If the reload fails, the old
-    /// access tokens stay valid. Blocking.
-    pub fn reload(&self) -> anyhow::Result<Option<usize>> {
-        let Some(path) = &self.path else {
-            return Ok(None);
+    /// Uses the file if it has changed, and logs the result. If it is unusable, the old access tokens stay valid.
+    /// Blocking.
+    pub fn reload(&self, trigger: Trigger) {
+        let Some((path, entries)) = &self.file else {
+            return;
         };
-        let may_be_empty = self.tokens.borrow().initial_admin.is_some();
-        let file = read_file(path, may_be_empty)?;
-        let entries = file.entries;
-        self.tokens.send_modify(|tokens| tokens.file = Some(file));
-        Ok(Some(entries))
+        match trigger {
+            Trigger::Hangup => entries.invalidate(),
+            Trigger::Poll if is_stream(path) => return,
+            Trigger::Poll => {}
+        }
+        // A half-written file can be valid, and lack an entry or its prefixes. So a poll must see the same file twice.
+        let read = read_file(path);
+        let before = std::mem::replace(&mut *self.last_read.lock(), read.clone().ok());
+        if trigger == Trigger::Poll && before.as_ref() != read.as_ref().ok() {
+            return;
+        }
+        let has_initial_admin = self.tokens.borrow().initial_admin.is_some();
+        let load = |contents: &Contents<1>| {
+            // With `program > FILE`, the file is empty until the program has its output.
+            let is_truncated = trigger == Trigger::Poll && contents[0].is_empty();
+            let may_be_empty = has_initial_admin && !is_truncated;
+            let file = load_file(path, contents, may_be_empty).map_err(|it| format!("{it:#}"))?;
+            let entries = file.entries;
+            self.tokens.send_modify(|tokens| tokens.file = Some(file));
+            Ok(entries)
+        };
+        match entries.reload(|| read, load) {
+            Reload::Unchanged => {}
+            Reload::Done => {
+                tracing::info!(entries = entries.current(), "reloaded the access tokens")
+            }
+            Reload::Failed(why) => {
+                tracing::error!("cannot reload the access tokens, the old ones stay valid: {why}");
+            }
+        }
     }
 
     /// Returns a hash of the file's entries, by which nodes can be compared. Returns `None` without a file.

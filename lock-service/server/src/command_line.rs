@@ -22,7 +22,7 @@ use crate::start::dev::{self, DevArgs};
 use crate::start::server::{self, ServeError};
 use crate::start::signals::{HeldHangup, ignore_user_signals};
 use crate::telemetry::log_queue::{ALWAYS, LogQueue, count_dropped_lines};
-use crate::telemetry::logging::{init_logging, log_output};
+use crate::telemetry::logging::{LogLevel, init_logging, log_output};
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::traces::SpanRecorder;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -105,7 +105,7 @@ struct TokenArgs {
     #[arg(long)]
     name: String,
 
-    /// Role of the access token: `lock` includes `read`, `admin` includes both; `backup` is only for `palisade backup`
+    /// Role of the access token: `lock` includes `read`, `admin` includes both; `backup` is only for backups
     #[arg(long, value_parser = setting_values::role())]
     role: FileRole,
 
@@ -141,9 +141,9 @@ pub fn main() -> ExitCode {
     };
     // Only a node has a queue for its log. Other commands keep their log lines and their output in order.
     let queue = matches!(cli.command, Command::Serve(_)).then(|| LogQueue::start(log_output()));
-    let recorder = init_logging(queue.as_ref());
+    let (log_level, recorder) = init_logging(queue.as_ref());
     let dropped_lines = queue.as_ref().map(|queue| queue.writer.error_counter());
-    let status = run(cli.command, recorder, hangup, dropped_lines);
+    let status = run(cli.command, log_level, recorder, hangup, dropped_lines);
     if let Some(queue) = queue {
         queue.flush();
     }
@@ -152,6 +152,7 @@ pub fn main() -> ExitCode {
 
 fn run(
     command: Command,
+    log_level: LogLevel,
     recorder: SpanRecorder,
     hangup: HeldHangup,
     dropped_lines: Option<ErrorCounter>,
@@ -161,7 +162,7 @@ fn run(
         hangup.release();
     }
     match command {
-        Command::Serve(args) => block_on(serve(*args, recorder, hangup, dropped_lines)),
+        Command::Serve(args) => block_on(serve(*args, log_level, recorder, hangup, dropped_lines)),
         Command::Init(args) => block_on(init(*args)),
         Command::Dev(args) => block_on(async {
             let _owner = FileOwner::of(&args.data);
@@ -265,6 +266,7 @@ fn create_token(args: &TokenArgs) -> anyhow::Result<String> {
 
 async fn serve(
     args: ServeArgs,
+    log_level: LogLevel,
     recorder: SpanRecorder,
     hangup: HeldHangup,
     dropped_lines: Option<ErrorCounter>,
@@ -282,6 +284,7 @@ async fn serve(
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error),
     };
+    log_level.set(&config.log_level);
     // Mapping a huge page delays requests by milliseconds: see docs/internals/decisions.md.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::warn!(%error, "cannot disable huge pages; requests can be delayed by milliseconds");
@@ -296,7 +299,9 @@ async fn serve(
     let shutdown = told_to_stop(config.stop_with_stdin);
     let data_dir = config.node.data_directory.clone();
     let _owner = FileOwner::of(&data_dir);
-    let served = server::run(args, config, exposition, &recorder, hangups, shutdown);
+    let served = server::run(
+        args, config, exposition, &recorder, log_level, hangups, shutdown,
+    );
     end_node(served.await, &data_dir)
 }
 

@@ -39,29 +39,14 @@ pub struct NodeFacts {
 }
 
 impl NodeFacts {
-    /// Why the cluster cannot rely on a member because of its certificates or its configuration.
+    /// The sickness of a member whose HTTPS certificate all clients reject.
     pub fn sickness_of_files(&self, member: NodeId) -> Option<MemberSickness> {
-        if self.certificate_defect(member).is_some() {
-            return Some(MemberSickness::CertificateInvalid);
-        }
-        self.restart_obstacle(member)
-            .map(|_| MemberSickness::CannotRestart)
+        self.certificate_defect(member)
+            .map(|_| MemberSickness::CertificateInvalid)
     }
 
     pub(super) fn certificate_defect(&self, member: NodeId) -> Option<&str> {
-        let own = self.members.get(&member)?;
-        // If no member's certificate has its advertised host, clients evidently connect by other names.
-        let lacks_host = own.certificate_has_host == Some(false)
-            && self
-                .members
-                .values()
-                .any(|it| it.certificate_has_host == Some(true));
-        let wrong_host = lacks_host.then_some("is not valid for the host in advertise_http");
-        own.certificate_defect.as_deref().or(wrong_host)
-    }
-
-    pub(super) fn restart_obstacle(&self, member: NodeId) -> Option<&str> {
-        self.members.get(&member)?.restart_obstacle.as_deref()
+        self.members.get(&member)?.certificate_defect.as_deref()
     }
 }
 
@@ -79,6 +64,8 @@ pub struct MemberFacts {
     pub certificate_defect: Option<String>,
     /// Whether its HTTPS certificate is valid for its advertised host. `None` without HTTPS.
     pub certificate_has_host: Option<bool>,
+    /// Whether a CA in the chain of its HTTPS certificate has expired, or is not valid yet.
+    pub has_invalid_issuer: bool,
     /// The check of `palisaded check` that the files on its disk fail.
     pub restart_obstacle: Option<String>,
     /// Whether it has so many proposals in flight that it refuses new locks.

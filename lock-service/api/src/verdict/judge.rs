@@ -32,6 +32,7 @@ impl Verdict {
         findings.extend(judge.find_clones());
         findings.extend(judge.find_troubled_members());
         findings.extend(judge.find_crashes());
+        findings.extend(judge.find_problems_with_files());
         findings.extend(judge.find_wrong_clocks());
         findings.extend(judge.find_tls_errors());
         findings.extend(judge.find_blocked_connections());
@@ -211,6 +212,39 @@ impl Judge<'_> {
             );
             Some(warning("crashes", text, &[member]))
         })
+    }
+
+    /// These members are healthy: they serve now, and their clients may well accept them.
+    fn find_problems_with_files(&self) -> Vec<Finding> {
+        // If no member's certificate has its advertised host, clients evidently connect by other names.
+        let mut all = self.facts.members.values();
+        let are_hosts_used = all.any(|it| it.certificate_has_host == Some(true));
+        let mut found = Vec::new();
+        for member in &self.members {
+            let Some(facts) = self.facts_of(member) else {
+                continue;
+            };
+            let mut warn = |topic, text: &str| {
+                found.push(warning(topic, format!("{} {text}", member.name), &[member]));
+            };
+            if are_hosts_used && facts.certificate_has_host == Some(false) {
+                warn(
+                    "https",
+                    "has a certificate that is not valid for the host in advertise_http, so clients may reject it",
+                );
+            }
+            if facts.has_invalid_issuer {
+                warn(
+                    "https",
+                    "has a CA in its certificate chain that has expired or is not valid yet, so clients may reject it. \
+                     Replace that CA in http_cert, or remove it if it is a cross-signature",
+                );
+            }
+            if let Some(check) = &facts.restart_obstacle {
+                warn("files", &describe_restart_obstacle(check));
+            }
+        }
+        found
     }
 
     /// The date of most members counts as right, whichever of them leads.
@@ -592,14 +626,11 @@ fn describe_trouble(member: &MemberView, facts: &NodeFacts) -> Option<String> {
         }
         Some(MemberSickness::KeepsCrashing) => "keeps crashing",
         Some(MemberSickness::CertificateInvalid) => &format!(
-            "has an HTTPS certificate that clients reject: it {}. Replace it, and reload the node",
+            "has an HTTPS certificate that clients reject: it {}. Replace it",
             facts
                 .certificate_defect(member.node_id)
                 .unwrap_or("is invalid")
         ),
-        Some(MemberSickness::CannotRestart) => {
-            &describe_restart_obstacle(facts.restart_obstacle(member.node_id).unwrap_or("files"))
-        }
         Some(other) => return Some(format!("{} is unhealthy: {other}", member.name)),
     };
     Some(format!("{} {trouble}", member.name))

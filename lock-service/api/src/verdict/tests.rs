@@ -92,6 +92,10 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("ok ok keeps_crashing", |_, it| of(it, 0xc).crashes_ms_ago = vec![3, 2, 1], true, 0, &["crashes c keeps crashing"]),
         ("ok ok down", |_, it| of(it, 0xc).crashes_ms_ago = vec![3, 2, 1], true, 0, &["crashes c"]),
         ("ok ok ok", |_, it| of(it, 0xc).crashes_ms_ago = vec![600_000, 2, 1], true, 1, &[]),
+        ("ok ok ok", |_, it| of(it, 0xb).restart_obstacle = Some("settings".into()), true, 1, &["files b cannot restart with the settings"]),
+        ("ok ok ok", |_, it| of(it, 0xb).has_invalid_issuer = true, true, 1, &["https b has a CA"]),
+        ("ok ok ok", |_, it| (0xa..=0xc).for_each(|id| of(it, id).certificate_has_host = Some(false)), true, 1, &[]),
+        ("ok ok ok", |_, it| (0xa..=0xc).for_each(|id| of(it, id).certificate_has_host = Some(id != 0xa)), true, 1, &["https a has a certificate that is not valid for the host"]),
         ("ok ok ok", |_, it| set_dates(it, &[0, 30, 60]), true, 1, &[]),
         ("ok ok ok", |_, it| set_dates(it, &[0, 1, 8_640_000]), true, 1, &["clock c is 100 days ahead of most"]),
         ("ok ok ok", |_, it| set_dates(it, &[0, 300, 300]), true, 1, &["clock a is 5 minutes behind most"]),
@@ -128,8 +132,8 @@ fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
         ("data_lost ok ok", NOTHING, true, "2 of 3 voters are healthy"),
         ("ok certificate_invalid certificate_invalid", NOTHING, false, "b has an HTTPS certificate that clients reject"),
         ("certificate_invalid ok ok", NOTHING, true, "2 of 3 voters are healthy"),
-        ("cannot_restart ok ok", |_, it| of(it, 0xa).restart_obstacle = Some("settings".into()), false, "a cannot restart with the settings"),
-        ("ok cannot_restart ok", NOTHING, false, "b cannot restart"),
+        ("ok ok ok", |_, it| of(it, 0xa).restart_obstacle = Some("settings".into()), false, "a cannot restart with the settings"),
+        ("ok ok ok", |_, it| of(it, 0xb).restart_obstacle = Some("settings".into()), true, "2 of 3 voters are healthy"),
         ("ok ok keeps_crashing", NOTHING, false, "c keeps crashing"),
         ("ok ok learner", NOTHING, false, "two voters"),
         ("ok learner learner", NOTHING, false, "only voter"),
@@ -162,15 +166,5 @@ fn member_that_keeps_crashing_works_again_after_a_minute() {
             ..MemberFacts::default()
         };
         assert_eq!(facts.sickness().is_some(), is_sick, "{facts:?}");
-    }
-}
-
-#[test]
-fn certificate_needs_the_advertised_host_only_if_another_member_has_it() {
-    for (other, is_sick) in [(Some(true), true), (Some(false), false), (None, false)] {
-        let mut facts = NodeFacts::default();
-        of(&mut facts, 0xa).certificate_has_host = Some(false);
-        of(&mut facts, 0xb).certificate_has_host = other;
-        assert_eq!(facts.sickness_of_files(A).is_some(), is_sick, "{other:?}");
     }
 }

@@ -9,6 +9,7 @@ use itertools::Itertools;
 use lock_api::{Principal, TokenHash};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
+use user_input::{Contents, decode_text};
 
 use super::{FileRole, Owners, TokenOwner};
 use crate::files::toml_file;
@@ -41,11 +42,19 @@ pub(super) struct FileTokens {
     pub fingerprint: [u8; 32],
 }
 
+pub(super) fn read_file(path: &Path) -> Result<Contents<1>, String> {
+    let content = user_input::read_file(path);
+    Ok([content.map_err(|error| format!("{}: {error}", path.display()))?])
+}
+
 /// `may_be_empty` allows a file without entries. It is `true` if --initial-admin provides an access token.
-pub(super) fn read_file(path: &Path, may_be_empty: bool) -> anyhow::Result<FileTokens> {
-    let file = toml_file::read(path)
-        .and_then(|file| check_file(file, may_be_empty))
-        .with_context(|| path.display().to_string())?;
+pub(super) fn load_file(
+    path: &Path,
+    [content]: &Contents<1>,
+    may_be_empty: bool,
+) -> anyhow::Result<FileTokens> {
+    let load = || check_file(toml_file::parse(&decode_text(content)?)?, may_be_empty);
+    let file = load().with_context(|| path.display().to_string())?;
     auth_file_loaded(file.fingerprint);
     Ok(file)
 }
@@ -80,17 +89,11 @@ fn check_file(file: File, may_be_empty: bool) -> anyhow::Result<FileTokens> {
 /// Hashes the entries. Their order does not change the result.
 fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
     let entries = entries.iter().map(|entry| {
-        let prefixes: Vec<&str> = entry
-            .grants
-            .iter()
-            .map(|grant| grant.prefix.as_str())
-            .collect();
-        let role = entry
-            .grants
-            .first()
-            .map(|grant| grant.role.into())
-            .unwrap_or(FileRole::Backup)
-            .as_str();
+        // The grant of the role `backup` is left out, so that the hash is the same as in 0.6.0.
+        let grants = entry.grants.iter().filter(|_| !entry.reads_backups);
+        let prefixes = Vec::from_iter(grants.clone().map(|grant| grant.prefix.as_str()));
+        let role = grants.map(|grant| grant.role.into()).next();
+        let role = role.unwrap_or(FileRole::Backup).as_str();
         (entry.name.as_str(), entry.hash.to_string(), role, prefixes)
     });
     let mut hasher = Sha256::new();
@@ -182,6 +185,24 @@ mod tests {
 
     fn parse(text: &str) -> anyhow::Result<FileTokens> {
         toml_file::parse(text).and_then(|file| check_file(file, false))
+    }
+
+    #[test]
+    fn poll_uses_a_file_only_when_it_has_stopped_changing() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let [(old, old_entry), (new, new_entry)] =
+            ["old", "new"].map(|name| make_token(name, Role::Lock, &[]));
+        std::fs::write(&file, &old_entry).unwrap();
+        let auth = Auth::open(Some(file.path()), Some(TokenHash::of("admin"))).unwrap();
+        let poll = |content: &str| {
+            std::fs::write(&file, content).unwrap();
+            auth.reload(crate::files::Trigger::Poll);
+            [&old, &new].map(|token| auth.caller(Some(token)).is_some())
+        };
+        for content in ["", "", &new_entry, "# more to come", &new_entry] {
+            assert_eq!(poll(content), [true, false], "{content}");
+        }
+        assert_eq!(poll(&new_entry), [false, true]);
     }
 
     fn auth(text: &str) -> Auth {

@@ -253,7 +253,7 @@ async fn open(
         return Ok(Box::new(with_timeout(stream)));
     };
     let handshake = async {
-        if answer_without_tls(&mut stream, &certificate.address).await? {
+        if answer_without_tls(&mut stream, certificate.address()).await? {
             return Err(io::Error::other("the client does not use TLS"));
         }
         handshakes.wait_for_turn().await;

@@ -4,3 +4,20 @@ pub mod file_owner;
 pub mod new_files;
 pub mod toml_file;
 pub mod trusted_authorities;
+
+use std::path::Path;
+
+/// Why a running node reads a file again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    /// The periodic check. Nobody has confirmed the file, so the node does not use it if it looks like a mistake.
+    Poll,
+    /// SIGHUP. The node loads the file even if it is unchanged, and logs the result.
+    Hangup,
+}
+
+/// Whether this is a pipe or a device, which cannot be read a second time.
+pub fn is_stream(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|it| !it.is_file() && !it.is_dir())
+}

@@ -16,6 +16,7 @@ use raft_core::{Config, Member, MutualTls, PeerSecurity, Pem, Start};
 use crate::auth::{IssuerAccess, IssuerFile};
 use crate::files::toml_file;
 use crate::settings::setting_values::{self as values, host_port, host_ports};
+use crate::telemetry::logging::check_log_level;
 use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
@@ -135,7 +136,7 @@ pub struct ServeArgs {
     pub peer_ca: Option<PathBuf>,
 
     /// Serve the API over HTTPS with this certificate, in PEM format, with any intermediate certificates. Requires
-    /// --http-key. SIGHUP reloads the certificate
+    /// --http-key. The node reloads the files when they change
     #[arg(long, env = "PALISADE_HTTP_CERT", value_name = "FILE", value_parser = values::path())]
     pub http_cert: Option<PathBuf>,
 
@@ -144,7 +145,7 @@ pub struct ServeArgs {
     pub http_key: Option<PathBuf>,
 
     /// File with the hashes and roles of access tokens. With this setting, clients must send an access token.
-    /// `palisaded token` creates entries for the file. SIGHUP reloads the file
+    /// `palisaded token` creates entries for the file. The node reloads the file when it changes
     #[arg(long, env = "PALISADE_AUTH_FILE", value_name = "FILE", value_parser = values::path())]
     pub auth_file: Option<PathBuf>,
 
@@ -183,6 +184,11 @@ pub struct ServeArgs {
     /// more than a quarter of it. 0 disables the check [default: the limit of its cgroup, or the machine's memory]
     #[arg(long, env = "PALISADE_MEMORY_LIMIT", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub memory_limit: Option<u64>,
+
+    /// Log level, with optional levels for modules, such as `info,raft_core=debug`. SIGHUP applies a change in the
+    /// TOML file [default: info,openraft=off]
+    #[arg(long, env = "PALISADE_LOG", value_name = "FILTER")]
+    pub log_level: Option<String>,
 
     /// Send traces of requests to this OpenTelemetry collector, as OTLP over HTTP or HTTPS, for example to
     /// http://127.0.0.1:4318. It overrides OTEL_EXPORTER_OTLP_ENDPOINT [default: off]
@@ -267,6 +273,8 @@ pub struct ServeConfig {
     pub auth_file: Option<PathBuf>,
     pub initial_admin: Option<TokenHash>,
     pub issuer_access: IssuerAccess,
+    /// Empty for the default.
+    pub log_level: String,
     /// Where to send traces, and how many requests to trace. `None` if nothing is traced.
     pub traces: Option<TraceConfig>,
     pub check_invariants: bool,
@@ -379,6 +387,8 @@ impl ServeArgs {
             None => Self::default(),
             Some(path) => Self::from_file(path)?,
         };
+        // A mistake in the variable is only a warning, because released nodes start with it.
+        check_log_level(file.log_level.as_deref().unwrap_or_default())?;
         let settings = self.merge_with_file(file);
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let listen_http = settings
@@ -445,6 +455,7 @@ impl ServeArgs {
                 authorities: settings.issuer_ca.unwrap_or_default(),
                 credentials: settings.issuer_token_file.unwrap_or_default(),
             },
+            log_level: settings.log_level.unwrap_or_default(),
             traces: trace_config(
                 settings.otlp_endpoint,
                 settings.otlp_service_name,
@@ -468,7 +479,7 @@ impl ServeArgs {
             issuer_ca issuer_token_file insecure
             snapshot_after_entries snapshot_after_bytes election_timeout_ms keep_entries max_in_flight_proposals
             max_in_flight_bytes free_space_floor memory_limit otlp_endpoint otlp_service_name trace_ratio
-            check_invariants
+            log_level check_invariants
         }
         self
     }

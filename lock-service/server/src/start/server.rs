@@ -31,10 +31,12 @@ use crate::routes::{Shared, router};
 use crate::service::{MemoryLimit, Service};
 use crate::settings::config::{ServeArgs, ServeConfig};
 use crate::settings::machine_memory;
+use crate::start::reload::Reloader;
 use crate::start::signals::end_process_in_time;
 use crate::status::crashes;
 use crate::status::node_details::NodeDetails;
 use crate::status::restart_check::RestartCheck;
+use crate::telemetry::logging::LogLevel;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::traces::{Exporter, SpanRecorder};
 
@@ -168,6 +170,7 @@ pub async fn run(
     config: ServeConfig,
     exposition: Exposition,
     recorder: &SpanRecorder,
+    log_level: LogLevel,
     hangups: Signal,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
@@ -175,11 +178,13 @@ pub async fn run(
     let peers = listen(config.listen_peer)?.into_std()?;
     let redis = config.listen_redis.map(bind).transpose()?;
     let protection = Protection::open(&config)?;
-    let _reloads =
-        AbortOnDropHandle::new(tokio::spawn(protection.clone().reload_on_hangup(hangups)));
-    let restart_check = protection.restart_check.clone();
-    let checks = restart_check.run(args, config.clone(), protection.certificate.clone());
-    let _checks = AbortOnDropHandle::new(tokio::spawn(checks));
+    let reloader = Reloader {
+        args,
+        config: config.clone(),
+        protection: protection.clone(),
+        log_level,
+    };
+    let _reloads = AbortOnDropHandle::new(tokio::spawn(reloader.run(hangups)));
     let clients = ClientSettings {
         // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
         max_connections: max_connections() / if redis.is_some() { 2 } else { 1 },
@@ -413,12 +418,12 @@ async fn catch_up(node: Arc<Node<LockMachine>>, caught_up: CancellationToken) {
     caught_up.cancel();
 }
 
-/// Access tokens and certificate of the API. SIGHUP reloads both.
+/// Access tokens and certificate of the API.
 #[derive(Clone)]
 pub(crate) struct Protection {
-    auth: Arc<Auth>,
-    certificate: Option<Arc<Certificate>>,
-    restart_check: RestartCheck,
+    pub(super) auth: Arc<Auth>,
+    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) restart_check: RestartCheck,
 }
 
 impl Protection {
@@ -441,36 +446,6 @@ impl Protection {
             certificate: certificate.map(Arc::new),
             restart_check: RestartCheck::default(),
         })
-    }
-
-    async fn reload_on_hangup(self, mut hangups: Signal) {
-        while hangups.recv().await.is_some() {
-            let protection = self.clone();
-            let reloaded = tokio::task::spawn_blocking(move || protection.reload()).await;
-            if let Err(error) = reloaded {
-                tracing::error!(%error, "cannot reload access tokens and certificate");
-            }
-        }
-    }
-
-    fn reload(&self) {
-        match self.auth.reload() {
-            Ok(None) => {}
-            Ok(Some(entries)) => tracing::info!(entries, "reloaded the access tokens"),
-            Err(error) => {
-                tracing::error!(
-                    "cannot reload the access tokens, the old ones stay valid: {error:#}"
-                );
-            }
-        }
-        if let Some(certificate) = &self.certificate {
-            match certificate.reload() {
-                Ok(()) => tracing::info!("reloaded the HTTPS certificate"),
-                Err(error) => tracing::error!(
-                    "cannot reload the certificate, the old one stays in use: {error:#}"
-                ),
-            }
-        }
     }
 }
 

@@ -56,16 +56,14 @@ pub fn check_named_files(config: &ServeConfig) -> Vec<(&'static str, Finding)> {
 
 fn check_http_certificate(chain: &Path, key: &Path, address: &str) -> Finding {
     let certificate = Certificate::open(chain, key, address)?;
-    let describe = |defect| {
-        format!(
-            "--http-cert {} {defect}: clients reject it",
-            chain.display()
-        )
+    let chain = chain.display();
+    let rejection = match (certificate.defect(), certificate.doubts().first()) {
+        (Some(defect), _) => Some(format!("--http-cert {chain} {defect}: clients reject it")),
+        (_, Some(doubt)) => Some(format!(
+            "--http-cert {chain} {doubt}: clients may reject it"
+        )),
+        _ => None,
     };
-    let rejection = certificate
-        .defect()
-        .map(describe)
-        .or(certificate.wrong_host());
     Ok(rejection.or_else(|| warn_of_expiry(certificate.expires_at())))
 }
 

@@ -14,6 +14,7 @@ use super::node_details::NodeDetails;
 use super::questions::Question;
 use crate::auth::{Auth, FailingIssuer};
 use crate::cluster_clock::{unix_ms, whole_ms};
+use crate::connections::certificate::Doubt;
 use crate::service::Service;
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +62,7 @@ impl Members {
             .take(MAX_FAILING_ISSUERS);
         let crash_dates_ms = self.crash_dates_ms.lock();
         let certificate = self.details.http_certificate.as_ref();
+        let doubts = certificate.map(|it| it.doubts());
         MemberFacts {
             unix_ms: now,
             crashes_ms_ago: crash_dates_ms
@@ -69,7 +71,8 @@ impl Members {
                 .collect(),
             has_lost_data,
             certificate_defect: certificate.and_then(|it| Some(it.defect()?.to_string())),
-            certificate_has_host: certificate.map(|it| it.wrong_host().is_none()),
+            certificate_has_host: doubts.as_ref().map(|it| !it.contains(&Doubt::WrongHost)),
+            has_invalid_issuer: doubts.is_some_and(|it| it.contains(&Doubt::InvalidIssuer)),
             restart_obstacle: self.details.restart_check.obstacle().map(str::to_owned),
             is_overloaded: node.is_overloaded(),
             table_limit_bytes: service.memory_limit.table_bytes(),

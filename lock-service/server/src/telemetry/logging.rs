@@ -1,11 +1,13 @@
-//! Writes the log to standard error, as `PALISADE_LOG` says.
+//! Writes the log to standard error, with the level that the settings or `PALISADE_LOG` give.
 
 use std::io::{self, IsTerminal, Write};
 
+use anyhow::bail;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::prelude::*;
+use tracing_subscriber::{Registry, reload};
 use user_input::{printable_except, unquote};
 
 use super::log_queue::{ALWAYS, LogQueue};
@@ -29,11 +31,41 @@ const MOVED_MODULES: [(&str, &str); 10] = [
     ("traces", "telemetry"),
 ];
 
-/// Starts logging to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the filter. Returns
-/// the recorder for the spans of traces.
-pub fn init_logging(queue: Option<&LogQueue>) -> SpanRecorder {
+/// Changes the filter of the log.
+pub struct LogLevel(reload::Handle<Targets, Registry>);
+
+impl LogLevel {
+    /// Uses the filter `wanted`, or the default if it is empty. Logs a change.
+    pub fn set(&self, wanted: &str) {
+        let (filter, problem) = log_filter(wanted);
+        if self.0.clone_current().as_ref() == Some(&filter) {
+            return;
+        }
+        let wanted = or_default(wanted);
+        match self.0.reload(filter) {
+            Ok(()) => tracing::warn!(target: ALWAYS, problem, "the log level is now `{wanted}`"),
+            Err(error) => tracing::error!(target: ALWAYS, %error, "cannot change the log level"),
+        }
+    }
+}
+
+/// Fails if a filter probably has a mistake.
+pub fn check_log_level(wanted: &str) -> anyhow::Result<()> {
+    if log_filter(wanted).1.is_some() {
+        bail!(
+            "`log_level` must be off, error, warn, info, debug or trace, with optional levels for modules, as in \
+             `info,raft_core=debug`"
+        );
+    }
+    Ok(())
+}
+
+/// Starts logging to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the first filter.
+/// Also returns the recorder for the spans of traces.
+pub fn init_logging(queue: Option<&LogQueue>) -> (LogLevel, SpanRecorder) {
     let wanted = std::env::var("PALISADE_LOG").unwrap_or_default();
     let (filter, problem) = log_filter(&wanted);
+    let (filter, handle) = reload::Layer::new(filter);
     let writer = match queue {
         Some(queue) => BoxMakeWriter::new(queue.writer.clone()),
         None => BoxMakeWriter::new(log_output),
@@ -53,7 +85,7 @@ pub fn init_logging(queue: Option<&LogQueue>) -> SpanRecorder {
     if let Some(problem) = problem {
         tracing::warn!(target: ALWAYS, "PALISADE_LOG: {problem}");
     }
-    recorder
+    (LogLevel(handle), recorder)
 }
 
 pub fn log_output() -> Box<dyn Write + Send> {
@@ -83,12 +115,8 @@ impl Write for TerminalLog {
 
 /// Parses a log filter. Also returns a warning if the filter probably has a mistake.
 fn log_filter(wanted: &str) -> (Targets, Option<String>) {
-    let wanted = match unquote(wanted) {
-        "" => DEFAULT_LOG,
-        wanted => wanted,
-    };
     let mut only_modules = Vec::new();
-    let directives = wanted
+    let directives = or_default(wanted)
         .split(',')
         .map(str::trim)
         .filter(|it| !it.is_empty())
@@ -124,6 +152,13 @@ fn log_filter(wanted: &str) -> (Targets, Option<String>) {
         }
     };
     (filter.with_target(ALWAYS, LevelFilter::WARN), problem)
+}
+
+fn or_default(wanted: &str) -> &str {
+    match unquote(wanted) {
+        "" => DEFAULT_LOG,
+        wanted => wanted,
+    }
 }
 
 /// Translates the names that other programs use for log levels.

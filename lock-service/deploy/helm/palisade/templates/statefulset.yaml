@@ -105,8 +105,6 @@ spec:
                   env -u PALISADE_INITIAL_PEERS -u PALISADE_BOOTSTRAP_UNTIL palisaded init
               {{- end }}
               fi
-              # palisaded is process 1. It reads renewed certificates and tokens.toml again.
-              while sleep 3600; do kill -HUP 1; done &
               exec palisaded serve
           env:
             - name: POD_NAME
