@@ -52,7 +52,7 @@ def month(tmp_path_factory: pytest.TempPathFactory) -> Month:
     with closing(Deployment(tmp_path_factory.mktemp("month"))) as site:
         periods = operate(site)
         periods["month"] = (min(site.recording), site.now)
-        periods["neglect"] = (site.now, site.now + DAY)
+        periods["neglect"] = (site.now, site.now + 2 * DAY)
         site.stop("e")
         site.record()
         return Month(site.recording, periods)
@@ -68,7 +68,7 @@ def test_no_alert_fires_during_a_procedure(month: Month, procedure: str) -> None
 
 
 def test_alerts_fire_after_a_node_and_cron_stop(month: Month) -> None:
-    assert month.alerts("neglect", COARSE) == {"NodeLost", "JobOverdue", "BackupMissing"}
+    assert month.alerts("neglect", COARSE) == {"NodeLost", "TargetDown", "JobOverdue", "BackupMissing"}
 
 
 def test_recording_shows_the_false_alarms_of_0_5_0(month: Month, tmp_path: Path) -> None:

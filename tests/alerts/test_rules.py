@@ -1,4 +1,4 @@
-"""Each alert fires on its fault, is silent on what looks similar, and outlasts failed scrapes.
+"""Each alert fires on its fault, and is silent on what looks similar.
 
 The series are synthetic. tests/black_box/alerts.rs checks that real nodes export them, and records real outages.
 """
@@ -13,11 +13,10 @@ from promtool import DAY, HOUR, MINUTE, RULES, Samples, firing, series
 # Values are constants, or functions of the time in seconds.
 State = dict[str, float | Callable[[int], float]]
 HTTP_EXPIRY, PEER_EXPIRY = "palisade_certificate_expiry_timestamp_seconds", "raft_certificate_expiry_timestamp_seconds"
-BACKUP, UPTIME = "palisade_backup_timestamp_seconds", "palisade_uptime_seconds"
+UPTIME = "palisade_uptime_seconds"
 DUE = 'palisade_job_due_timestamp_seconds{lock="report"}'
+BACKUP_DUE = 'palisade_job_due_timestamp_seconds{lock="palisade/backup"}'
 MAY_FAIL = "palisade_verdict_may_fail"
-# Nodes export 0 for "no backup", which is decades before the test's time 0.
-NEVER = -20_000 * DAY
 HEALTHY: State = {
     "palisade_verdict_from_leader": 1,
     "palisade_verdict_can_grant": 1,
@@ -28,7 +27,7 @@ HEALTHY: State = {
     "raft_has_quorum": 1,
     HTTP_EXPIRY: 365 * DAY,
     PEER_EXPIRY: 365 * DAY,
-    BACKUP: lambda now: now,
+    "process_start_time_seconds": 0,
 }
 
 
@@ -68,7 +67,7 @@ def play(*phases: tuple[int, State], interval: int = MINUTE, ever: bool = False)
 NO_SCHEDULES: State = {series("up", it, "palisade-schedules"): 0 for it in "abc"}
 CLONE = cluster(finding("clone")) | {series('palisade_rejected_clone{peer="a",source="192.0.2.9"}', "c"): 1}
 # For each alert: a fault, and a similar state in which it is silent.
-NODE_ALERTS: Mapping[str, tuple[State, State]] = {
+ALERTS: Mapping[str, tuple[State, State]] = {
     "ClientCertificateExpires": (on_c(HTTP_EXPIRY, 13 * DAY), on_c(HTTP_EXPIRY, 16 * DAY)),
     "PeerCertificateExpires": (on_c(PEER_EXPIRY, 13 * DAY), on_c(PEER_EXPIRY, 16 * DAY)),
     "DiskNearlyFull": (on_c("raft_free_space_bytes", 190), on_c("raft_free_space_bytes", 210)),
@@ -80,9 +79,8 @@ NODE_ALERTS: Mapping[str, tuple[State, State]] = {
     "TokensDiffer": (on_c("palisade_auth_file_hash", 8), cluster({"palisade_auth_file_hash": 8})),
     "ClockRate": (on_c(UPTIME, lambda now: now * 1.008), on_c(UPTIME, lambda now: now * 1.004)),
     "LogNotRead": (on_c("palisade_dropped_log_lines_total", float), on_c("palisade_dropped_log_lines_total", 5)),
-}
-CLUSTER_ALERTS: Mapping[str, tuple[State, State]] = {
     "Down": (cluster(down="abc"), cluster()),
+    "TargetDown": (cluster(down="c"), cluster()),
     "NoQuorum": (cluster(finding("quorum")), cluster(members="a")),
     "NoGrants": (
         cluster({"palisade_verdict_can_grant": 0}),
@@ -104,26 +102,25 @@ CLUSTER_ALERTS: Mapping[str, tuple[State, State]] = {
         cluster({"palisade_fencing_tokens_ahead_seconds": HOUR}),
         cluster({"palisade_fencing_tokens_ahead_seconds": MINUTE}),
     ),
-    "NodeLost": (cluster(c="unreachable"), cluster(down="d")),
-    "NodeSick": (cluster(members="abcde", c="cannot_restart"), cluster(members="abcde")),
+    "NodeLost": (cluster(c="unreachable"), cluster(members="abcde")),
+    "NodeSick": (cluster(members="abcde", c="certificate_invalid"), cluster(members="abcde")),
     "NoSpareNode": (cluster(members="ab"), cluster(members="a")),
     "StatusWarning": (cluster(finding("load")), cluster(finding("upgrade"))),
-    "BackupMissing": (
-        cluster({BACKUP: NEVER, UPTIME: lambda now: 2 * DAY + now}),
-        cluster({BACKUP: -20 * HOUR, UPTIME: lambda now: 2 * DAY + now}),
-    ),
     "JobOverdue": (cluster({DUE: 0}), cluster({DUE: DAY})),
     "JobsNotWatched": (cluster() | NO_SCHEDULES, cluster() | {series("up", "c", "palisade-schedules"): 0}),
 }
-ALERTS = {**NODE_ALERTS, **CLUSTER_ALERTS}
-NAMES = re.findall(r"- alert: Palisade(\w+)", RULES.read_text())
+# BackupMissing needs a day of samples, and has tests of its own.
+NAMES = [it for it in re.findall(r"- alert: Palisade(\w+)", RULES.read_text()) if it != "BackupMissing"]
 
 
 @pytest.mark.parametrize("alert", NAMES)
-def test_alert_fires_until_the_fault_is_fixed_even_if_no_node_can_be_scraped(alert: str) -> None:
+def test_alert_fires_until_the_fault_is_fixed(alert: str) -> None:
     fault, similar = ALERTS[alert]
-    broken, unscraped, fixed = play((70, fault), (70, cluster(down="abc")), (4, similar), interval=2 * MINUTE)
-    assert (broken, set(unscraped.split()), fixed) == (alert, {alert, "Down"}, "")
+    # These rules look back for up to an hour.
+    recovery = 62 if alert in ("DiskRolledBack", "ClockRate", "LogNotRead") else 8
+    broken, fixed = play((70, fault), (recovery, similar), interval=2 * MINUTE)
+    expected = {alert, "TargetDown"} if alert in ("Down", "NodeLost") else {alert}
+    assert (set(broken.split()), fixed) == (expected, "")
 
 
 @pytest.mark.parametrize("alert", NAMES)
@@ -131,25 +128,17 @@ def test_alert_is_silent_in_a_similar_healthy_state(alert: str) -> None:
     assert play((70, ALERTS[alert][1]), interval=2 * MINUTE, ever=True) == [""]
 
 
-def test_alerts_of_an_unreachable_node_fire_until_its_target_is_removed() -> None:
-    healthy = cluster()
-    faults = {name: it for fault, _ in NODE_ALERTS.values() for name, it in fault.items() if it != healthy.get(name)}
-    phases = (80, healthy | faults), (30 * 60, cluster(c="unreachable")), (4, cluster(members="abd"))
-    found = [set(it.split()) for it in play(*phases, interval=4 * MINUTE)]
-    assert found == [{*NODE_ALERTS}, {*NODE_ALERTS, "NodeLost"}, set()]
-
-
 @pytest.mark.parametrize(
-    ("before", "after", "alerts"),
+    ("state", "alerts"),
     [
-        (cluster(c="cannot_restart"), cluster(c="unreachable"), "NoSpareNode NodeSick"),
-        (cluster(c="certificate_invalid"), cluster(c="certificate_invalid", down="c"), "NoSpareNode NodeSick"),
-        (CLONE, cluster(finding("clone"), down="c"), "NodeCloned"),
-        (cluster({DUE: 0}), cluster() | NO_SCHEDULES, "JobOverdue"),
+        (cluster(c="certificate_invalid", down="c"), "NoSpareNode NodeSick TargetDown"),
+        (cluster(finding("clone"), down="c"), "TargetDown"),
+        (cluster(members="abcde", down="bc"), "TargetDown"),
+        (cluster(members="a", down="bc"), "TargetDown"),
     ],
 )
-def test_cluster_alert_outlasts_the_scrapes_that_raised_it(before: State, after: State, alerts: str) -> None:
-    assert play((15, before), (5, after), (1, cluster())) == [alerts, alerts, ""]
+def test_target_that_is_down_fires_until_it_is_removed(state: State, alerts: str) -> None:
+    assert play((32, state), (1, cluster(members="abd"))) == [alerts, ""]
 
 
 def test_fixed_alert_resolves_while_another_node_is_down() -> None:
@@ -167,24 +156,16 @@ def test_clusters_may_have_different_auth_files(label: str) -> None:
     assert play((90, cluster() | other), interval=10 * MINUTE) == [""]
 
 
-def test_outage_of_one_cluster_holds_no_alert_of_another() -> None:
+def test_outage_of_one_cluster_hides_no_alert_of_another() -> None:
     other = of_other_cluster(cluster(down="abc"))
     fault = cluster({DUE: 0, "raft_free_space_bytes": 0})
     assert play((5, fault | other), (1, cluster() | other)) == ["DiskNearlyFull Down JobOverdue", "Down"]
 
 
-@pytest.mark.parametrize(
-    ("members", "down", "alerts"),
-    [("abc", "c", "NoSpareNode NodeLost"), ("abcde", "c", "NodeLost"), ("abcde", "bc", "NoSpareNode NodeLost")],
-)
-def test_unreachable_client_port_counts_as_a_failure(members: str, down: str, alerts: str) -> None:
-    assert play((12, cluster(members=members, down=down)), (1, cluster(members=members))) == [alerts, ""]
-
-
 @pytest.mark.parametrize("between", [cluster(), cluster(c="behind")])
-def test_flapping_node_is_no_spare(between: State) -> None:
+def test_flapping_node_counts_as_lost(between: State) -> None:
     flapping = [(8, cluster(c="unreachable")), (2, between)] * 9
-    assert play((60, cluster()), *flapping, (8, cluster()), interval=2 * MINUTE)[-2:] == ["NoSpareNode", ""]
+    assert play((60, cluster()), *flapping, (8, cluster()), interval=2 * MINUTE)[-2:] == ["NodeLost", ""]
 
 
 ROUTINES = {
@@ -204,12 +185,31 @@ def test_routine_is_silent(routine: str) -> None:
     assert set(play(*ROUTINES[routine], ever=True)) == {""}
 
 
-def test_new_cluster_has_a_day_for_its_first_backup() -> None:
-    new = cluster({BACKUP: NEVER})
-    assert play((26 * 60, new), (2 * 60, new), interval=HOUR, ever=True) == ["", "BackupMissing"]
+def test_new_cluster_has_26_hours_for_its_first_backup() -> None:
+    assert play((26 * 60, cluster()), (2 * 60, cluster()), interval=HOUR, ever=True) == ["", "BackupMissing"]
+
+
+def test_backup_is_missing_until_one_is_recorded_even_if_nodes_send_backups() -> None:
+    sent: State = {"palisade_backup_timestamp_seconds": float}
+    first, second = (cluster(sent | {BACKUP_DUE: hours * HOUR}) for hours in (30, 60))
+    phases = (30 * 60, first), (2 * 60, first), (2 * 60, second)
+    assert play(*phases, interval=HOUR, ever=True) == ["", "BackupMissing", ""]
+
+
+def test_jump_of_the_fencing_tokens_fires_for_a_day_even_if_one_node_does_not_see_it() -> None:
+    backed_up = cluster({BACKUP_DUE: 3 * DAY})
+    jumped = backed_up | {series("palisade_fencing_tokens_ahead_seconds", it): 9 * DAY for it in "bc"}
+    phases = (25 * 60, backed_up), (23 * 60, jumped), (2 * 60, jumped)
+    assert play(*phases, interval=HOUR) == ["", "FencingTokensAhead", ""]
+
+
+def test_certificate_alert_lasts_until_the_expiry() -> None:
+    state = cluster({BACKUP_DUE: 20 * DAY, HTTP_EXPIRY: 13 * DAY, PEER_EXPIRY: 13 * DAY})
+    assert play((13 * 24 * 60, state), interval=6 * HOUR) == ["ClientCertificateExpires PeerCertificateExpires"]
 
 
 def test_short_lived_certificate_is_silent_from_its_first_renewal_until_renewals_stop() -> None:
-    first, second, third = (on_c(HTTP_EXPIRY, hours * HOUR) for hours in (24, 40, 56))
+    backed_up: State = {series(BACKUP_DUE, "a"): 3 * DAY}
+    first, second, third = (on_c(HTTP_EXPIRY, hours * HOUR) | backed_up for hours in (24, 40, 56))
     phases = (16 * 60, first), (16 * 60, second), (16 * 60, third), (5 * 60, third)
     assert play(*phases, interval=HOUR, ever=True) == ["ClientCertificateExpires", "", "", "ClientCertificateExpires"]

@@ -167,7 +167,7 @@ async fn evaluate(tests: &[Value], folder: &Path) {
     let file = folder.join("alerts-test.yaml");
     let content = json!({
         "rule_files": [in_repository(RULES)],
-        // Each evaluation of each rule costs time. The rules that these tests expect wait for at most 10 minutes.
+        // Each evaluation of each rule costs time. The rules that these tests expect wait for at most 30 minutes.
         "evaluation_interval": "5m",
         "tests": tests,
     });
@@ -275,7 +275,7 @@ async fn alerts_fire_only_for_their_outage() {
     let is_silent =
         |it: &Recording| is_settled(it) && it.values("palisade_verdict_may_fail").eq([0.0; 2]);
     let one_lost = Recording::when("the old leader is silent", &cluster, is_silent).await;
-    tests.push(one_lost.test("one node lost", "NodeLost"));
+    tests.push(one_lost.test("one node lost", "NodeLost TargetDown"));
 
     // Kill all nodes except the leader. For a moment, the leader believes that it still leads.
     cluster.kill9_others(cluster.leader().await);
@@ -287,7 +287,7 @@ async fn alerts_fire_only_for_their_outage() {
             && it.values("raft_spare_voters").next().is_none()
     };
     let no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
-    let expected = "NoQuorum";
+    let expected = "NoQuorum TargetDown";
     tests.push(no_quorum.test("no quorum", expected));
     for label in ["cluster", "namespace", "service"] {
         let both = no_quorum.beside(&healthy, label);
@@ -305,9 +305,9 @@ async fn alerts_fire_only_for_their_outage() {
 
     cluster.kill9_all();
     let all_lost = Recording::of(&cluster).await;
-    tests.push(all_lost.test("all nodes lost", "Down"));
+    tests.push(all_lost.test("all nodes lost", "Down TargetDown"));
     let both = all_lost.beside(&healthy, "namespace");
-    tests.push(both.test("one of two clusters lost", "Down"));
+    tests.push(both.test("one of two clusters lost", "Down TargetDown"));
     evaluate(&tests, cluster.folder()).await;
 }
 
@@ -318,7 +318,7 @@ async fn alert_fires_for_nodes_that_wait_for_peers() {
     let http = cluster.http(0);
     eventually("it listens", async || http.try_get("/healthz").await.ok()).await;
     let waiting = Recording::of(&cluster).await;
-    let test = waiting.test("a node alone", "NoQuorum");
+    let test = waiting.test("a node alone", "NoQuorum TargetDown");
     evaluate(&[test], cluster.folder()).await;
     cluster.kill9(0);
 }
@@ -331,11 +331,15 @@ async fn alert_fires_for_jobs_that_are_overdue() {
     }
 }
 
-/// Returns the names of all Palisade and Raft metrics that occur in `text`.
+/// Returns the names of all of a node's metrics that occur in `text`.
 fn metrics_in(text: &str) -> Vec<&str> {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let words = text.split(|letter| !is_name(letter));
-    let is_metric = |word: &&str| word.starts_with("raft_") || word.starts_with("palisade_");
+    let is_metric = |word: &&str| {
+        ["raft_", "palisade_", "process_"]
+            .iter()
+            .any(|it| word.starts_with(it))
+    };
     words.filter(is_metric).collect()
 }
 

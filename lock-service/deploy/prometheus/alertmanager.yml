@@ -1,4 +1,4 @@
-# For Alertmanager: sends each alert by e-mail.
+# For Alertmanager: sends the alerts by e-mail.
 route: {receiver: mail, group_wait: 5s, group_interval: 1m}
 receivers:
   - name: mail

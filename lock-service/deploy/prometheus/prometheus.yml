@@ -10,11 +10,11 @@ scrape_configs:
     # If your nodes run with --insecure, leave out the next three lines.
     scheme: https
     tls_config: {ca_file: http-ca.crt}                     # from the folder `operator` of `palisaded setup`
-    authorization: {credentials_file: prometheus.token}    # `palisade token add prometheus --role read --out prometheus.token`
+    authorization: {credentials_file: prometheus.token}    # with the role `read`, and readable by the user of Prometheus
     static_configs:
       - targets: ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]
 
-  # The due dates of all jobs that have a schedule, for the alert PalisadeJobOverdue.
+  # The due dates of all jobs that have a schedule, for the alerts PalisadeJobOverdue and PalisadeBackupMissing.
   - job_name: palisade-schedules    # the rules expect this name
     metrics_path: /metrics/jobs
     params: {scheduled: ["true"]}
