@@ -169,6 +169,7 @@ test-deployment: programs
 	@scripts/set-up check clients package deploy
 	tests/deployment/test-set-up
 	tests/deployment/check-deploy
+	tests/deployment/test-shipped-files '$(programs_dir)'
 	tests/election/run '$(programs_dir)'
 	tests/alerts/run '$(programs_dir)'
 	tests/deployment/test-publishing

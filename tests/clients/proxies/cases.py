@@ -7,13 +7,15 @@ import contextlib
 import os
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from client_program import Program
 from cluster import Cluster, eventually, get
-from servers import API_KEY, Proxies, start_proxies
+from servers import API_KEY, Proxies, make_certificates, start_proxies
 
 # A grant that is stuck at a frozen node keeps its lock idle for the TTL of 15 s, unless somebody notices.
 LONGEST_GAP_MS = 10_000
@@ -84,12 +86,12 @@ def waits_while_a_follower_is_frozen(cluster: Cluster, command: str, **settings:
     return f"{result['calls']} calls, longest gap {result['longest_gap_ms'] / 1000:.1f} s"
 
 
-def run_cases(cluster: Cluster, proxies: Proxies, commands: dict[str, str], only: str) -> bool:
+def run_cases(cluster: Cluster, folder: Path, proxies: Proxies, commands: dict[str, str], only: str) -> bool:
     """Prints a row for each case and client, and returns whether all have passed."""
-    ca = {"ca": f"{cluster.folder}/ca.crt"}
+    ca = {"ca": f"{folder}/ca.crt"}
     gateway = {"endpoints": proxies.gateway, "headers": {"X-Api-Key": API_KEY}, "path_prefix": "/team/locks", **ca}
-    two_files = {"certificate": f"{cluster.folder}/client.crt", "key": f"{cluster.folder}/client.key"}
-    one_file = {"certificate": f"{cluster.folder}/client.pem"}
+    two_files = {"certificate": f"{folder}/client.crt", "key": f"{folder}/client.key"}
+    one_file = {"certificate": f"{folder}/client.pem"}
     cases = [
         ("interim responses, gzip", uses_locks, {"endpoints": proxies.talkative}),
         ("a gateway", uses_locks, {**gateway, **two_files}),
@@ -117,9 +119,13 @@ def main() -> None:
     parser.add_argument("commands", nargs="+", metavar="NAME=COMMAND")
     arguments = parser.parse_args()
     commands = dict(argument.split("=", 1) for argument in arguments.commands)
-    cluster = Cluster(real_time=True)
-    with contextlib.closing(cluster), start_proxies(cluster.folder, cluster.urls) as proxies:
-        sys.exit(0 if run_cases(cluster, proxies, commands, arguments.only) else 1)
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        make_certificates(folder)
+        tls = ["--http-cert", f"{folder}/server.crt", "--http-key", f"{folder}/server.key"]
+        cluster = Cluster(options=tls, real_time=True)
+        with contextlib.closing(cluster), start_proxies(folder, cluster.urls) as proxies:
+            sys.exit(0 if run_cases(cluster, folder, proxies, commands, arguments.only) else 1)
 
 
 if __name__ == "__main__":

@@ -46,14 +46,14 @@ def make_certificates(folder: Path) -> None:
 
 
 def configure_haproxy(folder: Path, nodes: list[str], ports: list[int]) -> str:
-    """Adapts the handbook's file to this cluster, whose nodes have no TLS, and adds the other ports."""
+    """Puts this cluster's addresses and paths into the handbook's file, and adds the other ports."""
     balancer, talkative, gateway, inner_http, inner_https = ports
     tls = f"ssl crt {folder}/server.pem"
-    addresses = [url.removeprefix("http://") for url in nodes]
+    addresses = [url.removeprefix("https://") for url in nodes]
     text = (ROOT / "lock-service/deploy/haproxy.cfg").read_text()
     for old, new in [
         (":443 ssl crt /etc/haproxy/locks.pem", f"127.0.0.1:{balancer} {tls}"),
-        ("default-server ssl verify required ca-file /etc/haproxy/palisade-ca.crt", ""),
+        ("/etc/haproxy/palisade-ca.crt", f"{folder}/ca.crt"),
         *((f"10.0.0.{number}:7101", address) for number, address in enumerate(addresses, 1)),
     ]:
         assert old in text, old
@@ -67,7 +67,7 @@ frontend talkative
     default_backend compressing
 backend compressing
     compression algo gzip
-    server a {addresses[0]}
+    server a {addresses[0]} ssl verify none
 frontend gateway
     bind 127.0.0.1:{gateway} {tls} ca-file {folder}/ca.crt verify required
     http-request deny unless {{ req.hdr(x-api-key) -m str {API_KEY} }} {{ path_beg /team/locks/ }}
@@ -87,7 +87,7 @@ global
 
 @contextlib.contextmanager
 def start_proxies(folder: Path, nodes: list[str]) -> Iterator[Proxies]:
-    make_certificates(folder)
+    """`folder` has the files of `make_certificates`."""
     egress, *ports = free_ports(6)
     (folder / "haproxy.cfg").write_text(configure_haproxy(folder, nodes, ports))
     (folder / "tinyproxy.conf").write_text(
