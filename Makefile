@@ -45,7 +45,7 @@ help:
 	@echo '  make test-clients     the clients for Python, Go, TypeScript and Java'
 	@echo '  make test-library     raft-core as a package, and the interfaces of the Rust libraries'
 	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules; an issuer of tokens'
-	@echo '  make test-deployment  the chart, the manifests, leader election, the alerts, the package, the static program, the recipes for cron, systemd and CI, set-up, and the commands for publishing'
+	@echo '  make test-deployment  the chart, the manifests, leader election, the alerts, the files for proxies, the package, the static program, the recipes for cron, systemd and CI, set-up, and the commands for publishing'
 	@echo 'Long tests and benchmarks, for an idle machine:'
 	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat, CAMPAIGN_LENGTH=5 for a night"
 	@echo '  make list-campaigns   the parts, and their expected minutes'
