@@ -23,8 +23,8 @@ pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
         fs::rename(&partial, path)
     };
     write().or_else(|error| {
-        remove_if_exists(&partial)?;
         remove_if_exists(path)?;
+        remove_if_exists(&partial)?;
         Err(error)
     })
 }
@@ -62,11 +62,23 @@ mod tests {
         let path = folder.path().join("leader");
         replace(&path, "old").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "old\n");
-        // Every write to /dev/full fails, as on a full disk.
-        std::os::unix::fs::symlink("/dev/full", folder.path().join("leader.new")).unwrap();
+        let obstacle = folder.path().join("leader.new");
+        fs::create_dir(&obstacle).unwrap();
         assert!(replace(&path, "new").is_err());
         assert!(!path.exists(), "the old leader is still named");
+        fs::remove_dir(&obstacle).unwrap();
         replace(&path, "new").unwrap();
+    }
+
+    #[test]
+    fn replace_follows_no_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, other) = (folder.path().join("leader"), folder.path().join("other"));
+        fs::write(&other, "other").unwrap();
+        std::os::unix::fs::symlink(&other, folder.path().join("leader.new")).unwrap();
+        replace(&path, "new").unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new\n");
+        assert_eq!(fs::read_to_string(&other).unwrap(), "other");
     }
 
     #[test]
