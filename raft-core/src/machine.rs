@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) use self::build::Build;
 pub(crate) use self::encoding::encode_readable;
-pub(crate) use self::erased::{ErasedMachine, ErasedResponse, decode_command, for_each_command};
+pub(crate) use self::erased::{
+    AnyMachine, ErasedMachine, ErasedResponse, decode_command, for_each_command,
+};
 pub use self::failure::MachineFailure;
 #[cfg(feature = "simulation")]
 pub(crate) use self::failure::catch_panic;

@@ -22,7 +22,7 @@ use crate::consensus::apply::Applier;
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::CompareError;
 use crate::liveness::Liveness;
-use crate::machine::{Build, ErasedMachine};
+use crate::machine::{AnyMachine, Build};
 use crate::membership::MembershipError;
 use crate::network::{PeerLinks, Reply, Request};
 use crate::status::other_members;
@@ -53,7 +53,7 @@ pub(super) struct Answer {
 
 pub(crate) struct Checkpoints {
     pub raft: Raft<TypeConfig, Applier>,
-    pub machine: Arc<dyn ErasedMachine>,
+    pub machine: Arc<dyn AnyMachine>,
     pub links: Arc<PeerLinks>,
     pub liveness: Arc<Liveness>,
     /// This node's build.
@@ -65,7 +65,7 @@ pub(crate) struct Checkpoints {
 impl Checkpoints {
     /// Commits a checkpoint and returns its index. Only for the leader.
     pub async fn append(&self) -> Result<u64, CompareError> {
-        if self.machine.freeze_for_comparison().is_none() {
+        if !self.machine.is_comparable() {
             return Err(CompareError::Unsupported);
         }
         let written = self.raft.client_write(Proposal::checkpoint());
@@ -78,7 +78,7 @@ impl Checkpoints {
 
     /// Lets the leader append a checkpoint, and collects the hashes of all members.
     pub async fn compare_states(&self, deadline: Instant) -> Result<StateComparison, CompareError> {
-        if self.machine.freeze_for_comparison().is_none() {
+        if !self.machine.is_comparable() {
             return Err(CompareError::Unsupported);
         }
         let index = timeout_at(deadline, self.request())

@@ -21,7 +21,7 @@ use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
 use crate::liveness::Liveness;
 use crate::liveness::health::HealthWatch;
-use crate::machine::ErasedMachine;
+use crate::machine::AnyMachine;
 use crate::membership::{
     CAUGHT_UP_ENTRIES, ForwardedRequest, Membership, MembershipChange, MembershipError,
     MembershipReply, MembershipRequest, MembershipVersion,
@@ -40,7 +40,7 @@ pub(crate) struct MembershipCoordinator {
     pub router: Arc<ProposalRouter>,
     pub dialer: Dialer,
     pub identity: NodeIdentity,
-    pub machine: Arc<dyn ErasedMachine>,
+    pub machine: Arc<dyn AnyMachine>,
     pub health: Arc<HealthWatch>,
     /// Locked while the membership or the leader is being changed.
     pub changing: Arc<Mutex<()>>,

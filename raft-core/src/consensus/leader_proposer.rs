@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
-use crate::machine::{ErasedMachine, MachineFailure, Stamper};
+use crate::machine::{AnyMachine, MachineFailure, Stamper};
 use crate::storage::log::Backlog;
 use crate::timing::SharedTiming;
 use crate::trace::LeaderStep;
@@ -85,7 +85,7 @@ pub(crate) struct Proposer {
     pub election: Option<(u64, Instant)>,
     /// The value of `AppliedProgress::stalls` when the stamper was last rebased.
     pub stalls: u64,
-    pub machine: Arc<dyn ErasedMachine>,
+    pub machine: Arc<dyn AnyMachine>,
     /// The newest term that no longer needs the command of `StateMachine::after_election`.
     pub opened_term: Arc<AtomicU64>,
     /// Why the state machine has stopped this node.

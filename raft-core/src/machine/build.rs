@@ -35,15 +35,20 @@ impl Build {
 
     /// Blocking.
     pub fn of<M: StateMachine>() -> Self {
+        Self::new(type_name::<M>(), M::COMMAND_VERSION, M::BUILDS_AGREE)
+    }
+
+    /// Blocking.
+    pub fn new(type_name: &str, version: u32, builds_agree: bool) -> Self {
         let code = || {
             let mut checksum = crc32fast::Hasher::new_with_initial(*PROGRAM_CHECKSUM);
-            checksum.update(type_name::<M>().as_bytes());
-            checksum.update(&M::COMMAND_VERSION.to_le_bytes());
+            checksum.update(type_name.as_bytes());
+            checksum.update(&version.to_le_bytes());
             checksum.finalize()
         };
         Self {
-            version: M::COMMAND_VERSION,
-            code: (!M::BUILDS_AGREE).then(code),
+            version,
+            code: (!builds_agree).then(code),
         }
     }
 

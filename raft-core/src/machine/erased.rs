@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, Once};
 
 use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
 
 use super::encoding::encode_readable;
 use super::failure::{MachineFailure, catch_panic};
@@ -40,7 +41,15 @@ pub(crate) fn decode_command<M: StateMachine>(
     entry: EntryContext,
     command: &[u8],
 ) -> Result<Option<M::Command>, MachineFailure> {
-    if machine.is_skipped(entry) {
+    decode_unless_skipped(machine.is_skipped(entry), entry, command)
+}
+
+pub(crate) fn decode_unless_skipped<C: DeserializeOwned>(
+    is_skipped: bool,
+    entry: EntryContext,
+    command: &[u8],
+) -> Result<Option<C>, MachineFailure> {
+    if is_skipped {
         tracing::warn!(entry.index, entry.ordinal, "skipping a command");
         return Ok(None);
     }
@@ -71,28 +80,34 @@ pub(crate) type ErasedResponse = Box<dyn Any + Send>;
 /// Replaces the machine by the restored machine. Returns the old machine, because dropping it may take long.
 pub(crate) type Replacement = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
-/// A [`StateMachine`] without its type parameters. All code inside [`Node`](crate::Node) uses this trait, so that
-/// openraft is compiled only in this crate, and not again in every crate that has a state machine.
-pub(crate) trait ErasedMachine: Send + Sync {
+/// What a node's tasks ask of a state machine, in memory or on disk.
+pub(crate) trait AnyMachine: Send + Sync {
     fn command_version(&self) -> u32;
     /// Blocking.
     fn build(&self) -> Build;
+    /// Whether the machine offers its state for comparisons.
+    fn is_comparable(&self) -> bool;
+    /// `version` is the cluster's version of commands.
+    fn before_handover(&self, version: u32) -> io::Result<Option<Vec<u8>>>;
+    fn after_election(&self, version: u32) -> io::Result<Option<Vec<u8>>>;
+}
+
+/// A [`StateMachine`] without its type parameters. All code inside [`Node`](crate::Node) uses this trait, so that
+/// openraft is compiled only in this crate, and not again in every crate that has a state machine.
+pub(crate) trait ErasedMachine: AnyMachine {
     /// Returns `None` if the machine skips the command.
     fn apply(
         &self,
         entry: EntryContext,
         command: &[u8],
     ) -> Result<Option<ErasedResponse>, MachineFailure>;
-    /// `version` is the cluster's version of commands.
-    fn before_handover(&self, version: u32) -> io::Result<Option<Vec<u8>>>;
-    fn after_election(&self, version: u32) -> io::Result<Option<Vec<u8>>>;
     fn freeze(&self) -> SnapshotWriter;
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter>;
     /// Reads a snapshot. Reads of the current machine continue until the replacement is called.
     fn restore(self: Arc<Self>, snapshot: &mut dyn Read) -> io::Result<Replacement>;
 }
 
-impl<M: StateMachine> ErasedMachine for RwLock<M> {
+impl<M: StateMachine> AnyMachine for RwLock<M> {
     fn command_version(&self) -> u32 {
         M::COMMAND_VERSION
     }
@@ -101,6 +116,22 @@ impl<M: StateMachine> ErasedMachine for RwLock<M> {
         Build::of::<M>()
     }
 
+    fn is_comparable(&self) -> bool {
+        self.freeze_for_comparison().is_some()
+    }
+
+    fn before_handover(&self, version: u32) -> io::Result<Option<Vec<u8>>> {
+        let command = call("before_handover", || self.read().before_handover())?;
+        encode_if_understood::<M>(command, version)
+    }
+
+    fn after_election(&self, version: u32) -> io::Result<Option<Vec<u8>>> {
+        let command = call("after_election", || self.read().after_election())?;
+        encode_if_understood::<M>(command, version)
+    }
+}
+
+impl<M: StateMachine> ErasedMachine for RwLock<M> {
     fn apply(
         &self,
         entry: EntryContext,
@@ -118,16 +149,6 @@ impl<M: StateMachine> ErasedMachine for RwLock<M> {
             }
         });
         applied.map_err(|message| MachineFailure::Panicked { entry, message })?
-    }
-
-    fn before_handover(&self, version: u32) -> io::Result<Option<Vec<u8>>> {
-        let command = call("before_handover", || self.read().before_handover())?;
-        encode_if_understood::<M>(command, version)
-    }
-
-    fn after_election(&self, version: u32) -> io::Result<Option<Vec<u8>>> {
-        let command = call("after_election", || self.read().after_election())?;
-        encode_if_understood::<M>(command, version)
     }
 
     fn freeze(&self) -> SnapshotWriter {

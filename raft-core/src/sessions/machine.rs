@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{AppliedCommand, Session, SessionTable};
 use super::{CommandId, SessionError, SessionId};
+use crate::consensus::pending::Applied;
 use crate::error::{ProposeError, corrupt_data};
 use crate::machine::{
     EntryContext, MachineError, Priority, SnapshotWriter, StateMachine, encode_readable,
@@ -22,7 +23,7 @@ const SNAPSHOT_MARK: &[u8] = b"raft-core sessions 1";
 const COMMAND_MARK: [u8; 4] = *b"SES1";
 /// Stored instead of the response of a skipped command. This text is a disk format.
 const SKIPPED: &str = "skipped";
-const DEFAULT_LIMIT: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
+pub(crate) const DEFAULT_LIMIT: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
 
 /// A state machine with client sessions. Start the node with `Sessions::new(machine)` instead of `machine`, and use
 /// [`Node::open_session`](crate::Node::open_session) and [`Node::propose_in_session`](crate::Node::propose_in_session).
@@ -96,7 +97,7 @@ pub struct SessionCommand<C> {
 
 /// Its encoding is a disk format: add variants only at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Action<C> {
+pub(crate) enum Action<C> {
     WithoutSession(C),
     InSession(CommandId, C),
     Open {
@@ -140,7 +141,7 @@ impl<C> SessionCommand<C> {
         Self::new(Action::WithoutSession(command))
     }
 
-    pub(super) fn new(action: Action<C>) -> Self {
+    pub(crate) fn new(action: Action<C>) -> Self {
         let mark = Mark(COMMAND_MARK);
         Self { mark, action }
     }
@@ -168,17 +169,56 @@ pub enum SessionResponse<R> {
     Refused(SessionError),
 }
 
-impl<M> Sessions<M>
-where
-    M: StateMachine<Response: Serialize + DeserializeOwned>,
-{
-    fn apply_once(
+impl<R> Applied<SessionResponse<R>> {
+    /// The result of a command in a session.
+    pub(crate) fn in_session(self) -> Result<Applied<R>, SessionError> {
+        let index = self.index;
+        match self.response {
+            SessionResponse::Applied(response) | SessionResponse::Repeated(response) => {
+                Ok(Applied { index, response })
+            }
+            SessionResponse::Refused(error) => Err(error),
+            SessionResponse::Done => Err(ProposeError::Unknown.into()),
+        }
+    }
+
+    /// The result of a command without a session.
+    pub(crate) fn without_session(self) -> Result<Applied<R>, ProposeError> {
+        let index = self.index;
+        match self.response {
+            SessionResponse::Applied(response) => Ok(Applied { index, response }),
+            _ => Err(ProposeError::Unknown),
+        }
+    }
+}
+
+impl SessionTable {
+    /// Applies a command. `apply` gets the user's command, unless this is a retry.
+    pub fn apply<C, R: Serialize + DeserializeOwned, E>(
         &mut self,
-        entry: EntryContext,
+        command: SessionCommand<C>,
+        apply: impl FnOnce(C) -> Result<R, E>,
+    ) -> Result<SessionResponse<R>, E> {
+        match command.action {
+            Action::WithoutSession(command) => apply(command).map(SessionResponse::Applied),
+            Action::InSession(id, command) => self.apply_once(id, || apply(command)),
+            Action::Open { session, limit } => {
+                self.open(session, limit.get() as usize);
+                Ok(SessionResponse::Done)
+            }
+            Action::Close(session) => {
+                self.remove(session);
+                Ok(SessionResponse::Done)
+            }
+        }
+    }
+
+    fn apply_once<R: Serialize + DeserializeOwned, E>(
+        &mut self,
         id: CommandId,
-        command: M::Command,
-    ) -> Result<SessionResponse<M::Response>, MachineError> {
-        let Some(session) = self.table.touch(id.session) else {
+        apply: impl FnOnce() -> Result<R, E>,
+    ) -> Result<SessionResponse<R>, E> {
+        let Some(session) = self.touch(id.session) else {
             return Ok(SessionResponse::Refused(SessionError::Expired));
         };
         Ok(match &session.newest {
@@ -188,7 +228,7 @@ where
             }
             Some(newest) if id.sequence == newest.sequence => repeat_response(newest),
             _ => {
-                let response = self.machine.apply(entry, command)?;
+                let response = apply()?;
                 let encoded = encode_readable(&response).map_err(|error| match error {
                     ProposeError::Encoding(cause) | ProposeError::Unreadable(cause) => cause,
                     other => other.to_string(),
@@ -200,6 +240,34 @@ where
                 SessionResponse::Applied(response)
             }
         })
+    }
+
+    /// Uses up the command's sequence. Otherwise its retry, which has another index, would stop all nodes again.
+    pub fn note_skipped(&mut self, command: &[u8]) {
+        // The user's command comes last, and may be unreadable.
+        let without_command = postcard::from_bytes::<SessionCommand<()>>(command);
+        if let Ok(Action::InSession(id, ())) = without_command.map(|it| it.action)
+            && let Some(session) = self.touch(id.session)
+            && session
+                .newest
+                .as_ref()
+                .is_none_or(|it| it.sequence < id.sequence)
+        {
+            session.newest = Some(AppliedCommand {
+                sequence: id.sequence,
+                response: Err(SKIPPED.to_owned()),
+            });
+        }
+    }
+
+    /// Adds the sessions to a machine's state for a comparison. Leaves out the responses: equal responses may have
+    /// different bytes, for example if they contain a hash map.
+    pub fn freeze_for_comparison(&self, machine: SnapshotWriter) -> SnapshotWriter {
+        let sequences: Vec<(SessionId, Option<u64>)> = self
+            .iter()
+            .map(|session| (session.id, session.newest.as_ref().map(|it| it.sequence)))
+            .collect();
+        write_both(sequences, machine)
     }
 }
 
@@ -234,21 +302,8 @@ where
         entry: EntryContext,
         command: Self::Command,
     ) -> Result<Self::Response, MachineError> {
-        match command.action {
-            Action::WithoutSession(command) => {
-                let response = self.machine.apply(entry, command)?;
-                Ok(SessionResponse::Applied(response))
-            }
-            Action::InSession(id, command) => self.apply_once(entry, id, command),
-            Action::Open { session, limit } => {
-                self.table.open(session, limit.get() as usize);
-                Ok(SessionResponse::Done)
-            }
-            Action::Close(session) => {
-                self.table.remove(session);
-                Ok(SessionResponse::Done)
-            }
-        }
+        let apply = |command| self.machine.apply(entry, command);
+        self.table.apply(command, apply)
     }
 
     fn version_of(command: &Self::Command) -> u32 {
@@ -261,22 +316,8 @@ where
         self.machine.is_skipped(entry)
     }
 
-    /// Uses up the command's sequence. Otherwise its retry, which has another index, would stop all nodes again.
     fn note_skipped(&mut self, command: &[u8]) {
-        // The user's command comes last, and may be unreadable.
-        let without_command = postcard::from_bytes::<SessionCommand<()>>(command);
-        if let Ok(Action::InSession(id, ())) = without_command.map(|it| it.action)
-            && let Some(session) = self.table.touch(id.session)
-            && session
-                .newest
-                .as_ref()
-                .is_none_or(|it| it.sequence < id.sequence)
-        {
-            session.newest = Some(AppliedCommand {
-                sequence: id.sequence,
-                response: Err(SKIPPED.to_owned()),
-            });
-        }
+        self.table.note_skipped(command);
     }
 
     fn priority(command: &Self::Command) -> Priority {
@@ -293,15 +334,9 @@ where
         Some(SessionCommand::without_session(command))
     }
 
-    /// Leaves out the responses: equal responses may have different bytes, for example if they contain a hash map.
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
         let machine = self.machine.freeze_for_comparison()?;
-        let sequences: Vec<(SessionId, Option<u64>)> = self
-            .table
-            .iter()
-            .map(|session| (session.id, session.newest.as_ref().map(|it| it.sequence)))
-            .collect();
-        Some(write_both(sequences, machine))
+        Some(self.table.freeze_for_comparison(machine))
     }
 
     fn freeze(&self) -> SnapshotWriter {

@@ -15,7 +15,7 @@ use std::time::Instant;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use self::machine::Action;
+pub(crate) use self::machine::Action;
 pub use self::machine::{SessionCommand, SessionResponse, Sessions};
 use crate::consensus::pending::Applied;
 use crate::error::ProposeError;
@@ -135,14 +135,7 @@ where
         deadline: Instant,
     ) -> Result<Applied<M::Response>, SessionError> {
         let command = SessionCommand::in_session(id, command);
-        let Applied { index, response } = self.propose(&command, deadline).await?;
-        match response {
-            SessionResponse::Applied(response) | SessionResponse::Repeated(response) => {
-                Ok(Applied { index, response })
-            }
-            SessionResponse::Refused(error) => Err(error),
-            SessionResponse::Done => Err(ProposeError::Unknown.into()),
-        }
+        self.propose(&command, deadline).await?.in_session()
     }
 
     /// Proposes a command that belongs to no session, so that each call can apply it once more.
@@ -152,11 +145,7 @@ where
         deadline: Instant,
     ) -> Result<Applied<M::Response>, ProposeError> {
         let command = SessionCommand::without_session(command);
-        let Applied { index, response } = self.propose(&command, deadline).await?;
-        match response {
-            SessionResponse::Applied(response) => Ok(Applied { index, response }),
-            _ => Err(ProposeError::Unknown),
-        }
+        self.propose(&command, deadline).await?.without_session()
     }
 
     /// Closes a session, to make room for others. Succeeds even if the session is unknown.

@@ -9,20 +9,20 @@ use super::SessionId;
 
 /// A session. Its encoding is a disk format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Session {
+pub(crate) struct Session {
     pub id: SessionId,
     pub newest: Option<AppliedCommand>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct AppliedCommand {
+pub(crate) struct AppliedCommand {
     pub sequence: u64,
     /// The encoded response, or why it could not be encoded.
     pub response: Result<Bytes, String>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct SessionTable {
+pub(crate) struct SessionTable {
     /// The sessions by the number of their last use. The first session expires next.
     by_use: BTreeMap<u64, Session>,
     last_uses: BTreeMap<SessionId, u64>,

@@ -110,7 +110,7 @@ impl Divergence {
     pub async fn recheck(&self) -> Result<bool, StartError> {
         let path = self.data_directory.clone();
         let has_differed = run_blocking(move || Ok(diverged_builds::has_any(&path)?)).await?;
-        if !has_differed || self.coordinator.machine.freeze_for_comparison().is_none() {
+        if !has_differed || !self.coordinator.machine.is_comparable() {
             return Ok(false);
         }
         let checkpoint = async {
