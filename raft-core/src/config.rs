@@ -59,8 +59,8 @@ pub struct Config {
     pub snapshot_after_entries: u64,
     /// A snapshot is also taken after this many bytes of commands. Checked once a second. Default 256 MiB.
     pub snapshot_after_bytes: u64,
-    /// How many entries stay in the log although a snapshot covers them, for followers that lag a little. Default
-    /// 10,000.
+    /// How many entries stay in the log although a snapshot covers them, for followers that lag a little. Fewer stay
+    /// if they would take more than an eighth of [`snapshot_after_bytes`](Self::snapshot_after_bytes). Default 10,000.
     pub keep_entries: u64,
     /// If less space than this is free in the data directory, a leader transfers its leadership to a voter with enough
     /// space. If there is no such voter, the leader rejects proposals of [`Priority::Normal`](crate::Priority::Normal)

@@ -11,19 +11,24 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::apply::Applier;
 use crate::network::SnapshotTransfers;
+use crate::storage::log::LogStore;
 use crate::types::TypeConfig;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The entries that stay in the log after a snapshot take at most `snapshot_after_bytes` divided by this.
+const KEPT_BYTES_DIVISOR: u64 = 8;
 
 /// Checks once a second whether a snapshot or a purge is due, until raft has stopped.
 pub(crate) async fn limit_log(
     raft: Raft<TypeConfig, Applier>,
+    log: LogStore,
     applied_bytes: Arc<AtomicU64>,
     transfers: SnapshotTransfers,
     snapshot_after_bytes: u64,
     keep_entries: u64,
 ) {
-    let mut requested_purge = None;
+    let keep_bytes = snapshot_after_bytes / KEPT_BYTES_DIVISOR;
+    let (mut requested_purge, mut counted_at, mut kept) = (None, None, keep_entries);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let is_large = applied_bytes.load(Ordering::Relaxed) >= snapshot_after_bytes;
@@ -39,8 +44,16 @@ pub(crate) async fn limit_log(
             (metrics.snapshot, metrics.purged)
         };
         let snapshot = snapshot.map(|last| last.index);
+        if let Some(last) = snapshot.filter(|_| snapshot != counted_at) {
+            let counted = log.count_within(last, keep_entries, keep_bytes).await;
+            kept = counted.unwrap_or_else(|error| {
+                tracing::error!(%error, "cannot read the log; check this node's disk");
+                keep_entries
+            });
+            counted_at = snapshot;
+        }
         let purged = purged.map(|last| last.index).max(requested_purge);
-        let upto = purge_upto(snapshot, purged, keep_entries, transfers.oldest_index());
+        let upto = purge_upto(snapshot, purged, kept, transfers.oldest_index());
         if let Some(upto) = upto {
             if raft.trigger().purge_log(upto).await.is_err() {
                 return;

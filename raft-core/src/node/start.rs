@@ -285,6 +285,7 @@ async fn start_parts(
     tasks.spawn(answer_reads(raft.clone(), links, read_queue));
     tasks.spawn(limit_log(
         raft.clone(),
+        log.clone(),
         applied_bytes,
         transfers,
         config.snapshot_after_bytes,

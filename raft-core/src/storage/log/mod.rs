@@ -154,6 +154,27 @@ impl LogStore {
         Ok(entries.into_iter().next())
     }
 
+    /// Counts how many entries, from `last` backwards, fit into `bytes`. Returns `most` if that many fit, or all do. The
+    /// entries must have been synced.
+    pub async fn count_within(&self, last: u64, most: u64, bytes: u64) -> io::Result<u64> {
+        let log = self.shared.clone();
+        blocking(move || {
+            let mut sum = 0;
+            for (count, index) in (0..most).zip((0..=last).rev()) {
+                let record = log.db.get_pinned(keys::entry(index));
+                let Some(record) = record.map_err(keys::storage_error)? else {
+                    break;
+                };
+                sum += record.len() as u64;
+                if sum > bytes {
+                    return Ok(count);
+                }
+            }
+            Ok(most)
+        })
+        .await
+    }
+
     pub fn last_log_id(&self) -> Option<LogId> {
         self.shared.state.read().last
     }
