@@ -62,10 +62,11 @@ pub struct Config {
     /// How many entries stay in the log although a snapshot covers them, for followers that lag a little. Fewer stay
     /// if they would take more than an eighth of [`snapshot_after_bytes`](Self::snapshot_after_bytes). Default 10,000.
     pub keep_entries: u64,
-    /// If less space than this is free in the data directory, a leader transfers its leadership to a voter with enough
-    /// space. If there is no such voter, the leader rejects proposals of [`Priority::Normal`](crate::Priority::Normal)
-    /// until 1.25 times this space is free. Checked once a second. 0 disables the check. Default 256 MiB, which is
-    /// enough for two write-ahead logs, two snapshots, and some time to react.
+    /// If the next snapshot would leave less space than this in the data directory, a leader transfers its leadership to
+    /// a voter with enough space. If there is no such voter, the leader rejects proposals of
+    /// [`Priority::Normal`](crate::Priority::Normal) until 1.25 times this space would be left. A snapshot that does not
+    /// fit is abandoned. Checked once a second. 0 disables the check. Default 256 MiB, which is enough for two
+    /// write-ahead logs, and some time to react.
     pub free_space_floor_bytes: u64,
     /// Whether writes are synced. With any value except the default, acknowledged writes can be lost.
     pub sync: SyncPolicy,

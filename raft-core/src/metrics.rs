@@ -79,7 +79,7 @@ declare! {
     describe_gauge FREE_SPACE_BYTES = "raft_free_space_bytes", Bytes:
         "Free space of the disk with the data directory, checked every second; absent without a floor.";
     describe_gauge FREE_SPACE_FLOOR_BYTES = "raft_free_space_floor_bytes", Bytes:
-        "The free-space floor of this node; absent without one.";
+        "The free-space floor of this node plus the estimated size of its next snapshot; absent without a floor.";
     describe_histogram APPLY_SECONDS = "raft_apply_seconds", Seconds:
         "Time to apply one entry to the state machine, including the wait for readers.";
 

@@ -1,9 +1,11 @@
 //! Watches the free space of the data directory.
 //!
-//! A node stops when its disk is full. To prevent this, the settings have a minimum of free space, the *floor*. Below
-//! the floor, a leader transfers its leadership to a voter with enough space. If there is no such voter, the leader
-//! rejects ordinary proposals, but still serves reads and proposals of higher priority. A follower keeps appending.
+//! A node stops when its disk is full. To prevent this, the settings have a minimum of free space, the *floor*. If the
+//! next snapshot would leave less, a leader transfers its leadership to a voter with enough space. If there is no such
+//! voter, the leader rejects ordinary proposals, but still serves reads and proposals of higher priority. A follower
+//! keeps appending.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,32 +16,62 @@ use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
 use crate::metrics::{FREE_SPACE_BYTES, FREE_SPACE_FLOOR_BYTES};
 use crate::runtime::blocking;
+use crate::storage::durable_fs::free_bytes;
 use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Enough for RocksDB to write a full memtable, and the write-ahead log of the next.
+const MAX_RESERVE_BYTES: u64 = 64 << 20;
+
+/// Estimates the size of the next snapshot. Blocking.
+pub(crate) type SnapshotEstimate = Arc<dyn Fn() -> io::Result<u64> + Send + Sync>;
+
+/// The free space at which a snapshot is abandoned, so that the log can still be written.
+pub(crate) fn reserve_bytes(floor_bytes: u64) -> u64 {
+    (floor_bytes / 4).min(MAX_RESERVE_BYTES)
+}
 
 /// Runs for the life of the node, unless the floor is 0.
 pub(crate) async fn watch_free_space(
     coordinator: Arc<MembershipCoordinator>,
     directory: PathBuf,
     floor_bytes: u64,
+    next_snapshot_bytes: SnapshotEstimate,
 ) {
     if floor_bytes == 0 {
         return;
     }
-    set(FREE_SPACE_FLOOR_BYTES, floor_bytes);
     let admission = &coordinator.router.admission;
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
-        let Some(free_bytes) = free_bytes(directory.clone()).await else {
-            continue;
+        let (directory, estimate) = (directory.clone(), next_snapshot_bytes.clone());
+        let measured = blocking(move || Ok((free_bytes(&directory)?, estimate()?)));
+        let (free_bytes, snapshot_bytes) = match measured.await {
+            Ok(measured) => measured,
+            Err(error) => {
+                tracing::warn!(%error, "cannot read how much disk space is free");
+                continue;
+            }
         };
         set(FREE_SPACE_BYTES, free_bytes);
+        set(
+            FREE_SPACE_FLOOR_BYTES,
+            floor_bytes.saturating_add(snapshot_bytes),
+        );
         let was_low = !admission.has_space();
-        let low = is_low(was_low, free_bytes, floor_bytes);
+        let low = is_low(
+            was_low,
+            free_bytes.saturating_sub(snapshot_bytes),
+            floor_bytes,
+        );
         admission.set_space(!low);
+        // The estimate assumes that each command has added to the state. A snapshot corrects it, and shortens the log.
+        let is_low_by_estimate = low && !was_low && free_bytes >= floor_bytes;
+        if is_low_by_estimate && coordinator.raft.trigger().snapshot().await.is_err() {
+            return;
+        }
         if low && coordinator.raft.is_leader() {
             transfer_to_voter_with_space(&coordinator).await;
         }
@@ -47,6 +79,7 @@ pub(crate) async fn watch_free_space(
             (false, true) => tracing::error!(
                 free_bytes,
                 floor_bytes,
+                snapshot_bytes,
                 "below the free-space floor: as the leader, this node rejects new work unless \
                  another voter can take over; free space, or increase the size of the disk"
             ),
@@ -73,14 +106,6 @@ async fn transfer_to_voter_with_space(coordinator: &MembershipCoordinator) {
             }
         }
     }
-}
-
-async fn free_bytes(directory: PathBuf) -> Option<u64> {
-    let found = blocking(move || Ok(rustix::fs::statvfs(&directory)?)).await;
-    found
-        .map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize))
-        .inspect_err(|error| tracing::warn!(%error, "cannot read how much disk space is free"))
-        .ok()
 }
 
 /// Space becomes low below the floor. It stays low until 1.25 times the floor is free.

@@ -17,6 +17,7 @@ use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::cluster::free_space::SnapshotEstimate;
 use crate::consensus::pending::{Applied, Pending};
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
@@ -76,7 +77,7 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// Loads the newest snapshot, if any, into `machine`. Blocking.
+    /// Loads the current snapshot, if any, into `machine`. Blocking.
     pub fn open(
         machine: Arc<dyn ErasedMachine>,
         pending: Arc<Pending>,
@@ -86,7 +87,7 @@ impl Applier {
         let mut last = None;
         let mut membership = StoredMembership::default();
         let mut command_version = FIRST_COMMAND_VERSION;
-        if let Some((meta, file)) = snapshots.newest()? {
+        if let Some((meta, file)) = snapshots.current() {
             command_version = file.command_version()?;
             MachineFailure::check_version(command_version, machine.command_version())?;
             last = meta.last_log_id;
@@ -123,6 +124,11 @@ impl Applier {
             last_membership: self.membership.clone(),
         };
         (self.machine.freeze(), meta)
+    }
+
+    pub fn snapshot_estimate(&self) -> SnapshotEstimate {
+        let parts = [&self.snapshots.expected_bytes, &self.applied_bytes].map(Arc::clone);
+        Arc::new(move || Ok(parts.iter().map(|it| it.load(Ordering::Relaxed)).sum()))
     }
 
     fn record(&self, failure: MachineFailure) -> io::Error {
@@ -202,9 +208,18 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             .ok_or_else(|| io::Error::other("this frozen state was built already"))?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let version = self.command_version;
-        let partial = blocking(move || snapshots.build(&meta, version, writer))
-            .await
-            .inspect_err(|error| note_machine_failure(&self.failure, error))?;
+        let partial = match blocking(move || snapshots.build(&meta, version, writer)).await {
+            // An error would stop the node, and again after each restart.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                tracing::error!(%error, "no snapshot was taken, so the log is not purged; free space");
+                let meta = self.snapshots.current().map(|(meta, _)| meta);
+                return Ok(Snapshot {
+                    meta: meta.unwrap_or_default(),
+                    snapshot: SnapshotData::Absent,
+                });
+            }
+            built => built.inspect_err(|error| note_machine_failure(&self.failure, error))?,
+        };
         self.log.sync().await?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let file = blocking(move || snapshots.adopt(partial, &meta)).await?;
@@ -260,7 +275,10 @@ impl RaftStateMachine<TypeConfig> for Applier {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        self.applied_bytes.store(0, Ordering::Relaxed);
+        let added = self.applied_bytes.swap(0, Ordering::Relaxed);
+        self.snapshots
+            .expected_bytes
+            .fetch_add(added, Ordering::Relaxed);
         // `apply` cannot run at the same time, so the state matches its metadata.
         let (writer, meta) = self.freeze();
         Builder {
@@ -283,6 +301,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
             SnapshotData::Received(received) => received,
             // Only tests pass a complete file of another node.
             SnapshotData::Whole(file) => blocking(move || snapshots.copy(&file)).await?,
+            _ => return Err(io::Error::other("this snapshot has no file")),
         };
         let source = received.file()?;
         let command_version = blocking(move || source.command_version()).await?;

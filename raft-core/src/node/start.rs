@@ -22,7 +22,7 @@ use crate::cluster::checkpoints::Checkpoints;
 use crate::cluster::clone_marker::CloneMarker;
 use crate::cluster::divergence::Divergence;
 use crate::cluster::duplicate_node::{other_address, refuse_duplicate};
-use crate::cluster::free_space::watch_free_space;
+use crate::cluster::free_space::{reserve_bytes, watch_free_space};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
@@ -193,6 +193,7 @@ async fn start_parts(
     // Start openraft, which replicates and applies from now on.
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
     let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
+    let snapshot_estimate = applier.snapshot_estimate();
     let transfers = SnapshotTransfers::default();
     let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
@@ -335,6 +336,7 @@ async fn start_parts(
         coordinator.clone(),
         config.data_directory,
         config.free_space_floor_bytes,
+        snapshot_estimate,
     ));
     let viewer = coordinator.clone();
     let view = move || viewer.view();
@@ -457,8 +459,10 @@ async fn open_storage(
     pending: Arc<Pending>,
 ) -> Result<(LogStore, SnapshotStore, Applier), StartError> {
     let (directory, sync) = (config.data_directory.clone(), config.sync);
+    let reserve_bytes = reserve_bytes(config.free_space_floor_bytes);
     run_blocking(move || {
-        let snapshots = SnapshotStore::open(&directory.join(SNAPSHOTS))?;
+        let mut snapshots = SnapshotStore::open(&directory.join(SNAPSHOTS))?;
+        snapshots.reserve_bytes = reserve_bytes;
         // Check the snapshot first: opening the log changes it, and a node that cannot start must not change its files.
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;

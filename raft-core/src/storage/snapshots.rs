@@ -12,6 +12,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,8 @@ pub(crate) enum SnapshotData {
     Whole(SnapshotFile),
     /// A file that was received and verified, but does not have its final name yet.
     Received(PartialSnapshot),
+    /// No data. openraft uses only the metadata of a snapshot that it has asked to build.
+    Absent,
 }
 
 #[derive(Clone, Debug)]
@@ -64,6 +67,10 @@ pub(crate) struct SnapshotStore {
     folder: PathBuf,
     current: Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>,
     pub writes: UnfinishedWrites,
+    /// The size of the newest snapshot, plus that of the commands in later snapshots that are not complete.
+    pub expected_bytes: Arc<AtomicU64>,
+    /// Free space that a large snapshot must leave to the log. With 0, nothing is checked.
+    pub reserve_bytes: u64,
 }
 
 /// A snapshot file under a temporary name. Dropping it before [`SnapshotStore::adopt`] removes the file.
@@ -72,7 +79,7 @@ pub(crate) struct PartialSnapshot {
     file: NamedTempFile,
     unsynced: u64,
     progress: SnapshotProgress,
-    writes: UnfinishedWrites,
+    store: SnapshotStore,
 }
 
 impl SnapshotStore {
@@ -91,6 +98,8 @@ impl SnapshotStore {
             folder: folder.to_owned(),
             current: Arc::default(),
             writes: UnfinishedWrites::default(),
+            expected_bytes: Arc::default(),
+            reserve_bytes: 0,
         }
     }
 
@@ -101,6 +110,8 @@ impl SnapshotStore {
             return Ok(None);
         };
         let snapshot = SnapshotFile::open(&path)?;
+        self.expected_bytes
+            .store(snapshot.bytes()?, Ordering::Relaxed);
         let found = (snapshot.verify()?, snapshot);
         *self.current.lock() = Some(found.clone());
         Ok(Some(found))
@@ -116,8 +127,27 @@ impl SnapshotStore {
         durable_fs::files(&self.folder, SUFFIX)
     }
 
-    /// Creates a file for a snapshot of `bytes` that is about to arrive.
+    /// Fails with `StorageFull` unless `bytes` can be written without using the reserve. Blocking.
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
+        if self.reserve_bytes == 0 {
+            return Ok(());
+        }
+        let free = durable_fs::free_bytes(&self.folder)?;
+        if free < bytes.saturating_add(self.reserve_bytes) {
+            let why = format!(
+                "the disk has too little space for a snapshot: {} MiB are free",
+                free >> 20
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        Ok(())
+    }
+
+    /// Creates a file for a snapshot of about `bytes` that is about to arrive. Blocking.
     pub fn receive(&self, bytes: u64) -> io::Result<PartialSnapshot> {
+        if bytes >= SYNC_BYTES {
+            self.check_space(bytes)?;
+        }
         self.begin(SnapshotProgress::begin("receive", None, bytes))
     }
 
@@ -131,7 +161,7 @@ impl SnapshotStore {
             file: file.tempfile_in(&self.folder)?,
             unsynced: 0,
             progress,
-            writes: self.writes.clone(),
+            store: self.clone(),
         })
     }
 
@@ -175,13 +205,14 @@ impl SnapshotStore {
         partial.file.persist(&path)?;
         durable_fs::sync(&self.folder)?;
         let adopted = SnapshotFile::open(&path)?;
-        let files = self.files()?;
+        let (files, bytes) = (self.files()?, adopted.bytes()?);
         {
             let mut current = self.current.lock();
             let newer = |(current, _): &(SnapshotMeta, _)| current.last_log_id > meta.last_log_id;
             // While this snapshot was being built, the node may have received a newer snapshot.
             if !current.as_ref().is_some_and(newer) {
                 *current = Some((meta.clone(), adopted.clone()));
+                self.expected_bytes.store(bytes, Ordering::Relaxed);
             }
         }
         for older in files.iter().filter(|file| **file < path) {
@@ -195,12 +226,13 @@ impl SnapshotStore {
 impl PartialSnapshot {
     /// Appends received bytes. Blocking.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let _write = self.writes.begin();
+        let _write = self.store.writes.begin();
         self.file.write_all(bytes)?;
         self.unsynced += bytes.len() as u64;
         if self.unsynced >= SYNC_BYTES {
             self.file.as_file().sync_data()?;
             self.unsynced = 0;
+            self.store.check_space(0)?;
         }
         self.progress.add(bytes.len());
         Ok(())
