@@ -18,7 +18,7 @@ use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS};
 use crate::storage::diverged_builds;
 use crate::storage::log::{Examined, check_snapshot, examine};
 use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
-use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
+use crate::types::{ClusterId, Entry, LogId, NodeId, SnapshotMeta};
 
 /// Term and index of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,15 +117,15 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
     };
     let mut state = |_, body: &mut dyn Read| restore_machine(machine, body).map(drop);
-    let mut seen = verify_with(directory, &mut state, &mut command)?;
+    let mut seen = inspect(directory, &mut state, &mut command)?;
     if let Some(snapshot) = &seen.snapshot {
-        let version = SnapshotFile::open(&snapshot.path)?.command_version()?;
+        let version = SnapshotFile::open(&snapshot.path)?
+            .position()?
+            .command_version;
         let too_old = MachineFailure::check_version(version, M::COMMAND_VERSION).err();
         seen.problems.extend(too_old.map(|it| it.to_string()));
     }
-    let diverged = diverged_builds::reason(directory, Build::of::<M>().code)?;
-    seen.problems
-        .extend(diverged.as_deref().map(divergence_message));
+    list_divergence(directory, Some(Build::of::<M>()), &mut seen)?;
     Ok(seen)
 }
 
@@ -136,11 +136,26 @@ pub(crate) fn verify_with(
     each: &mut dyn FnMut(&Entry) -> io::Result<()>,
 ) -> Result<Inspection, StartError> {
     let mut seen = inspect(directory, state, each)?;
-    // `inspect` does not list this, because a backup can still be made from such a directory.
-    let (_, identity) = Identity::peek(directory)?;
-    let diverged = identity.diverged.as_deref().map(divergence_message);
-    seen.problems.extend(diverged);
+    list_divergence(directory, None, &mut seen)?;
     Ok(seen)
+}
+
+/// Adds a problem if the data has diverged, for all builds or for `build`. `inspect` does not list this, because a backup
+/// can still be made from such a directory.
+pub(crate) fn list_divergence(
+    directory: &Path,
+    build: Option<Build>,
+    seen: &mut Inspection,
+) -> Result<(), StartError> {
+    let (_, identity) = Identity::peek(directory)?;
+    let of_build = build.map(|build| diverged_builds::reason(directory, build.code));
+    let reasons = identity
+        .diverged
+        .into_iter()
+        .chain(of_build.transpose()?.flatten());
+    seen.problems
+        .extend(reasons.map(|why| divergence_message(&why)));
+    Ok(())
 }
 
 /// A callback that gets the last entry that the newest snapshot covers, and a reader for the snapshot's state.
@@ -153,8 +168,20 @@ pub(crate) fn inspect(
     state: &mut ReadState<'_>,
     each: &mut dyn FnMut(&Entry) -> io::Result<()>,
 ) -> Result<Inspection, StartError> {
+    inspect_from(directory, |_, _| newest_snapshot(directory, state), each)
+}
+
+/// The newest snapshot file, and the position of the stored state.
+type FoundState = (Option<SnapshotRecord>, Option<SnapshotMeta>);
+
+/// Like [`inspect`], with any kind of stored state. `find_state` gets the node's id, and whether the node has started.
+pub(crate) fn inspect_from(
+    directory: &Path,
+    find_state: impl FnOnce(NodeId, bool) -> io::Result<FoundState>,
+    each: &mut dyn FnMut(&Entry) -> io::Result<()>,
+) -> Result<Inspection, StartError> {
     let (_lock, identity) = Identity::peek(directory)?;
-    let found = newest_snapshot(directory, state);
+    let found = find_state(identity.node, identity.log_made);
     let log = directory.join(LOG);
     let examined = if log.exists() {
         examine(&log, each)
@@ -167,13 +194,12 @@ pub(crate) fn inspect(
         problems.push("its log is missing".to_owned());
     }
     let is_readable = found.is_ok();
-    let found = found.unwrap_or_else(|error| {
+    let (snapshot, meta) = found.unwrap_or_else(|error| {
         problems.push(error.to_string());
-        None
+        (None, None)
     });
-    let (snapshot, in_snapshot) = found.unzip();
     let contents = examined.contents.unwrap_or_default();
-    let covered = snapshot.as_ref().and_then(|snapshot| snapshot.last);
+    let covered = meta.as_ref().and_then(|meta| meta.last_log_id);
     // A snapshot that cannot be read is not missing.
     if is_readable
         && let Err(missing) = check_snapshot(contents.purged, covered.map(|last| last.index))
@@ -181,7 +207,9 @@ pub(crate) fn inspect(
         problems.push(missing.to_string());
     }
     let index = |log_id: LogId| log_id.index;
-    let membership = contents.membership.or(in_snapshot);
+    let membership = contents
+        .membership
+        .or(meta.map(|meta| meta.last_membership));
     Ok(Inspection {
         node: identity.node,
         cluster: identity.cluster(),
@@ -208,16 +236,13 @@ pub(crate) fn inspect(
     })
 }
 
-fn newest_snapshot(
-    directory: &Path,
-    state: &mut ReadState<'_>,
-) -> io::Result<Option<(SnapshotRecord, StoredMembership)>> {
+fn newest_snapshot(directory: &Path, state: &mut ReadState<'_>) -> io::Result<FoundState> {
     let folder = directory.join(SNAPSHOTS);
     if !folder.exists() {
-        return Ok(None);
+        return Ok((None, None));
     }
     let Some((meta, file)) = SnapshotStore::existing(&folder).newest()? else {
-        return Ok(None);
+        return Ok((None, None));
     };
     let record = SnapshotRecord {
         path: file.path.clone(),
@@ -226,7 +251,7 @@ fn newest_snapshot(
     };
     let what = format!("snapshot {}", record.path.display());
     state(record.last, &mut file.body()?).map_err(|error| with_context(what, error))?;
-    Ok(Some((record, meta.last_membership)))
+    Ok((Some(record), Some(meta)))
 }
 
 #[cfg(test)]

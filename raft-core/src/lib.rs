@@ -26,12 +26,15 @@
 //!
 //! `examples/counter.rs` is a complete replicated counter: `cargo run --release --example counter`.
 //!
+//! A [`StateMachine`] lives in memory. For a state in files of its own, such as a database, see the module [`disk`].
+//!
 //! This crate is built on openraft and RocksDB. Neither appears in its public API.
 #![forbid(unsafe_code)]
 
 mod cluster;
 mod config;
 mod consensus;
+pub mod disk;
 mod error;
 mod failure;
 mod inspection;

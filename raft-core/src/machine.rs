@@ -9,6 +9,8 @@ mod failure;
 mod skipped_fields;
 mod snapshot_errors;
 
+use std::error::Error;
+use std::fmt::Display;
 use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -16,12 +18,12 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub(crate) use self::build::Build;
 pub(crate) use self::encoding::encode_readable;
 pub(crate) use self::erased::{
-    AnyMachine, ErasedMachine, ErasedResponse, decode_command, for_each_command,
+    AnyMachine, ErasedMachine, ErasedResponse, decode_command, decode_unless_skipped,
+    for_each_command,
 };
 pub use self::failure::MachineFailure;
-#[cfg(feature = "simulation")]
 pub(crate) use self::failure::catch_panic;
-pub(crate) use self::snapshot_errors::{freeze_machine, restore_machine};
+pub(crate) use self::snapshot_errors::{freeze_machine, guard_writer, restore_machine};
 use crate::types::FIRST_COMMAND_VERSION;
 
 /// A command's position in the log, and the stamp that the leader gave to its entry.
@@ -60,6 +62,30 @@ pub enum Priority {
 #[error("the state machine failed: {0}")]
 pub struct MachineError(pub String);
 
+impl MachineError {
+    /// Converts any error: `.map_err(MachineError::new)?`. `?` alone converts errors of IO and JSON, and boxed errors.
+    pub fn new(error: impl Display) -> Self {
+        Self(error.to_string())
+    }
+}
+
+// A conversion from all errors would conflict with the one from `MachineError` itself.
+macro_rules! convert_errors {
+    ($($error:ty),*) => {$(
+        impl From<$error> for MachineError {
+            fn from(error: $error) -> Self {
+                Self::new(error)
+            }
+        }
+    )*};
+}
+convert_errors!(
+    io::Error,
+    serde_json::Error,
+    Box<dyn Error>,
+    Box<dyn Error + Send + Sync>
+);
+
 /// Writes one frozen state to a snapshot file. Runs on a blocking thread.
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
@@ -73,7 +99,8 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Sen
 /// applies the log after it again. So a machine must not keep its state in files of its own, and `apply` must have no
 /// effect outside of the machine. In the example `kv`, a gigabyte costs about as much memory, twice as much disk space,
 /// seconds for each snapshot, and half a minute at each start; the example `benchmark` measures it. The state is in
-/// memory twice while a node installs the leader's snapshot, or if `freeze` copies it.
+/// memory twice while a node installs the leader's snapshot, or if `freeze` copies it. For a larger state, or slow
+/// commands, implement [`DiskStateMachine`](crate::disk::DiskStateMachine) instead.
 pub trait StateMachine: Send + Sync + Sized + 'static {
     /// The replicated command. Its encoding ([postcard](https://docs.rs/postcard)) is a disk
     /// format: append variants, and never reorder them or change their fields. Give each new variant a

@@ -77,8 +77,8 @@ pub struct NodeProgress {
     pub snapshot_index: Option<u64>,
     /// The last index purged from its log.
     pub purged_index: Option<u64>,
-    /// Whether less than [`Config::free_space_floor_bytes`](crate::Config::free_space_floor_bytes) is
-    /// free on its disk.
+    /// Whether its next snapshot would leave less than
+    /// [`Config::free_space_floor_bytes`](crate::Config::free_space_floor_bytes) free on its disk.
     // Nodes of older builds do not send it.
     #[serde(deserialize_with = "default_if_absent")]
     pub low_on_space: bool,

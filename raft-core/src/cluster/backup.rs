@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{corrupt_data, with_context};
 use crate::failure::StartError;
-use crate::machine::{EntryContext, SnapshotWriter, StateMachine, freeze_machine, restore_machine};
+use crate::machine::{EntryContext, StateMachine, freeze_machine, restore_machine};
 use crate::storage::checksummed_file;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::snapshots::SnapshotStore;
@@ -78,15 +78,31 @@ pub(super) fn read_backup<M: StateMachine>(
     path: &Path,
     machine: &M,
 ) -> Result<(BackupInfo, M), StartError> {
-    let read = || -> io::Result<_> {
+    let (info, mut body) = open(path)?;
+    let state = restore_machine(machine, &mut body).map_err(|error| in_backup(path, error))?;
+    Ok((info, state))
+}
+
+/// Verifies a backup, and returns a reader for its state. Blocking.
+pub(crate) fn open(path: &Path) -> io::Result<(BackupInfo, impl Read + use<>)> {
+    let open = || {
         let file = Arc::new(File::open(path)?);
         check_is_not_compressed(&file)?;
         let info = checksummed_file::verify(&file, BACKUP, "its header")?;
-        let state = restore_machine(machine, &mut checksummed_file::body(&file, BACKUP)?)?;
-        Ok((info, state))
+        Ok((info, checksummed_file::body(&file, BACKUP)?))
     };
-    let what = format!("backup {}", path.display());
-    Ok(read().map_err(|error| with_context(what, error))?)
+    open().map_err(|error| in_backup(path, error))
+}
+
+fn in_backup(path: &Path, error: io::Error) -> io::Error {
+    with_context(format!("backup {}", path.display()), error)
+}
+
+/// The log index continues, because clients remember indexes of the old cluster. Terms start again at 0, because the
+/// new cluster has had no election yet.
+pub(crate) fn next_index(path: &Path, info: &BackupInfo) -> io::Result<u64> {
+    let next = info.index.checked_add(1);
+    next.ok_or_else(|| in_backup(path, corrupt_data("its log index is too high")))
 }
 
 /// A compressed backup may be intact, so it must not be reported as corrupt.
@@ -120,17 +136,9 @@ pub fn restore<M: StateMachine>(
 ) -> Result<Restored, StartError> {
     let (info, mut state) = read_backup(backup, machine)?;
     let cluster = ClusterId(rand::random());
-    // The log index continues, because clients remember indexes of the old cluster. Terms start again at 0, because the
-    // new cluster has had no election yet.
-    let index = info.index.checked_add(1).ok_or_else(|| {
-        corrupt_data(format!(
-            "backup {}: its log index is too high",
-            backup.display()
-        ))
-    })?;
     let entry = EntryContext {
         ordinal: 0,
-        index,
+        index: next_index(backup, &info)?,
         term: 0,
         stamp: 0,
     };
@@ -149,13 +157,13 @@ pub fn restore<M: StateMachine>(
     })
 }
 
-fn write_directory(
+pub(crate) fn write_directory(
     directory: &Path,
     cluster: ClusterId,
     backup: &BackupInfo,
     index: u64,
     command_version: u32,
-    state: SnapshotWriter,
+    state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), StartError> {
     let members = backup.members.iter();
     let addresses: Vec<_> = members.map(|(_, it)| it.peer_address.as_str()).collect();

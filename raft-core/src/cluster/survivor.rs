@@ -48,6 +48,17 @@ pub fn back_up_directory<M: StateMachine>(
         _ => Ok(()),
     };
     let seen = inspect(directory, &mut restore, &mut apply)?;
+    let info = backup_info(directory, &seen, taken_unix_ms)?;
+    backup::write(out, &info, machine.freeze())?;
+    Ok((info, seen))
+}
+
+/// Describes the backup of an inspected directory. Fails if the directory is damaged or empty.
+pub(crate) fn backup_info(
+    directory: &Path,
+    seen: &Inspection,
+    taken_unix_ms: u64,
+) -> Result<BackupInfo, StartError> {
     if !seen.problems.is_empty() {
         let problems = corrupt_data(seen.problems.join("; "));
         let what = format!("data directory {}", directory.display());
@@ -60,7 +71,7 @@ pub fn back_up_directory<M: StateMachine>(
         )));
     };
     let members = seen.membership.iter().flat_map(|known| &known.members);
-    let info = BackupInfo {
+    Ok(BackupInfo {
         cluster,
         node: seen.node,
         term: last.term,
@@ -69,9 +80,7 @@ pub fn back_up_directory<M: StateMachine>(
             .map(|(node, member)| (*node, member.clone()))
             .collect(),
         taken_unix_ms,
-    };
-    backup::write(out, &info, machine.freeze())?;
-    Ok((info, seen))
+    })
 }
 
 #[cfg(test)]

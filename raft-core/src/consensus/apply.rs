@@ -1,37 +1,48 @@
-//! Applies committed entries to the state machine, and builds and installs snapshots.
+//! Applies committed entries to the state machine, and installs snapshots.
 //!
 //! The [`Applier`] also answers the proposals of this node, and publishes how far it has applied the log. It never
-//! writes to the log.
+//! writes to the log. A machine in memory applies each command right here. A machine on disk applies a batch of entries
+//! on another thread first, and the applier then handles each entry with the results.
 
+use std::future::ready;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ::metrics::histogram;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use openraft::EntryPayload;
-use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::async_runtime::watch::WatchSender;
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::pending::{Applied, Pending};
+use super::position::{Position, Work};
+use super::snapshot_builder::{Builder, Snapshot, Source};
+use super::state_hashes::StateHashes;
 use crate::cluster::free_space::SnapshotEstimate;
-use crate::consensus::pending::{Applied, Pending};
-use crate::consensus::state_hashes::StateHashes;
+use crate::disk::ErasedStore;
 use crate::error::ProposeError;
-use crate::machine::{ErasedMachine, MachineFailure, SnapshotWriter, for_each_command};
+use crate::machine::{
+    AnyMachine, EntryContext, ErasedMachine, ErasedResponse, MachineFailure, SnapshotWriter,
+    for_each_command,
+};
 use crate::metrics::APPLY_SECONDS;
 use crate::runtime::blocking;
-use crate::storage::log::{LogStore, check_follows};
-use crate::storage::snapshots::{SnapshotData, SnapshotStore};
+use crate::storage::log::LogStore;
+use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotFile, SnapshotStore};
+use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::timing::SharedTiming;
-use crate::types::{
-    FIRST_COMMAND_VERSION, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig,
-};
+use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
+/// A batch for a machine on disk ends with the entry that reaches this size.
+const MAX_BATCH_BYTES: usize = 16 << 20;
+
+type Item = io::Result<EntryResponder<TypeConfig>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppliedProgress {
@@ -57,14 +68,31 @@ impl AppliedProgress {
     }
 }
 
+/// The two kinds of state machine.
+#[derive(Clone)]
+pub(crate) enum Machine {
+    InMemory(Arc<dyn ErasedMachine>),
+    OnDisk(Arc<dyn ErasedStore>),
+}
+
+impl Machine {
+    pub fn any(&self) -> Arc<dyn AnyMachine> {
+        match self {
+            Self::InMemory(machine) => machine.clone(),
+            Self::OnDisk(store) => store.clone(),
+        }
+    }
+}
+
 pub(crate) struct Applier {
-    machine: Arc<dyn ErasedMachine>,
+    machine: Machine,
+    /// The machine's version of commands.
+    understood: u32,
     pending: Arc<Pending>,
     /// In a mutex because openraft requires state machines to be `Sync`.
     publisher: Mutex<AppliedSender>,
     pub applied: AppliedReceiver,
-    membership: StoredMembership,
-    command_version: u32,
+    pub position: Position,
     /// Why this applier has stopped, if the machine is the cause. openraft keeps only a text.
     pub failure: Arc<OnceLock<MachineFailure>>,
     snapshots: SnapshotStore,
@@ -72,105 +100,249 @@ pub(crate) struct Applier {
     log: LogStore,
     /// Bytes of commands applied since the state was last frozen.
     pub applied_bytes: Arc<AtomicU64>,
+    /// The batch that a machine on disk is applying.
+    pub batches: UnfinishedWrites,
     pub hashes: Arc<StateHashes>,
     pub timing: SharedTiming,
 }
 
+/// Loads the current snapshot, if any, into `machine`. Blocking.
+pub(crate) fn load_snapshot(
+    machine: Arc<dyn ErasedMachine>,
+    snapshots: &SnapshotStore,
+) -> io::Result<Position> {
+    let Some((_, file)) = snapshots.current() else {
+        return Ok(Position::default());
+    };
+    let position = file.position()?;
+    MachineFailure::check_version(position.command_version, machine.command_version())?;
+    let replace = machine.restore(&mut file.body()?)?;
+    drop(replace());
+    Ok(position)
+}
+
 impl Applier {
-    /// Loads the current snapshot, if any, into `machine`. Blocking.
-    pub fn open(
-        machine: Arc<dyn ErasedMachine>,
+    /// `machine` has applied the log up to `position`.
+    pub fn new(
+        machine: Machine,
+        position: Position,
         pending: Arc<Pending>,
         snapshots: SnapshotStore,
         log: LogStore,
-    ) -> io::Result<Self> {
-        let mut last = None;
-        let mut membership = StoredMembership::default();
-        let mut command_version = FIRST_COMMAND_VERSION;
-        if let Some((meta, file)) = snapshots.current() {
-            command_version = file.command_version()?;
-            MachineFailure::check_version(command_version, machine.command_version())?;
-            last = meta.last_log_id;
-            membership = meta.last_membership;
-            let replace = machine.clone().restore(&mut file.body()?)?;
-            drop(replace());
-        }
+    ) -> Self {
         let (publisher, applied) = TypeConfig::watch_channel(AppliedProgress {
-            last,
+            last: position.meta.last_log_id,
             at: Instant::now(),
             stalls: 0,
-            command_version,
+            command_version: position.command_version,
         });
-        Ok(Self {
+        Self {
+            understood: machine.any().command_version(),
             machine,
             pending,
             publisher: Mutex::new(publisher),
             applied,
-            membership,
-            command_version,
+            position,
             failure: Arc::default(),
             timing: SharedTiming::default(),
             snapshots,
             log,
             applied_bytes: Arc::default(),
+            batches: UnfinishedWrites::default(),
             hashes: Arc::default(),
-        })
+        }
     }
 
-    /// Returns the current state and its metadata. They match only if `apply` does not run at the same time.
-    pub fn freeze(&self) -> (SnapshotWriter, SnapshotMeta) {
-        let meta = SnapshotMeta {
-            last_log_id: self.applied.borrow_watched().last,
-            last_membership: self.membership.clone(),
-        };
-        (self.machine.freeze(), meta)
+    pub fn is_on_disk(&self) -> bool {
+        matches!(self.machine, Machine::OnDisk(_))
+    }
+
+    /// Captures the current state and its position. Call this while `apply` does not run.
+    pub fn freeze(&self) -> BoxFuture<'static, io::Result<(SnapshotWriter, Position)>> {
+        match self.machine.clone() {
+            Machine::InMemory(machine) => {
+                Box::pin(ready(Ok((machine.freeze(), self.position.clone()))))
+            }
+            Machine::OnDisk(store) => Box::pin(blocking(move || store.freeze())),
+        }
     }
 
     pub fn snapshot_estimate(&self) -> SnapshotEstimate {
+        if let Machine::OnDisk(store) = self.machine.clone() {
+            return Arc::new(move || store.bytes());
+        }
         let parts = [&self.snapshots.expected_bytes, &self.applied_bytes].map(Arc::clone);
         Arc::new(move || Ok(parts.iter().map(|it| it.load(Ordering::Relaxed)).sum()))
     }
 
-    fn record(&self, failure: MachineFailure) -> io::Error {
-        self.failure.get_or_init(|| failure).clone().into()
-    }
-
-    fn check_version(&self, version: u32) -> io::Result<()> {
-        MachineFailure::check_version(version, self.machine.command_version())
-            .map_err(|failure| self.record(failure))
-    }
-
-    fn apply_commands(&self, log_id: LogId, proposal: &Proposal) -> io::Result<()> {
-        let began = Instant::now();
-        for_each_command(log_id, proposal, |entry, id, command| {
-            let response = self.machine.apply(entry, command);
-            let index = entry.index;
-            let result = match response.map_err(|failure| self.record(failure))? {
-                Some(response) => Ok(Applied { index, response }),
-                None => Err(ProposeError::Unknown),
-            };
-            self.pending.end_submission(id, result);
-            Ok(())
-        })?;
-        histogram!(APPLY_SECONDS).record(began.elapsed());
-        let bytes = proposal.command.len() as u64;
-        self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+    async fn apply_entries(
+        &mut self,
+        mut entries: impl Stream<Item = Item> + Unpin,
+    ) -> io::Result<()> {
+        match self.machine.clone() {
+            Machine::InMemory(machine) => {
+                while let Some(item) = entries.next().await {
+                    let apply = |entry, command: &[u8]| machine.apply(entry, command);
+                    let freeze = || machine.freeze_for_comparison();
+                    self.apply_entry(item?, Instant::now(), apply, freeze)?;
+                }
+            }
+            Machine::OnDisk(store) => {
+                let mut entries = entries.fuse();
+                while let Some(batch) = next_batch(&mut entries).await? {
+                    self.apply_batch(store.clone(), batch).await?;
+                }
+            }
+        }
         Ok(())
     }
 
-    fn publish_progress(&mut self, last: Option<LogId>) {
+    /// Lets a machine on disk apply the entries together, and then handles each with the results.
+    async fn apply_batch(
+        &mut self,
+        store: Arc<dyn ErasedStore>,
+        batch: Vec<EntryResponder<TypeConfig>>,
+    ) -> io::Result<()> {
+        let (began, _running) = (Instant::now(), self.batches.begin());
+        let entries: Vec<Entry> = batch.iter().map(|(entry, _)| entry.clone()).collect();
+        let (responses, mut frozen) = blocking(move || store.apply(&entries)).await?;
+        let mut responses = responses.into_iter();
+        for item in batch {
+            let respond = |_, _: &[u8]| Ok(responses.next().flatten());
+            self.apply_entry(item, began, respond, || frozen.take())?;
+        }
+        Ok(())
+    }
+
+    /// Moves past an entry. `apply` returns the response to a command, or `None` if it is skipped.
+    fn apply_entry(
+        &mut self,
+        (entry, responder): EntryResponder<TypeConfig>,
+        began: Instant,
+        mut apply: impl FnMut(EntryContext, &[u8]) -> Result<Option<ErasedResponse>, MachineFailure>,
+        freeze_for_comparison: impl FnOnce() -> Option<SnapshotWriter>,
+    ) -> io::Result<()> {
+        let (log_id, index) = (entry.log_id, entry.log_id.index);
+        let work = self.position.advance(&entry, self.understood)?;
+        self.pending.reached_term(log_id.leader_id.term);
+        match work {
+            Work::Nothing => {}
+            Work::Compare => {
+                if let Some(state) = freeze_for_comparison() {
+                    self.hashes.add(index, state);
+                }
+            }
+            Work::Commands(proposal) => {
+                for_each_command(log_id, proposal, |entry, id, command| {
+                    let result = match apply(entry, command)? {
+                        Some(response) => Ok(Applied { index, response }),
+                        None => Err(ProposeError::Unknown),
+                    };
+                    self.pending.end_submission(id, result);
+                    Ok(())
+                })?;
+                histogram!(APPLY_SECONDS).record(began.elapsed());
+                let bytes = proposal.command.len() as u64;
+                self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+        }
+        self.publish_progress();
+        if let Some(responder) = responder {
+            responder.send(());
+        }
+        Ok(())
+    }
+
+    fn publish_progress(&mut self) {
         let at = Instant::now();
         self.publisher.get_mut().send_if_modified(|applied| {
             let stalled = at - applied.at > self.timing.get().commit_timeout;
             *applied = AppliedProgress {
-                last,
+                last: self.position.meta.last_log_id,
                 at,
                 stalls: applied.stalls + u64::from(stalled),
-                command_version: self.command_version,
+                command_version: self.position.command_version,
             };
             true
         });
     }
+
+    async fn install(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        let snapshots = self.snapshots.clone();
+        let received = match snapshot {
+            SnapshotData::Received(received) => received,
+            // Only tests pass a complete file of another node.
+            SnapshotData::Whole(file) => blocking(move || snapshots.copy(&file)).await?,
+            _ => return Err(io::Error::other("this snapshot has no file")),
+        };
+        let source = received.file()?;
+        let command_version = blocking(move || source.position()).await?.command_version;
+        MachineFailure::check_version(command_version, self.understood)?;
+        match self.machine.clone() {
+            Machine::InMemory(machine) => {
+                let source = received.file()?;
+                let replace = blocking(move || machine.restore(&mut source.body()?)).await?;
+                self.adopt(received, meta).await?;
+                let replaced = replace();
+                // Dropping a large state takes time.
+                blocking(move || {
+                    drop(replaced);
+                    Ok(())
+                })
+                .await?;
+            }
+            Machine::OnDisk(store) => {
+                let (file, snapshots) = (self.adopt(received, meta).await?, self.snapshots.clone());
+                blocking(move || store.install(&file, &snapshots)).await?;
+            }
+        }
+        self.applied_bytes.store(0, Ordering::Relaxed);
+        self.position = Position {
+            meta: meta.clone(),
+            command_version: self.position.command_version.max(command_version),
+        };
+        // The snapshot may include proposals of this node. Their responses are lost.
+        self.pending.fail_all_unknown();
+        if let Some(last) = meta.last_log_id {
+            self.pending.reached_term(last.leader_id.term);
+        }
+        self.publish_progress();
+        tracing::info!(snapshot = %meta, "snapshot installed");
+        Ok(())
+    }
+
+    async fn adopt(
+        &self,
+        received: PartialSnapshot,
+        meta: &SnapshotMeta,
+    ) -> io::Result<SnapshotFile> {
+        self.log.sync().await?;
+        let (snapshots, meta) = (self.snapshots.clone(), meta.clone());
+        blocking(move || snapshots.adopt(received, &meta)).await
+    }
+}
+
+/// Takes the entries that a machine on disk applies together. A comparison ends a batch, because it needs the state at
+/// its own entry.
+async fn next_batch(
+    entries: &mut (impl Stream<Item = Item> + Unpin),
+) -> io::Result<Option<Vec<EntryResponder<TypeConfig>>>> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while let Some(item) = entries.next().await {
+        let item = item?;
+        let is_last = match &item.0.payload {
+            EntryPayload::Normal(proposal) => {
+                bytes += proposal.command.len();
+                bytes >= MAX_BATCH_BYTES || proposal.is_checkpoint()
+            }
+            EntryPayload::Blank | EntryPayload::Membership(_) => false,
+        };
+        batch.push(item);
+        if is_last {
+            break;
+        }
+    }
+    Ok((!batch.is_empty()).then_some(batch))
 }
 
 impl Drop for Applier {
@@ -179,112 +351,37 @@ impl Drop for Applier {
     }
 }
 
-/// Notes the reason of an error in `failure`, if the machine is to blame.
-fn note_machine_failure(failure: &OnceLock<MachineFailure>, error: &io::Error) {
-    if let Some(of_machine) = MachineFailure::of(error) {
-        failure.get_or_init(|| of_machine.clone());
-    }
-}
-
-/// A frozen state and its metadata, to be written on a blocking thread.
-pub(crate) struct Builder {
-    // In a mutex because openraft requires builders to be `Sync`.
-    writer: Mutex<Option<SnapshotWriter>>,
-    meta: SnapshotMeta,
-    command_version: u32,
-    snapshots: SnapshotStore,
-    log: LogStore,
-    failure: Arc<OnceLock<MachineFailure>>,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = SnapshotData;
-
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let writer = self
-            .writer
-            .get_mut()
-            .take()
-            .ok_or_else(|| io::Error::other("this frozen state was built already"))?;
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
-        let version = self.command_version;
-        let partial = match blocking(move || snapshots.build(&meta, version, writer)).await {
-            // An error would stop the node, and again after each restart.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                tracing::error!(%error, "no snapshot was taken, so the log is not purged; free space");
-                let meta = self.snapshots.current().map(|(meta, _)| meta);
-                return Ok(Snapshot {
-                    meta: meta.unwrap_or_default(),
-                    snapshot: SnapshotData::Absent,
-                });
-            }
-            built => built.inspect_err(|error| note_machine_failure(&self.failure, error))?,
-        };
-        self.log.sync().await?;
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
-        let file = blocking(move || snapshots.adopt(partial, &meta)).await?;
-        tracing::info!(snapshot = %self.meta, "snapshot built");
-        Ok(Snapshot {
-            meta: self.meta.clone(),
-            snapshot: SnapshotData::Whole(file),
-        })
-    }
-}
-
 impl RaftStateMachine<TypeConfig> for Applier {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.applied.borrow_watched().last, self.membership.clone()))
+        let meta = self.position.meta.clone();
+        Ok((meta.last_log_id, meta.last_membership))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
+        S: Stream<Item = Item> + Unpin + Send,
     {
-        while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            let log_id = entry.log_id;
-            check_follows(self.applied.borrow_watched().last, log_id)?;
-            self.pending.reached_term(log_id.leader_id.term);
-            match entry.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Membership(membership) => {
-                    self.membership = StoredMembership::new(Some(log_id), membership);
-                }
-                EntryPayload::Normal(proposal) if proposal.is_checkpoint() => {
-                    if let Some(state) = self.machine.freeze_for_comparison() {
-                        self.hashes.add(log_id.index, state);
-                    }
-                }
-                EntryPayload::Normal(proposal) => match proposal.raised_version() {
-                    Some(version) => {
-                        self.check_version(version)?;
-                        self.command_version = self.command_version.max(version);
-                    }
-                    None => self.apply_commands(log_id, &proposal)?,
-                },
-            }
-            self.publish_progress(Some(log_id));
-            if let Some(responder) = responder {
-                responder.send(());
-            }
-        }
-        Ok(())
+        let applied = self.apply_entries(entries).await;
+        applied.inspect_err(|error| MachineFailure::note(&self.failure, error))
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let added = self.applied_bytes.swap(0, Ordering::Relaxed);
-        self.snapshots
-            .expected_bytes
-            .fetch_add(added, Ordering::Relaxed);
-        // `apply` cannot run at the same time, so the state matches its metadata.
-        let (writer, meta) = self.freeze();
+        // `apply` cannot run at the same time, so the state matches its position.
+        let source = match &self.machine {
+            Machine::InMemory(machine) => {
+                let expected_bytes = &self.snapshots.expected_bytes;
+                expected_bytes.fetch_add(added, Ordering::Relaxed);
+                Source::Frozen(machine.freeze())
+            }
+            Machine::OnDisk(store) => Source::OnDisk(store.clone()),
+        };
         Builder {
-            writer: Mutex::new(Some(writer)),
-            meta,
-            command_version: self.command_version,
+            source: Mutex::new(Some(source)),
+            position: self.position.clone(),
             snapshots: self.snapshots.clone(),
             log: self.log.clone(),
             failure: self.failure.clone(),
@@ -296,49 +393,26 @@ impl RaftStateMachine<TypeConfig> for Applier {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> io::Result<()> {
-        let snapshots = self.snapshots.clone();
-        let received = match snapshot {
-            SnapshotData::Received(received) => received,
-            // Only tests pass a complete file of another node.
-            SnapshotData::Whole(file) => blocking(move || snapshots.copy(&file)).await?,
-            _ => return Err(io::Error::other("this snapshot has no file")),
-        };
-        let source = received.file()?;
-        let command_version = blocking(move || source.command_version()).await?;
-        self.check_version(command_version)?;
-        let (machine, source) = (self.machine.clone(), received.file()?);
-        let replace = blocking(move || machine.restore(&mut source.body()?))
-            .await
-            .inspect_err(|error| note_machine_failure(&self.failure, error))?;
-        self.log.sync().await?;
-        let (snapshots, adopted) = (self.snapshots.clone(), meta.clone());
-        blocking(move || snapshots.adopt(received, &adopted)).await?;
-        let replaced = replace();
-        // Dropping a large state takes time.
-        blocking(move || {
-            drop(replaced);
-            Ok(())
-        })
-        .await?;
-        self.applied_bytes.store(0, Ordering::Relaxed);
-        self.membership = meta.last_membership.clone();
-        self.command_version = self.command_version.max(command_version);
-        // The snapshot may include proposals of this node. Their responses are lost.
-        self.pending.fail_all_unknown();
-        if let Some(last) = meta.last_log_id {
-            self.pending.reached_term(last.leader_id.term);
-        }
-        self.publish_progress(meta.last_log_id);
-        tracing::info!(snapshot = %meta, "snapshot installed");
-        Ok(())
+        let installed = self.install(meta, snapshot).await;
+        installed.inspect_err(|error| MachineFailure::note(&self.failure, error))
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        // The file is not verified here, because `apply` waits for this call. The file was verified when it was
-        // written, received or found at the start, and the receiver verifies it again.
-        Ok(self.snapshots.current().map(|(meta, file)| Snapshot {
-            meta,
-            snapshot: SnapshotData::Whole(file),
-        }))
+        Ok(match &self.machine {
+            // The file is not verified here, because `apply` waits for this call. The file was verified when it was
+            // written, received or found at the start, and the receiver verifies it again.
+            Machine::InMemory(_) => self.snapshots.current().map(|(meta, file)| Snapshot {
+                meta,
+                snapshot: SnapshotData::Whole(file),
+            }),
+            // openraft may purge the log up to this position, so it must be durable.
+            Machine::OnDisk(store) => {
+                let meta = store.synced();
+                meta.last_log_id.map(|_| Snapshot {
+                    meta,
+                    snapshot: SnapshotData::OnDemand(store.clone()),
+                })
+            }
+        })
     }
 }

@@ -6,7 +6,8 @@
 //! 4. On every node, `apply` applies the committed entry to the state machine.
 //! 5. On the node that made the proposal, `pending` hands the response to the caller.
 //!
-//! `reads` makes reads linearizable without an entry. `log_retention` purges old entries, and `gauges` updates metrics.
+//! `reads` makes reads linearizable without an entry. `snapshot_builder` makes the state durable, `log_retention` then
+//! purges old entries, and `gauges` updates metrics.
 
 pub(crate) mod admission;
 mod announcements;
@@ -15,6 +16,8 @@ pub(crate) mod gauges;
 pub(crate) mod leader_proposer;
 pub(crate) mod log_retention;
 pub(crate) mod pending;
+pub(crate) mod position;
 pub(crate) mod proposal_router;
 pub(crate) mod reads;
+mod snapshot_builder;
 pub(crate) mod state_hashes;

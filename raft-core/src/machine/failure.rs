@@ -2,6 +2,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 use super::EntryContext;
 
@@ -80,6 +81,16 @@ pub enum MachineFailure {
          changes what an old command does, go back to the old build, and add a new command instead"
     )]
     BuildsDisagree(String),
+    /// A [`DiskStateMachine`](crate::disk::DiskStateMachine) has failed outside of a command. Unlike with the other
+    /// variants, the cause may be this node's disk or files.
+    #[error("the state machine failed in `{method}`: {message}")]
+    #[non_exhaustive]
+    Disk {
+        /// The name of the method, or `open`.
+        method: &'static str,
+        /// The text of the error or panic, or the rule that the machine has broken.
+        message: String,
+    },
 }
 
 impl MachineFailure {
@@ -93,12 +104,20 @@ impl MachineFailure {
             | Self::OldBuild { .. }
             | Self::Restore(_)
             | Self::Freeze(_)
-            | Self::BuildsDisagree(_) => None,
+            | Self::BuildsDisagree(_)
+            | Self::Disk { .. } => None,
         }
     }
 
     pub(crate) fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
+    }
+
+    /// Notes the reason of an error in `failure`, if the machine is to blame.
+    pub(crate) fn note(failure: &OnceLock<Self>, error: &io::Error) {
+        if let Some(of_machine) = Self::of(error) {
+            failure.get_or_init(|| of_machine.clone());
+        }
     }
 
     /// Fails if a build that understands this version of commands is too old for a cluster that needs that one.

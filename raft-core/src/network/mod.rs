@@ -25,6 +25,7 @@ mod processes;
 mod raft_network;
 mod server;
 mod silence;
+mod snapshot_chunks;
 mod snapshot_transfers;
 mod spare_connections;
 mod spare_keeper;

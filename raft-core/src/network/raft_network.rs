@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt, TryFutureExt, stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -22,17 +21,17 @@ use super::lost_entries::LostEntries;
 use super::messages::{Reply, Request};
 use super::peer_links::{PeerLink, PeerLinks};
 use super::silence::Silence;
+use super::snapshot_chunks::Chunks;
 use super::snapshot_transfers::SnapshotTransfers;
 use crate::metrics::SnapshotProgress;
 use crate::runtime::blocking;
-use crate::storage::snapshots::{SnapshotData, SnapshotFile};
+use crate::storage::snapshots::SnapshotData;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
 
 /// Time limit for a follower to install a received snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time until the next attempt to connect. openraft itself would try again at once.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type C = TypeConfig;
@@ -212,11 +211,6 @@ impl RaftNetworkV2<C> for Network {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let SnapshotData::Whole(file) = snapshot.snapshot else {
-            return Err(
-                network_error("only a snapshot of this node's directory can be sent").into(),
-            );
-        };
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let _sending = self.factory.transfers.begin_transfer(last);
         let (peer, transfers) = (self.target, self.factory.transfers.clone());
@@ -225,7 +219,7 @@ impl RaftNetworkV2<C> for Network {
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            sent = send_snapshot(&connection, peer, vote, file, &transfers) => sent,
+            sent = send_snapshot(&connection, peer, vote, snapshot.snapshot, &transfers) => sent,
         };
         match &sent {
             Ok(_) => tracing::info!(%peer, index = last, "snapshot sent"),
@@ -266,32 +260,29 @@ async fn append_reply(
     }
 }
 
-/// Sends a snapshot file in chunks and waits until it is installed.
+/// Sends a snapshot in chunks and waits until it is installed.
 async fn send_snapshot(
     connection: &Connection,
     to: NodeId,
     vote: Vote,
-    file: SnapshotFile,
+    snapshot: SnapshotData,
     transfers: &SnapshotTransfers,
 ) -> RpcResult<SnapshotResponse<C>> {
-    let total = file.bytes().map_err(network_error)?;
-    let mut progress = SnapshotProgress::begin("send", Some(to), total);
-    let begin = Request::SnapshotBegin { bytes: total };
-    expect_continue(connection.call(&begin, CHUNK_TIMEOUT).await)?;
-    let mut offset = 0;
-    while offset < total {
-        let source = file.clone();
-        let chunk = blocking(move || {
-            let mut buffer = vec![0; CHUNK_BYTES];
-            let read = source.read_at(&mut buffer, offset)?;
-            buffer.truncate(read);
-            Ok(Bytes::from(buffer))
-        });
-        let bytes = chunk.await.map_err(network_error)?;
-        if bytes.is_empty() {
-            return Err(network_error("the snapshot file is truncated").into());
+    let (chunks, file) = match snapshot {
+        SnapshotData::Whole(file) => (Chunks::of_file(file.clone()), Some(file)),
+        SnapshotData::OnDemand(store) => (Chunks::of_machine(store).await, None),
+        SnapshotData::Received(_) | SnapshotData::Absent => {
+            return Err(network_error("only this node's own snapshot can be sent").into());
         }
-        offset += bytes.len() as u64;
+    };
+    let mut chunks = chunks.map_err(network_error)?;
+    let mut progress = SnapshotProgress::begin("send", Some(to), chunks.total_bytes);
+    let begin = Request::SnapshotBegin {
+        bytes: chunks.total_bytes,
+    };
+    expect_continue(connection.call(&begin, CHUNK_TIMEOUT).await)?;
+    while let Some(bytes) = chunks.stream.next().await {
+        let bytes = bytes.map_err(network_error)?;
         progress.add(bytes.len());
         let chunk = Request::SnapshotChunk { bytes };
         expect_continue(connection.call(&chunk, CHUNK_TIMEOUT).await)?;
@@ -304,7 +295,9 @@ async fn send_snapshot(
         }
         Ok(other) => {
             // Check the file. Without this check, a damaged file would be sent and rejected forever.
-            if let Err(error) = blocking(move || file.verify()).await {
+            if let Some(file) = file
+                && let Err(error) = blocking(move || file.verify()).await
+            {
                 tracing::error!("{error}; taking a new snapshot. Check this node's disk");
                 transfers.report_damage();
             }

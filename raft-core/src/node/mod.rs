@@ -21,6 +21,8 @@ use futures::future::BoxFuture;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -35,8 +37,9 @@ use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::questions::{Question, Questions};
 use crate::cluster::self_membership::State;
 use crate::config::Config;
-use crate::consensus::apply::Applier;
+use crate::consensus::apply::{Applier, Machine};
 use crate::consensus::pending::Applied;
+use crate::consensus::position::Position;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
@@ -148,7 +151,8 @@ impl<M: StateMachine> Node<M> {
         stamper: impl Stamper,
     ) -> Result<Self, StartError> {
         let machine = Arc::new(RwLock::new(machine));
-        let node = RaftNode::start(config, listener, machine.clone(), Box::new(stamper)).await?;
+        let erased = Machine::InMemory(machine.clone());
+        let node = RaftNode::start(config, listener, erased, Box::new(stamper)).await?;
         Ok(Self { machine, node })
     }
 
@@ -184,7 +188,7 @@ impl<M: StateMachine> Node<M> {
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Result<Applied<M::Response>, ProposeError>> + Send + use<'_, M> {
         let (priority, version) = (M::priority(command), M::version_of(command));
-        let command = encode::<M>(command);
+        let command = encode(command);
         async move {
             let proposed = self
                 .node
@@ -465,7 +469,7 @@ impl RaftNode {
     }
 
     /// Proposes an encoded command; see [`Node::propose`].
-    fn propose(
+    pub(crate) fn propose(
         &self,
         priority: Priority,
         version: u32,
@@ -623,13 +627,12 @@ impl RaftNode {
         deadline: std::time::Instant,
     ) -> Result<BackupInfo, BackupError> {
         self.read_barrier(deadline).await?;
-        let frozen = self.raft.with_state_machine(|applier: &mut Applier| {
-            let frozen = applier.freeze();
-            Box::pin(async move { frozen })
-        });
-        let (state, meta) = frozen
+        let frozen = self
+            .raft
+            .with_state_machine(|applier: &mut Applier| applier.freeze());
+        let (state, Position { meta, .. }) = frozen
             .await
-            .map_err(|fatal| BackupError::Stopped(fatal.to_string()))?;
+            .map_err(|fatal| BackupError::Stopped(fatal.to_string()))??;
         let members = meta.last_membership.membership().nodes();
         let info = BackupInfo {
             cluster: self.coordinator.identity.cluster,
@@ -687,7 +690,7 @@ impl RaftNode {
     }
 }
 
-fn encode<M: StateMachine>(command: &M::Command) -> Result<Bytes, ProposeError> {
+pub(crate) fn encode<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, ProposeError> {
     let command = encode_readable(command)?;
     match command.len() {
         ..=MAX_COMMAND_BYTES => Ok(command.into()),

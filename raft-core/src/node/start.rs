@@ -31,7 +31,7 @@ use crate::cluster::rolled_back_follower::watch_for_rollbacks;
 use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
 use crate::consensus::admission::Admission;
-use crate::consensus::apply::Applier;
+use crate::consensus::apply::{Applier, Machine, load_snapshot};
 use crate::consensus::gauges::update_gauges;
 use crate::consensus::leader_proposer::Proposer;
 use crate::consensus::log_retention::limit_log;
@@ -43,7 +43,7 @@ use crate::failure::{NodeFailure, StartError, divergence_message, run_blocking};
 use crate::liveness::health::HealthWatch;
 use crate::liveness::task::{LivenessTask, News};
 use crate::liveness::{Liveness, turn_off_timer};
-use crate::machine::{Build, ErasedMachine, MachineFailure, Stamper};
+use crate::machine::{AnyMachine, Build, MachineFailure, Stamper};
 use crate::membership::Membership;
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
@@ -60,14 +60,17 @@ use crate::timing::{SharedTiming, Timing};
 use crate::types::{Member, NodeId, NodeIdentity, StoredMembership, TypeConfig};
 
 const READ_QUEUE: usize = 4096;
+/// If more commits wait for the state machine, openraft's main loop waits too, and sends no heartbeats. On a leader,
+/// `Config::max_in_flight_proposals` keeps the number far below this.
+const COMMITS_DURING_A_SLOW_BATCH: u64 = 1 << 20;
 /// How often a restored node checks whether the membership has its addresses.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl RaftNode {
-    pub(super) fn start(
+    pub(crate) fn start(
         config: Config,
         listener: Listener,
-        machine: Arc<dyn ErasedMachine>,
+        machine: Machine,
         stamper: Box<dyn Stamper>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
@@ -134,7 +137,7 @@ impl RaftNode {
 async fn start_parts(
     config: Config,
     listener: Listener,
-    machine: Arc<dyn ErasedMachine>,
+    machine: Machine,
     stamper: Box<dyn Stamper>,
 ) -> Result<RaftNode, StartError> {
     describe();
@@ -144,7 +147,7 @@ async fn start_parts(
 
     // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.
     let (directory, permission, channel) = open_directory(&config).await?;
-    let build = check_build(&config, machine.clone()).await?;
+    let build = check_build(&config, machine.any()).await?;
     if let Channel::Tls(tls) = &channel {
         tasks.spawn(tls.clone().watch_files());
     }
@@ -161,8 +164,15 @@ async fn start_parts(
 
     // Open what the node has stored, and make sure that no second cluster or process uses the same identity.
     let pending = Arc::new(Pending::new(node, random(RngExt::random)));
-    let storage = open_storage(&config, directory_lock, machine.clone(), pending.clone()).await?;
-    let (log, snapshots, mut applier) = storage;
+    let storage = open_storage(
+        &config,
+        node,
+        directory_lock,
+        machine.clone(),
+        pending.clone(),
+    );
+    let (log, snapshots, mut applier) = storage.await?;
+    let machine = machine.any();
     let path = config.data_directory.clone();
     let presence = Arc::new(run_blocking(move || Ok(Presence::new(path)?)).await?);
     let timing = SharedTiming::new(Timing::new(
@@ -173,7 +183,8 @@ async fn start_parts(
     bootstrap
         .change_identity(|identity| identity.log_made = true)
         .await?;
-    let in_snapshot = snapshots.current().map(|(meta, _)| meta.last_membership);
+    let restored = applier.position.meta.clone();
+    let in_snapshot = restored.last_log_id.map(|_| restored.last_membership);
     let is_empty = log.is_blank() && in_snapshot.is_none();
     if is_empty {
         cluster = bootstrap.follow_peers(&acceptor).await?.unwrap_or(cluster);
@@ -193,7 +204,7 @@ async fn start_parts(
     // Start openraft, which replicates and applies from now on.
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
     let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
-    let snapshot_estimate = applier.snapshot_estimate();
+    let (snapshot_estimate, batches) = (applier.snapshot_estimate(), applier.batches.clone());
     let transfers = SnapshotTransfers::default();
     let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
@@ -237,6 +248,7 @@ async fn start_parts(
         links.clone(),
         log.backlog(),
         snapshots.writes.clone(),
+        batches,
     ));
     let checkpoints = Checkpoints {
         raft: raft.clone(),
@@ -436,10 +448,7 @@ async fn open_directory(
 }
 
 /// Returns the machine's build, unless it has diverged with this data.
-async fn check_build(
-    config: &Config,
-    machine: Arc<dyn ErasedMachine>,
-) -> Result<Build, StartError> {
+async fn check_build(config: &Config, machine: Arc<dyn AnyMachine>) -> Result<Build, StartError> {
     let directory = config.data_directory.clone();
     run_blocking(move || {
         let build = machine.build();
@@ -454,8 +463,9 @@ async fn check_build(
 
 async fn open_storage(
     config: &Config,
+    node: NodeId,
     directory_lock: File,
-    machine: Arc<dyn ErasedMachine>,
+    machine: Machine,
     pending: Arc<Pending>,
 ) -> Result<(LogStore, SnapshotStore, Applier), StartError> {
     let (directory, sync) = (config.data_directory.clone(), config.sync);
@@ -467,20 +477,32 @@ async fn open_storage(
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;
         log.hold_until_dropped(directory_lock);
-        let applier =
-            Applier::open(machine, pending, snapshots.clone(), log.clone()).map_err(|error| {
-                match MachineFailure::of(&error) {
-                    Some(failure @ MachineFailure::Restore(_)) => {
-                        StartError::Failed(NodeFailure::Machine(failure.clone()))
-                    }
-                    _ => with_remedy(error).into(),
-                }
-            })?;
-        let applied = applier.applied.borrow_watched().index();
-        log.check_covered_by(applied).map_err(with_remedy)?;
+        let position = match &machine {
+            Machine::InMemory(machine) => {
+                load_snapshot(machine.clone(), &snapshots).map_err(Into::into)
+            }
+            Machine::OnDisk(store) => store.open(node, &log, &snapshots),
+        };
+        let position = position.map_err(explain_storage_error)?;
+        log.check_covered_by(position.index())
+            .map_err(with_remedy)?;
+        let applier = Applier::new(machine, position, pending, snapshots.clone(), log.clone());
         Ok((log, snapshots, applier))
     })
     .await
+}
+
+/// Tells a failure of the machine from corrupt data.
+fn explain_storage_error(error: StartError) -> StartError {
+    let StartError::Storage(error) = error else {
+        return error;
+    };
+    match MachineFailure::of(&error) {
+        Some(failure @ (MachineFailure::Restore(_) | MachineFailure::Disk { .. })) => {
+            StartError::Failed(NodeFailure::Machine(failure.clone()))
+        }
+        _ => with_remedy(error).into(),
+    }
 }
 
 async fn start_raft(
@@ -492,6 +514,9 @@ async fn start_raft(
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
     let mut config = config.to_openraft(&identity.cluster.to_string())?;
     turn_off_timer(&mut config, applier.timing.get());
+    if applier.is_on_disk() {
+        config.state_machine_channel_size = Some(COMMITS_DURING_A_SLOW_BATCH);
+    }
     let machine_failure = applier.failure.clone();
     let explain = |error: RaftError<TypeConfig, ConfigError>| match machine_failure.get() {
         Some(failure) => StartError::Failed(NodeFailure::Machine(failure.clone())),

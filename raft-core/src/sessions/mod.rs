@@ -15,8 +15,9 @@ use std::time::Instant;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(crate) use self::machine::Action;
+pub(crate) use self::machine::{Action, DEFAULT_LIMIT};
 pub use self::machine::{SessionCommand, SessionResponse, Sessions};
+pub(crate) use self::table::{Session, SessionTable};
 use crate::consensus::pending::Applied;
 use crate::error::ProposeError;
 use crate::machine::StateMachine;

@@ -1,6 +1,6 @@
 //! The sessions of a cluster, each with the response to its newest command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,42 @@ pub(crate) struct SessionTable {
     by_use: BTreeMap<u64, Session>,
     last_uses: BTreeMap<SessionId, u64>,
     uses: u64,
+    /// The sessions that have changed or ended, if the table is stored piece by piece.
+    changed: Option<BTreeSet<SessionId>>,
 }
 
 impl SessionTable {
+    /// A table for [`Self::take_changes`]. Each session follows the number of its last use.
+    pub fn tracking_changes(sessions: impl IntoIterator<Item = (u64, Session)>) -> Self {
+        let by_use: BTreeMap<u64, Session> = sessions.into_iter().collect();
+        Self {
+            last_uses: by_use.iter().map(|(used, it)| (it.id, *used)).collect(),
+            uses: by_use.last_key_value().map_or(0, |(used, _)| *used),
+            by_use,
+            changed: Some(BTreeSet::new()),
+        }
+    }
+
+    /// Returns the sessions that have changed since the last call, with `None` for those that have ended.
+    pub fn take_changes(&mut self) -> Vec<(SessionId, Option<(u64, Session)>)> {
+        let changed = self
+            .changed
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
+        let find = |id| {
+            let used = *self.last_uses.get(&id)?;
+            Some((used, self.by_use.get(&used)?.clone()))
+        };
+        changed.into_iter().map(|id| (id, find(id))).collect()
+    }
+
+    fn note_change(&mut self, id: SessionId) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(id);
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.by_use.len()
     }
@@ -42,10 +75,12 @@ impl SessionTable {
             && let Some((_, expired)) = self.by_use.pop_first()
         {
             self.last_uses.remove(&expired.id);
+            self.note_change(expired.id);
         }
     }
 
     pub fn remove(&mut self, id: SessionId) -> Option<Session> {
+        self.note_change(id);
         self.by_use.remove(&self.last_uses.remove(&id)?)
     }
 

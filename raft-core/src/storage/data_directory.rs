@@ -286,7 +286,8 @@ fn read_backup_members(path: &Path) -> io::Result<Option<Vec<String>>> {
     }
 }
 
-fn open_locked(path: &Path) -> Result<File, StartError> {
+/// Creates the directory `path` if necessary, and locks it until the file is dropped. Blocking.
+pub(crate) fn open_locked(path: &Path) -> Result<File, StartError> {
     durable_fs::create_durable(path).map_err(in_directory(path))?;
     let mut builder = OpenOptions::new();
     let options = builder.create(true).truncate(false).write(true);

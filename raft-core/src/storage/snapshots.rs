@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use crate::consensus::position::Position;
+use crate::disk::ErasedStore;
 use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
 use crate::storage::checksummed_file;
@@ -52,12 +54,13 @@ pub(crate) struct SnapshotFile {
 }
 
 /// A snapshot, as openraft passes it around.
-#[derive(Debug)]
 pub(crate) enum SnapshotData {
     /// A file in the snapshot folder.
     Whole(SnapshotFile),
     /// A file that was received and verified, but does not have its final name yet.
     Received(PartialSnapshot),
+    /// A machine on disk, which is copied when a follower is ready. The copy may be newer than the metadata.
+    OnDemand(Arc<dyn ErasedStore>),
     /// No data. openraft uses only the metadata of a snapshot that it has asked to build.
     Absent,
 }
@@ -80,6 +83,20 @@ pub(crate) struct PartialSnapshot {
     unsynced: u64,
     progress: SnapshotProgress,
     store: SnapshotStore,
+}
+
+/// Writes the contents of a snapshot file. Blocking.
+pub(crate) fn write_snapshot(
+    out: &mut dyn Write,
+    meta: &SnapshotMeta,
+    command_version: u32,
+    state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let header = Header {
+        meta: meta.clone(),
+        command_version: (command_version > FIRST_COMMAND_VERSION).then_some(command_version),
+    };
+    checksummed_file::write(out, MAGIC, &header, state)
 }
 
 impl SnapshotStore {
@@ -120,6 +137,15 @@ impl SnapshotStore {
     /// The newest snapshot, without verifying it again.
     pub fn current(&self) -> Option<(SnapshotMeta, SnapshotFile)> {
         self.current.lock().clone()
+    }
+
+    /// Deletes all snapshots, durably. Blocking.
+    pub fn clear(&self) -> io::Result<()> {
+        *self.current.lock() = None;
+        for file in self.files()? {
+            fs::remove_file(file)?;
+        }
+        durable_fs::sync(&self.folder)
     }
 
     /// Returns the snapshot files, sorted by log index. Each name begins with the zero-padded index.
@@ -180,13 +206,9 @@ impl SnapshotStore {
         command_version: u32,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<PartialSnapshot> {
-        let header = Header {
-            meta: meta.clone(),
-            command_version: (command_version > FIRST_COMMAND_VERSION).then_some(command_version),
-        };
         let mut partial = self.begin(SnapshotProgress::begin("build", None, 0))?;
         let mut out = BufWriter::with_capacity(1 << 20, &mut partial);
-        checksummed_file::write(&mut out, MAGIC, &header, write)?;
+        write_snapshot(&mut out, meta, command_version, write)?;
         out.flush()?;
         drop(out);
         Ok(partial)
@@ -289,11 +311,14 @@ impl SnapshotFile {
         checksummed_file::body(&self.file, MAGIC).map_err(|error| self.with_path(error))
     }
 
-    /// The cluster's version of commands at the time of the snapshot. The file must have been verified. Blocking.
-    pub fn command_version(&self) -> io::Result<u32> {
+    /// The position at which the snapshot was taken. The file must have been verified. Blocking.
+    pub fn position(&self) -> io::Result<Position> {
         let header: Header = checksummed_file::header(&self.file, MAGIC, "its header")
             .map_err(|error| self.with_path(error))?;
-        Ok(header.command_version.unwrap_or(FIRST_COMMAND_VERSION))
+        Ok(Position {
+            meta: header.meta,
+            command_version: header.command_version.unwrap_or(FIRST_COMMAND_VERSION),
+        })
     }
 
     /// Verifies length and checksum and returns the metadata. Blocking.

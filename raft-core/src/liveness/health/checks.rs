@@ -18,6 +18,8 @@ use crate::types::{LogId, NodeId};
 
 /// Each check counts as this long. So the time in which the whole process was paused is not taken for a stall.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
+/// A slow command is slow on all nodes. So a machine on disk counts as stuck only if one batch takes longer than this.
+const LONGEST_BATCH: Duration = Duration::from_secs(60);
 
 pub(super) struct Checks<'a> {
     watch: &'a HealthWatch,
@@ -117,7 +119,9 @@ impl<'a> Checks<'a> {
         let expected = metrics
             .cluster_committed
             .filter(|_| self.watch.liveness.hears_leader());
-        let has_work = expected.max(metrics.local_committed) > metrics.last_applied;
+        let batch_age = self.watch.batches.oldest_age();
+        let is_busy = !batch_age.is_zero() && batch_age < LONGEST_BATCH;
+        let has_work = expected.max(metrics.local_committed) > metrics.last_applied && !is_busy;
         // A node that receives a snapshot applies nothing, but makes progress.
         let progress = (metrics.last_applied, self.watch.snapshot_writes.finished());
         let stall = self.apply.check(has_work, progress, INTERVAL);

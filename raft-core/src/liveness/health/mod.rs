@@ -39,6 +39,8 @@ pub(crate) struct HealthWatch {
     links: Arc<PeerLinks>,
     log: Arc<Backlog>,
     snapshot_writes: UnfinishedWrites,
+    /// The batch that a machine on disk is applying.
+    batches: UnfinishedWrites,
     timing: SharedTiming,
     liveness: Arc<Liveness>,
     findings: Mutex<Findings>,
@@ -60,12 +62,14 @@ impl HealthWatch {
         links: Arc<PeerLinks>,
         log: Arc<Backlog>,
         snapshot_writes: UnfinishedWrites,
+        batches: UnfinishedWrites,
     ) -> Self {
         Self {
             metrics,
             links,
             log,
             snapshot_writes,
+            batches,
             timing: liveness.timing.clone(),
             liveness,
             findings: Mutex::default(),

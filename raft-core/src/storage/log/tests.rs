@@ -8,7 +8,7 @@ use openraft::type_config::alias::SnapshotOf;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DBCompressionType, Options, WriteBatch};
 
 use super::*;
-use crate::consensus::apply::Applier;
+use crate::consensus::apply::{Applier, Machine};
 use crate::node::tests::Register;
 use crate::storage::durable_fs::files;
 use crate::storage::flip_bits;
@@ -71,8 +71,9 @@ impl StoreBuilder<TypeConfig, LogStore, GapFiller<Applier>, tempfile::TempDir> f
         let log = LogStore::open(&folder.path().join("log"), SyncPolicy::Always).unwrap();
         let snapshots = SnapshotStore::open(&folder.path().join("snapshots")).unwrap();
         let machine = Arc::new(RwLock::new(Register::default()));
-        let applier = Applier::open(machine, Arc::default(), snapshots, log.clone());
-        Ok((folder, log, GapFiller(applier.unwrap())))
+        let (machine, position) = (Machine::InMemory(machine), Default::default());
+        let applier = Applier::new(machine, position, Arc::default(), snapshots, log.clone());
+        Ok((folder, log, GapFiller(applier)))
     }
 }
 

@@ -1,0 +1,235 @@
+//! A machine on disk as the inside of a running node sees it: without type parameters, and with one call at a time.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use openraft::{EntryPayload, LogIdOptionExt};
+use parking_lot::Mutex;
+use tokio::sync::RwLock;
+
+use super::batch::Responses;
+use super::directory::{self, STATE};
+use super::opened::{Opened, Origin};
+use super::{DiskError, DiskStateMachine};
+use crate::consensus::position::Position;
+use crate::error::corrupt_data;
+use crate::failure::StartError;
+use crate::machine::{AnyMachine, Build, SnapshotWriter};
+use crate::storage::data_directory::open_locked;
+use crate::storage::log::LogStore;
+use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
+use crate::types::{Entry, NodeId, SnapshotMeta};
+
+/// All functions block, except `synced`.
+pub(crate) trait ErasedStore: AnyMachine {
+    /// Opens or creates the machine's files, syncs them, and returns their position. Finishes the installation of the
+    /// current snapshot, if there is one.
+    fn open(
+        &self,
+        node: NodeId,
+        log: &LogStore,
+        snapshots: &SnapshotStore,
+    ) -> Result<Position, StartError>;
+    /// Also returns the frozen state, if the last entry asks for a comparison.
+    fn apply(&self, entries: &[Entry]) -> io::Result<(Responses, Option<SnapshotWriter>)>;
+    fn sync(&self) -> io::Result<()>;
+    /// The position of the last sync.
+    fn synced(&self) -> SnapshotMeta;
+    fn freeze(&self) -> io::Result<(SnapshotWriter, Position)>;
+    /// Replaces the state by the leader's `snapshot`, which must be durable in `snapshots`. Then deletes the snapshot.
+    fn install(&self, snapshot: &SnapshotFile, snapshots: &SnapshotStore) -> io::Result<()>;
+    /// The size of the machine's files.
+    fn bytes(&self) -> io::Result<u64>;
+}
+
+type BoxedOpen<M> = Box<dyn Fn(&Path) -> Result<M, DiskError> + Send + Sync>;
+
+pub(super) struct Store<M> {
+    open: BoxedOpen<M>,
+    state: PathBuf,
+    /// `None` before the start, and after a failure.
+    opened: Mutex<Option<Opened<M>>>,
+    /// The machine for reads. An installation holds this lock, because it deletes the machine's files.
+    pub readable: Arc<RwLock<Option<Arc<M>>>>,
+    synced: Mutex<SnapshotMeta>,
+    is_comparable: AtomicBool,
+    /// A batch or a read can outlive its node, and must keep the next node from the files. This is the last field, so that
+    /// the machine is closed first.
+    lock: OnceLock<File>,
+}
+
+impl<M: DiskStateMachine> Store<M> {
+    pub fn new(data_directory: &Path, open: BoxedOpen<M>) -> Self {
+        Self {
+            open,
+            state: data_directory.join(STATE),
+            opened: Mutex::default(),
+            readable: Arc::default(),
+            synced: Mutex::default(),
+            is_comparable: AtomicBool::default(),
+            lock: OnceLock::new(),
+        }
+    }
+
+    fn open_files(
+        &self,
+        node: NodeId,
+        log: &LogStore,
+        snapshots: &SnapshotStore,
+    ) -> io::Result<Opened<M>> {
+        if let Some((_, snapshot)) = snapshots.current() {
+            // A node stores the leader's vote before its snapshot.
+            let origin = if log.is_blank() {
+                Origin::Backup
+            } else {
+                Origin::Leader
+            };
+            return self.replace_files(node, (&snapshot, origin), snapshots);
+        }
+        // Nothing was applied yet. A crash may have left some files half created.
+        if log.is_blank() && !directory::is_restored(&self.state)? {
+            return Opened::create(&self.open, directory::renew(&self.state, 0)?, node);
+        }
+        let directory = directory::current(&self.state)?;
+        let opened = Opened::resume(&self.open, directory.clone(), &directory, node)?;
+        check_matches_log(&opened.ledger.position, log, &directory)?;
+        // After a crash of the process, the newest batches may be only in the page cache.
+        opened.sync()?;
+        Ok(opened)
+    }
+
+    fn replace_files(
+        &self,
+        node: NodeId,
+        snapshot: (&SnapshotFile, Origin),
+        snapshots: &SnapshotStore,
+    ) -> io::Result<Opened<M>> {
+        let index = snapshot.0.position()?.index().unwrap_or(0);
+        let directory = directory::renew(&self.state, index)?;
+        let opened = Opened::install(&self.open, directory, node, snapshot)?;
+        snapshots.clear()?;
+        Ok(opened)
+    }
+
+    /// Lets `work` use the machine. If it fails, so do all later calls.
+    fn with_machine<T>(&self, work: impl FnOnce(&mut Opened<M>) -> io::Result<T>) -> io::Result<T> {
+        let mut slot = self.opened.lock();
+        let mut opened = slot.take().ok_or_else(has_failed)?;
+        let result = work(&mut opened)?;
+        *slot = Some(opened);
+        Ok(result)
+    }
+}
+
+fn has_failed() -> io::Error {
+    io::Error::other("the state machine has failed earlier")
+}
+
+/// The state may be ahead of the log, because a node applies committed entries before it has synced them itself.
+fn check_matches_log(position: &Position, log: &LogStore, directory: &Path) -> io::Result<()> {
+    let last = position.meta.last_log_id;
+    let voted_term = log.vote().map_or(0, |vote| vote.leader_id().term);
+    let why = if log.is_purged(last.next_index()) {
+        "older than the first entry of the log, so they were rolled back, or `sync` has not made them durable"
+    } else if last.is_some_and(|last| last.leader_id.term > voted_term) {
+        "from a later term than the node's last vote, so the log was rolled back"
+    } else {
+        return Ok(());
+    };
+    let directory = directory.display();
+    Err(corrupt_data(format!("{directory}: these files are {why}")))
+}
+
+impl<M: DiskStateMachine> AnyMachine for Store<M> {
+    fn command_version(&self) -> u32 {
+        M::COMMAND_VERSION
+    }
+
+    fn build(&self) -> Build {
+        Build::of_disk::<M>()
+    }
+
+    fn is_comparable(&self) -> bool {
+        self.is_comparable.load(Ordering::Relaxed)
+    }
+
+    fn before_handover(&self, _: u32) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+
+    fn after_election(&self, _: u32) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+}
+
+impl<M: DiskStateMachine> ErasedStore for Store<M> {
+    fn open(
+        &self,
+        node: NodeId,
+        log: &LogStore,
+        snapshots: &SnapshotStore,
+    ) -> Result<Position, StartError> {
+        if !log.is_blank() && !self.state.try_exists()? {
+            return Err(directory::missing(&self.state).into());
+        }
+        let lock = open_locked(&self.state)?;
+        self.lock.get_or_init(|| lock);
+        let opened = self.open_files(node, log, snapshots)?;
+        let is_comparable = opened.freeze_for_comparison().is_some();
+        self.is_comparable.store(is_comparable, Ordering::Relaxed);
+        let position = opened.ledger.position.clone();
+        *self.synced.lock() = position.meta.clone();
+        *self.readable.blocking_write() = Some(opened.machine.clone());
+        *self.opened.lock() = Some(opened);
+        Ok(position)
+    }
+
+    fn apply(&self, entries: &[Entry]) -> io::Result<(Responses, Option<SnapshotWriter>)> {
+        self.with_machine(|opened| {
+            let responses = opened.apply(entries)?;
+            let frozen = match entries.last().map(|entry| &entry.payload) {
+                Some(EntryPayload::Normal(it)) if it.is_checkpoint() => {
+                    opened.freeze_for_comparison()
+                }
+                _ => None,
+            };
+            Ok((responses, frozen))
+        })
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.with_machine(|opened| {
+            opened.sync()?;
+            *self.synced.lock() = opened.ledger.position.meta.clone();
+            Ok(())
+        })
+    }
+
+    fn synced(&self) -> SnapshotMeta {
+        self.synced.lock().clone()
+    }
+
+    fn freeze(&self) -> io::Result<(SnapshotWriter, Position)> {
+        let slot = self.opened.lock();
+        let opened = slot.as_ref().ok_or_else(has_failed)?;
+        Ok((opened.freeze()?, opened.ledger.position.clone()))
+    }
+
+    fn install(&self, snapshot: &SnapshotFile, snapshots: &SnapshotStore) -> io::Result<()> {
+        let (mut slot, mut readable) = (self.opened.lock(), self.readable.blocking_write());
+        let node = slot.take().ok_or_else(has_failed)?.ledger.node;
+        *readable = None;
+        let opened = self.replace_files(node, (snapshot, Origin::Leader), snapshots)?;
+        *self.synced.lock() = opened.ledger.position.meta.clone();
+        *readable = Some(opened.machine.clone());
+        *slot = Some(opened);
+        Ok(())
+    }
+
+    fn bytes(&self) -> io::Result<u64> {
+        directory::bytes(&self.state)
+    }
+}
