@@ -2,10 +2,14 @@
 //!
 //! `store.rs` and the routes in this file are new. The other files are those of version 1.
 
+#[path = "../kv/admin.rs"]
+mod admin;
 #[path = "../kv/expiry.rs"]
 mod expiry;
 #[path = "../kv/failure.rs"]
 mod failure;
+#[path = "../kv/node.rs"]
+mod node;
 #[path = "../kv/routes.rs"]
 mod routes;
 #[path = "../kv/server.rs"]
@@ -18,14 +22,15 @@ use axum::routing::get;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::routes::{Answer, App, Key, Once, write};
+use crate::failure::Answer;
+use crate::routes::{App, Key, Once, write};
 use crate::server::deadline;
 use crate::store::Command;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let counters = get(get_counter).post(add);
-    server::run(routes::routes().route("/counters/{*counter}", counters)).await
+    node::run(routes::routes().route("/counters/{*counter}", counters)).await
 }
 
 async fn get_counter(State(node): App, Path(Key(counter)): Path<Key>) -> Answer<Json<Value>> {

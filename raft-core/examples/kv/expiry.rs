@@ -1,8 +1,9 @@
 //! The leader's task: it removes the keys whose TTL is over.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use crate::server::{KvNode, deadline};
+use crate::node::KvNode;
+use crate::server::{deadline, unix_ms};
 use crate::store::Command;
 
 /// Never returns. `while_leader` starts it when this node becomes the leader, and drops it when the leadership ends.
@@ -18,10 +19,4 @@ pub async fn remove_expired_keys(node: &KvNode, term: u64) {
             }
         }
     }
-}
-
-#[allow(clippy::disallowed_methods, reason = "a TTL needs the wall clock")]
-pub fn unix_ms() -> u64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
-    elapsed.unwrap_or_default().as_millis() as u64
 }

@@ -7,6 +7,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use raft_core::{BackupError, MembershipError, ProposeError, ReadError, SessionError, WaitError};
 
+pub type Answer<T = ()> = Result<T, Failure>;
+
 pub struct Failure(StatusCode, String);
 
 impl Failure {

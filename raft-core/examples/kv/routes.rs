@@ -1,29 +1,26 @@
 //! The HTTP API. Every route works on every node, because the library forwards to the leader what the leader must do.
 
-use std::io::Seek;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use raft_core::{CommandId, Membership, MembershipChange, NodeId, SessionId, Status};
+use raft_core::{CommandId, SessionId};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio_util::io::ReaderStream;
 
-use crate::expiry::unix_ms;
-use crate::failure::Failure;
-use crate::server::{KvNode, Routes, deadline};
+use crate::admin;
+use crate::failure::{Answer, Failure};
+use crate::node::{KvNode, Routes};
+use crate::server::{deadline, unix_ms};
 use crate::store::{Command, Item, MAX_VALUE_BYTES, Outcome};
 
 const MAX_KEY_BYTES: usize = 256;
 const MAX_BODY_BYTES: usize = 1 << 20;
 
 pub type App = State<Arc<KvNode>>;
-pub type Answer<T = ()> = Result<T, Failure>;
 
 pub fn routes() -> Routes {
     Router::new()
@@ -33,12 +30,7 @@ pub fn routes() -> Routes {
         .route("/wait/{*key}", post(wait_for_change))
         .route("/sessions", post(open_session))
         .route("/sessions/{id}", delete(close_session))
-        .route("/status", get(status))
-        .route("/members/{id}", delete(remove_member))
-        .route("/leader", post(transfer_leadership))
-        .route("/finish-upgrade", post(finish_upgrade))
-        .route("/snapshot", post(take_snapshot))
-        .route("/backup", get(back_up))
+        .merge(admin::routes())
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
 }
 
@@ -188,48 +180,4 @@ async fn open_session(State(node): App) -> Answer<Json<Value>> {
 
 async fn close_session(State(node): App, Path(session): Path<SessionId>) -> Answer {
     Ok(node.close_session(session, deadline()).await?)
-}
-
-async fn status(State(node): App) -> Json<Status> {
-    Json(node.status())
-}
-
-async fn remove_member(State(node): App, Path(id): Path<NodeId>) -> Answer<Json<Membership>> {
-    let change = MembershipChange::Remove { node: id };
-    let membership = node.change_membership(change, None, deadline()).await?;
-    Ok(Json(membership))
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Transfer {
-    to: Option<NodeId>,
-}
-
-async fn transfer_leadership(State(node): App, Json(body): Json<Transfer>) -> Answer<Json<Value>> {
-    let leader = node.transfer_leadership(body.to, deadline()).await?;
-    Ok(Json(json!({ "leader": leader })))
-}
-
-/// Afterwards, new commands work even if a member is down, and no node can go back to an older build.
-async fn finish_upgrade(State(node): App) -> Answer {
-    Ok(node.finish_upgrade(deadline()).await?)
-}
-
-/// Nodes also take snapshots by themselves. The answer comes before the snapshot is complete.
-async fn take_snapshot(State(node): App) -> Answer<StatusCode> {
-    match node.trigger_snapshot().await {
-        Ok(()) => Ok(StatusCode::ACCEPTED),
-        Err(why) => Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)),
-    }
-}
-
-/// The backup goes to a temporary file first, so that a failure gets an error status and not half a body.
-async fn back_up(State(node): App) -> Answer<Body> {
-    let mut file = tempfile::tempfile()?;
-    let out = file.try_clone()?;
-    node.backup(out, unix_ms(), deadline()).await?;
-    file.rewind()?;
-    let chunks = ReaderStream::new(tokio::fs::File::from_std(file));
-    Ok(Body::from_stream(chunks))
 }

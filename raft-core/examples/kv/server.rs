@@ -1,26 +1,18 @@
-//! Flags, TLS, and the start and stop of a node.
+//! Flags, TLS, and the HTTP server. Nothing here depends on the state machine.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
 use axum::Router;
 use clap::{Args, Parser};
-use raft_core::{Config, Member, MutualTls, Node, PeerSecurity, Pem, Sessions, Start};
+use raft_core::{Config, Member, MutualTls, PeerSecurity, Pem, RaftNode, Start};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
-
-use crate::expiry;
-use crate::store::Store;
-
-/// `Sessions` wraps the store, and recognises commands that a client sends again.
-pub type KvNode = Node<Sessions<Store>>;
-pub type Routes = Router<Arc<KvNode>>;
 
 /// How long a request waits for the cluster.
 const TIME_LIMIT: Duration = Duration::from_secs(5);
@@ -29,9 +21,18 @@ pub fn deadline() -> Instant {
     Instant::now() + TIME_LIMIT
 }
 
+#[allow(
+    clippy::disallowed_methods,
+    reason = "TTLs and backups need the wall clock"
+)]
+pub fn unix_ms() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.unwrap_or_default().as_millis() as u64
+}
+
 /// A replicated key-value store
 #[derive(Parser)]
-enum Cli {
+pub enum Cli {
     /// Run a node
     Serve(Box<Settings>),
     /// Make the data directory of a new cluster's first node from a backup
@@ -45,7 +46,7 @@ enum Cli {
 }
 
 #[derive(Args)]
-struct Settings {
+pub struct Settings {
     /// Human-readable name of this node
     #[arg(long)]
     name: String,
@@ -78,35 +79,31 @@ struct Settings {
     plaintext: bool,
 }
 
-/// Does what the command line says.
-pub async fn run(routes: Routes) -> Result<()> {
+pub fn start_logging() {
     // The library explains what matters. openraft, on which it is built, would report every election in detail.
     let levels = Targets::new()
         .with_default(LevelFilter::INFO)
         .with_target("openraft", LevelFilter::OFF);
     let log = tracing_subscriber::fmt().with_ansi(false).finish();
     log.with(levels).init();
-    match Cli::parse() {
-        Cli::Serve(settings) => serve(*settings, routes).await,
-        Cli::Restore { backup, data } => restore(&backup, &data),
-    }
 }
 
-/// Runs a node until it fails, or until SIGTERM or Ctrl-C.
-async fn serve(settings: Settings, routes: Routes) -> Result<()> {
-    let listener = TcpListener::bind(settings.http)
-        .await
-        .with_context(|| format!("cannot listen for clients on {}", settings.http))?;
-    let node = Arc::new(start_node(settings).await?);
+/// Serves clients until the node fails, or until SIGTERM or Ctrl-C. `leader_task` runs while this node is the leader.
+pub async fn serve<F: Future<Output = ()>>(
+    node: &RaftNode,
+    listener: TcpListener,
+    routes: Router,
+    leader_task: impl FnMut(u64) -> F,
+) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
 
     let stopping = CancellationToken::new();
-    let server = axum::serve(listener, routes.with_state(node.clone()))
-        .with_graceful_shutdown(stopping.clone().cancelled_owned());
+    let server =
+        axum::serve(listener, routes).with_graceful_shutdown(stopping.clone().cancelled_owned());
     let server = tokio::spawn(server.into_future());
     let outcome = tokio::select! {
-        () = node.while_leader(|term| expiry::remove_expired_keys(&node, term)) => Ok(()),
+        () = node.while_leader(leader_task) => Ok(()),
         why = node.wait_for_failure() => Err(anyhow!("this node has failed: {why}")),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
@@ -121,10 +118,13 @@ async fn serve(settings: Settings, routes: Routes) -> Result<()> {
     outcome.and(stopped)
 }
 
-/// Returns when the node is a member of a cluster. A new node waits for its peers.
-async fn start_node(settings: Settings) -> Result<KvNode> {
+/// Returns the node's configuration, the listener for its peers, and the listener for its clients.
+pub async fn configure(settings: Settings) -> Result<(Config, TcpListener, TcpListener)> {
+    let for_clients = TcpListener::bind(settings.http)
+        .await
+        .with_context(|| format!("cannot listen for clients on {}", settings.http))?;
     let address = settings.listen_peer.as_ref().unwrap_or(&settings.peer);
-    let listener = TcpListener::bind(address)
+    let for_peers = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen for peers on {address}"))?;
     // A node that has data ignores this, so a restart can use the same flags.
@@ -139,8 +139,7 @@ async fn start_node(settings: Settings) -> Result<KvNode> {
     if let Some(directory) = settings.tls {
         config.security = mutual_tls(&directory, &settings.name);
     }
-    let machine = Sessions::new(Store::default());
-    Ok(Node::open(config, listener, machine, ()).await?)
+    Ok((config, for_peers, for_clients))
 }
 
 fn mutual_tls(directory: &Path, name: &str) -> PeerSecurity {
@@ -149,11 +148,4 @@ fn mutual_tls(directory: &Path, name: &str) -> PeerSecurity {
         key: Pem::File(directory.join(format!("{name}.key"))),
         ca: Pem::File(directory.join("ca.crt")),
     })
-}
-
-fn restore(backup: &Path, data: &Path) -> Result<()> {
-    let machine = Sessions::new(Store::default());
-    let restored = raft_core::restore(backup, data, &machine, |_, _, _, _| Ok(()))?;
-    tracing::info!(cluster = %restored.cluster, "restored; start a node here, and let the others join it");
-    Ok(())
 }
