@@ -16,7 +16,7 @@ use crate::cluster::survivor::backup_info;
 use crate::failure::StartError;
 use crate::inspection::{Inspection, inspect_from, list_divergence};
 use crate::machine::Build;
-use crate::storage::data_directory::SNAPSHOTS;
+use crate::storage::data_directory::{SNAPSHOTS, lock_shared};
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, Entry, NodeId};
 
@@ -87,6 +87,8 @@ fn replay_on_copy<M: DiskStateMachine>(
     open: Open<'_, M>,
     scratch: &Path,
 ) -> Result<(Inspection, Option<Opened<M>>), StartError> {
+    // The machine of a stopped node stays open until the node is dropped.
+    let _lock = lock_shared(&directory.join(STATE))?;
     let copy = RefCell::new(None);
     let find_state = |node, has_started| {
         let opened = open_copy(directory, open, scratch, node, has_started)?;

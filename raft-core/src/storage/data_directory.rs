@@ -144,13 +144,7 @@ impl Identity {
 
     /// Locks a directory against nodes and reads its identity, without changing anything. Blocking.
     pub fn peek(directory: &Path) -> Result<(Option<File>, Self), StartError> {
-        // A copied directory may have no lock file. Then no process is using the directory.
-        let lock = match File::open(directory.join(LOCK)) {
-            // NFS gives an exclusive lock only on a file that is open for writing.
-            Ok(file) => Some(lock(file, File::try_lock_shared, directory)?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(in_directory(directory)(error)),
-        };
+        let lock = lock_shared(directory)?;
         let identity = Self::read(directory).map_err(in_directory(directory))?;
         Ok((lock, identity))
     }
@@ -220,6 +214,17 @@ fn lock(
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse(directory.display().to_string())),
         Err(TryLockError::Error(error)) => Err(in_directory(directory)(error)),
+    }
+}
+
+/// Keeps nodes from locking a directory, without changing it. Blocking.
+pub(crate) fn lock_shared(directory: &Path) -> Result<Option<File>, StartError> {
+    match File::open(directory.join(LOCK)) {
+        // NFS gives an exclusive lock only on a file that is open for writing.
+        Ok(file) => lock(file, File::try_lock_shared, directory).map(Some),
+        // A copied directory may have no lock file. Then no process is using the directory.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(in_directory(directory)(error)),
     }
 }
 

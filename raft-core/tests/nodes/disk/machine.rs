@@ -1,0 +1,168 @@
+//! The store of the example `sqlite`, with switches for faults and mistakes.
+
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use raft_core::disk::{Batch, DiskError, DiskStateMachine};
+use raft_core::{EntryContext, SnapshotWriter};
+
+use super::store::{Command, Outcome, Store, execute};
+
+/// A `Put` of this key lasts while [`Switches::is_slow`].
+pub const SLOW: &str = "slow";
+/// A `Put` of this key fails.
+pub const POISON: &str = "poison";
+/// A `Put` of this key has version 2.
+pub const NEW: &str = "new";
+/// `CompareAndSet` must succeed for this key.
+pub const COUNTER: &str = "counter";
+/// Only the value of this key is compared between the nodes.
+pub const COMPARED: &str = "compared";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mistake {
+    #[default]
+    None,
+    CommitsCheckpointSeparately,
+    StoresOnlyFirstCheckpoint,
+    DoesNotSync,
+    /// The frozen state includes the next batch.
+    FreezesLate,
+    HasOwnState,
+}
+
+#[derive(Default)]
+pub struct Switches {
+    pub mistake: Mistake,
+    pub skipped_index: Option<u64>,
+    pub is_slow: AtomicBool,
+    pub is_waiting: AtomicBool,
+    pub commands: AtomicUsize,
+    pub batches: AtomicUsize,
+    pub copies: AtomicUsize,
+}
+
+pub struct Machine<const VERSION: u32 = 1> {
+    pub store: Arc<Store>,
+    switches: Arc<Switches>,
+}
+
+fn wait_while(is_waiting: impl Fn() -> bool) {
+    while is_waiting() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+impl<const VERSION: u32> Machine<VERSION> {
+    pub fn open(directory: &Path, switches: Arc<Switches>) -> Result<Self, DiskError> {
+        let store = Arc::new(Store::open(directory)?);
+        Ok(Self { store, switches })
+    }
+
+    fn execute(
+        &self,
+        database: &rusqlite::Connection,
+        command: Command,
+    ) -> Result<Outcome, DiskError> {
+        self.switches.commands.fetch_add(1, Ordering::SeqCst);
+        match &command {
+            Command::Put { key, .. } if key == POISON => return Err("it is poisoned".into()),
+            Command::Put { key, .. } if key == SLOW => {
+                self.switches.is_waiting.store(true, Ordering::SeqCst);
+                wait_while(|| self.switches.is_slow.load(Ordering::SeqCst));
+            }
+            Command::CompareAndSet { key, value, .. } if key == COUNTER => {
+                let number = value.clone();
+                tracing::info!("counting to {number}.");
+                return match execute(database, command)? {
+                    Outcome::Done => Ok(Outcome::Done),
+                    _ => Err(format!("a command before {number} was lost or repeated").into()),
+                };
+            }
+            _ => {}
+        }
+        Ok(execute(database, command)?)
+    }
+}
+
+impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
+    type Command = Command;
+    type Response = Outcome;
+    const COMMAND_VERSION: u32 = VERSION;
+
+    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), DiskError> {
+        let mut writer = self.store.writer.lock();
+        let transaction = writer.transaction()?;
+        let checkpoint = batch.apply_each(|_, command| self.execute(&transaction, command))?;
+        let store = match self.switches.mistake {
+            Mistake::StoresOnlyFirstCheckpoint => {
+                "INSERT OR IGNORE INTO raft_checkpoint VALUES (?1, ?2)"
+            }
+            _ => "REPLACE INTO raft_checkpoint VALUES (?1, ?2)",
+        };
+        if self.switches.mistake == Mistake::CommitsCheckpointSeparately {
+            transaction.execute_batch("COMMIT; BEGIN")?;
+        }
+        for part in checkpoint {
+            transaction.execute(store, part)?;
+        }
+        transaction.commit()?;
+        self.switches.batches.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn checkpoint(&self) -> Result<Vec<Vec<u8>>, DiskError> {
+        self.store.checkpoint()
+    }
+
+    fn sync(&self) -> Result<(), DiskError> {
+        match self.switches.commands.load(Ordering::SeqCst) {
+            0 => tracing::info!("syncing at the start"),
+            _ => tracing::info!("syncing commands"),
+        }
+        match self.switches.mistake {
+            Mistake::DoesNotSync => Ok(()),
+            _ => self.store.sync(),
+        }
+    }
+
+    fn freeze(&self) -> Result<SnapshotWriter, DiskError> {
+        let (store, switches) = (self.store.clone(), self.switches.clone());
+        switches.copies.fetch_add(1, Ordering::SeqCst);
+        if switches.mistake != Mistake::FreezesLate {
+            return store.freeze();
+        }
+        let frozen_at = switches.batches.load(Ordering::SeqCst);
+        Ok(Box::new(move |out| {
+            wait_while(|| switches.batches.load(Ordering::SeqCst) == frozen_at);
+            store.freeze().unwrap()(out)
+        }))
+    }
+
+    fn restore(snapshot: &mut dyn Read, directory: &Path) -> Result<(), DiskError> {
+        tracing::info!("restoring");
+        Store::restore(snapshot, directory)
+    }
+
+    fn freeze_for_comparison(&self) -> Result<Option<SnapshotWriter>, DiskError> {
+        let state = (
+            self.store.value(COMPARED)?,
+            self.switches.mistake == Mistake::HasOwnState,
+        );
+        Ok(Some(Box::new(move |out| write!(out, "{state:?}"))))
+    }
+
+    fn version_of(command: &Command) -> u32 {
+        match command {
+            Command::Put { key, .. } if key == NEW => 2,
+            _ => 1,
+        }
+    }
+
+    fn is_skipped(&self, entry: EntryContext) -> bool {
+        self.switches.skipped_index == Some(entry.index)
+    }
+}
