@@ -117,7 +117,7 @@ fix: set-up
 .PHONY: programs
 programs:
 	@scripts/set-up test
-	$(cargo_build) --bins --test '*' $(addprefix --example=,benchmark counter kv kv-2 fenced_file tour judge_client)
+	$(cargo_build) --bins --test '*' $(addprefix --example=,benchmark counter kv kv-2 sqlite fenced_file tour judge_client)
 
 # Tests of whole clusters mostly wait, so there are twice as many threads as CPUs.
 threads = RUST_TEST_THREADS=$$((2 * $$(nproc)))

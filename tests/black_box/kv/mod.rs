@@ -328,6 +328,8 @@ async fn benchmark_prints_its_figures() {
     for (flags, last_line) in [
         ("--rounds 1 --time 200ms", "median         64"),
         ("--state-mb 1", "a restart"),
+        ("--on-disk --rounds 1 --time 200ms", "median         64"),
+        ("--on-disk --state-mb 1", "a restart"),
     ] {
         let mut command = tokio::process::Command::new(example("benchmark"));
         command.args(flags.split(' ')).current_dir(folder.path());

@@ -1,4 +1,4 @@
-//! Lets `palisade-jepsen` judge the key-value store.
+//! Lets `palisade-jepsen` judge the key-value stores.
 
 use std::process::Command;
 
@@ -17,17 +17,27 @@ fn has_happened(results: &Value, group: &str) -> bool {
         .any(|fault| fault["group"] == group && fault["installed"].as_u64() > Some(0))
 }
 
-/// The seed begins with a power cut and a new member, because these two count only if the cluster works meanwhile.
 #[test]
 #[ignore = "real time: `make campaigns` runs it"]
 fn kv_is_linearizable_under_faults() {
+    check_under_faults("kv");
+}
+
+#[test]
+#[ignore = "real time: `make campaigns` runs it"]
+fn sqlite_is_linearizable_under_faults() {
+    check_under_faults("sqlite");
+}
+
+/// The seed begins with a power cut and a new member, because these two count only if the cluster works meanwhile.
+fn check_under_faults(program: &str) {
     let folder = tempfile::TempDir::with_prefix("palisade-kv-faults-").unwrap();
     let output = Command::new(bin_dir().join("palisade-jepsen"))
         .args(["run", "--system", ADAPTER])
         .args("--time 60s --workload mixed --clients 9 --rate 60 --seed 16".split(' '))
         .args(["--nemesis", &FAULT_GROUPS.join(","), "--out"])
         .arg(folder.path())
-        .env("KV_PROGRAM", example("kv"))
+        .env("KV_PROGRAM", example(program))
         .output()
         .unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
