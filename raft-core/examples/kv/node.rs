@@ -26,11 +26,12 @@ pub async fn run(routes: Routes) -> Result<()> {
 }
 
 async fn serve(settings: Settings, routes: Routes) -> Result<()> {
+    let metrics = server::export_metrics()?;
     let (config, for_peers, for_clients) = server::configure(settings).await?;
     let machine = Sessions::new(Store::default());
     // This returns when the node is a member of a cluster. A new node waits for its peers.
     let node = Arc::new(Node::open(config, for_peers, machine, ()).await?);
-    let routes = routes.with_state(node.clone());
+    let routes = routes.with_state(node.clone()).merge(metrics);
     server::serve(&node, for_clients, routes, |term| {
         remove_expired_keys(&node, term)
     })

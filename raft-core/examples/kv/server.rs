@@ -6,7 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
 use axum::Router;
+use axum::routing::get;
 use clap::{Args, Parser};
+use metrics_exporter_prometheus::PrometheusBuilder;
 use raft_core::{Config, Member, MutualTls, PeerSecurity, Pem, RaftNode, Start};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -86,6 +88,20 @@ pub fn start_logging() {
         .with_target("openraft", LevelFilter::OFF);
     let log = tracing_subscriber::fmt().with_ansi(false).finish();
     log.with(levels).init();
+}
+
+/// Returns the route `/metrics`. Call this before the node starts, or nothing is recorded.
+pub fn export_metrics() -> Result<Router> {
+    let metrics = PrometheusBuilder::new().install_recorder()?;
+    let samples = metrics.clone();
+    // Without this, the samples of histograms pile up while nobody scrapes.
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            samples.run_upkeep();
+        }
+    });
+    Ok(Router::new().route("/metrics", get(async move || metrics.render())))
 }
 
 /// Serves clients until the node fails, or until SIGTERM or Ctrl-C. `leader_task` runs while this node is the leader.

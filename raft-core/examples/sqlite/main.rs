@@ -36,8 +36,9 @@ async fn main() -> Result<()> {
 }
 
 async fn serve(settings: Settings) -> Result<()> {
+    let metrics = server::export_metrics()?;
     let (config, for_peers, for_clients) = server::configure(settings).await?;
     let node = Arc::new(DiskNode::open(config, for_peers, Store::open, ()).await?);
-    let routes = routes::routes().with_state(node.clone());
+    let routes = routes::routes().with_state(node.clone()).merge(metrics);
     server::serve(&node, for_clients, routes, |_| pending()).await
 }

@@ -1,4 +1,4 @@
-//! Tests the examples `kv` and `benchmark` of raft-core as their users see them: as processes.
+//! Tests the examples `kv`, `sqlite` and `benchmark` of raft-core as their users see them: as processes.
 
 mod nodes;
 mod real_time;
@@ -58,6 +58,36 @@ async fn wait_answers_when_the_value_changes() {
     assert_eq!(wait(Value::Null).await, "red");
     let (changed, ()) = tokio::join!(wait(json!("red")), node.put("color", "blue"));
     assert_eq!(changed, "blue");
+}
+
+#[tokio::test]
+async fn sqlite_keeps_its_writes_over_a_kill_and_exports_metrics() {
+    let authority = Authority::create();
+    let mut node = Node::new("a", &authority);
+    node.program = "sqlite";
+    node.start("--alone");
+    node.put("color", "red").await;
+    for (old, status) in [("red", 200), ("red", 409)] {
+        let body = json!({"old": old, "value": "blue"});
+        let reply = node
+            .write(Method::POST, "/compare-and-set/color", body)
+            .await;
+        reply.expect(status);
+    }
+    let too_long = json!({"text": "x".repeat(1 << 20)});
+    assert_refused(
+        node.write(Method::POST, "/append/color", too_long).await,
+        400,
+        "1 MiB",
+    );
+    let metrics = node.send(Method::GET, "/metrics", None).await.expect(200);
+    assert!(
+        metrics.as_str().unwrap().contains("raft_apply_seconds"),
+        "{metrics}"
+    );
+    node.kill().await;
+    node.start("");
+    assert_eq!(node.get("color").await, "blue");
 }
 
 #[tokio::test]
