@@ -227,3 +227,15 @@ impl Stamper for () {
         0
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn question_mark_converts_an_error_with_its_text() {
+        let parse = |text| -> Result<u8, MachineError> { Ok(serde_json::from_str(text)?) };
+        assert_eq!(parse("7"), Ok(7));
+        assert!(parse("x").unwrap_err().0.starts_with("expected value"));
+    }
+}

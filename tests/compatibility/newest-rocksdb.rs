@@ -66,8 +66,9 @@ async fn run_cluster(folder: &Path, listeners: &[std::net::TcpListener]) -> Outc
         ));
     }
     let nodes = futures::future::try_join_all(starting).await?;
-    let (deadline, mut length) = (Instant::now() + Duration::from_secs(120), 0);
+    let mut length = 0;
     for _ in 0..400 {
+        let deadline = Instant::now() + Duration::from_secs(120);
         length = nodes[0]
             .propose(&"x".repeat(100_000), deadline)
             .await?
@@ -83,6 +84,7 @@ async fn main() -> Outcome {
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .expect("no provider is installed yet");
+    #[allow(deprecated, reason = "existing projects call it")]
     let _ = rustls::ClientConfig::builder();
 
     let folder = tempfile::tempdir()?;

@@ -2,30 +2,27 @@
 //!
 //! Every node must reach the same state, so no statement may use `random()`, the time, or an unspecified order of rows.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use raft_core::SnapshotWriter;
 use raft_core::disk::{Batch, DiskError, DiskStateMachine};
-use rusqlite::backup::NO_PROGRESS;
-use rusqlite::{Connection, MAIN_DB, OptionalExtension};
+use rusqlite::{Connection, OptionalExtension};
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
 
 const FILE: &str = "store.db";
-/// The directory for temporary copies of the database.
-const COPIES: &str = "copies";
 /// `apply` uses this limit, so it is part of the commands' meaning.
 const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// In this mode, a commit is atomic but does not wait for the disk, and readers do not wait for the writer.
-const SET_UP: &str = "
-    PRAGMA journal_mode = WAL;
-    PRAGMA synchronous = NORMAL;
+const MODE: &str =
+    "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA journal_size_limit = 16000000;";
+const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS items (key TEXT PRIMARY KEY, value TEXT NOT NULL);
     CREATE TABLE IF NOT EXISTS raft_checkpoint (number INTEGER PRIMARY KEY, bytes BLOB NOT NULL);";
+const PUT_ITEM: &str = "INSERT INTO items VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2";
+const PUT_PART: &str = "REPLACE INTO raft_checkpoint VALUES (?1, ?2)";
 
 /// Commands are stored in the log. Add new variants at the end, and never change the old ones.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,6 +50,13 @@ pub enum Outcome {
     ValueTooLong,
 }
 
+/// A line of a copy. It needs a variant for each table.
+#[derive(Serialize, Deserialize)]
+enum Row {
+    Item((String, String)),
+    Part((u32, Vec<u8>)),
+}
+
 pub struct Store {
     directory: PathBuf,
     idle_readers: Mutex<Vec<Connection>>,
@@ -62,11 +66,8 @@ pub struct Store {
 impl Store {
     pub fn open(directory: &Path) -> Result<Self, DiskError> {
         let writer = Connection::open(directory.join(FILE))?;
-        writer.execute_batch(SET_UP)?;
-        fs::create_dir_all(directory.join(COPIES))?;
-        for left_by_a_crash in fs::read_dir(directory.join(COPIES))? {
-            fs::remove_file(left_by_a_crash?.path())?;
-        }
+        writer.execute_batch(MODE)?;
+        writer.execute_batch(TABLES)?;
         Ok(Self {
             directory: directory.to_owned(),
             idle_readers: Mutex::default(),
@@ -96,8 +97,7 @@ impl DiskStateMachine for Store {
         let transaction = writer.transaction()?;
         let checkpoint = batch.apply_each(|_, command| Ok(execute(&transaction, command)?))?;
         for part in checkpoint {
-            let replace = "REPLACE INTO raft_checkpoint VALUES (?1, ?2)";
-            transaction.prepare_cached(replace)?.execute(part)?;
+            transaction.prepare_cached(PUT_PART)?.execute(part)?;
         }
         Ok(transaction.commit()?)
     }
@@ -121,13 +121,23 @@ impl DiskStateMachine for Store {
         // A transaction sees the database as it was at its first read.
         reader.execute_batch("BEGIN")?;
         reader.query_row("SELECT count(*) FROM sqlite_schema", (), |_| Ok(()))?;
-        let directory = self.directory.join(COPIES);
-        Ok(Box::new(move |out| write_copy(reader, &directory, out)))
+        Ok(Box::new(move |out| {
+            write_rows(&reader, out).map_err(io::Error::other)
+        }))
     }
 
     fn restore(snapshot: &mut dyn Read, directory: &Path) -> Result<(), DiskError> {
-        io::copy(snapshot, &mut File::create(directory.join(FILE))?)?;
-        Ok(())
+        let mut database = Connection::open(directory.join(FILE))?;
+        database.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;")?;
+        database.execute_batch(TABLES)?;
+        let transaction = database.transaction()?;
+        for line in BufReader::new(snapshot).lines() {
+            match serde_json::from_str(&line?)? {
+                Row::Item(item) => transaction.prepare_cached(PUT_ITEM)?.execute(item)?,
+                Row::Part(part) => transaction.prepare_cached(PUT_PART)?.execute(part)?,
+            };
+        }
+        Ok(transaction.commit()?)
     }
 }
 
@@ -147,8 +157,7 @@ pub fn execute(database: &Connection, command: Command) -> rusqlite::Result<Outc
     if value.len() > MAX_VALUE_BYTES {
         return Ok(Outcome::ValueTooLong);
     }
-    let upsert = "INSERT INTO items VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2";
-    database.prepare_cached(upsert)?.execute((key, value))?;
+    database.prepare_cached(PUT_ITEM)?.execute((key, value))?;
     Ok(Outcome::Done)
 }
 
@@ -157,13 +166,15 @@ fn select(database: &Connection, key: &str) -> rusqlite::Result<Option<String>> 
     select.query_row([key], |row| row.get(0)).optional()
 }
 
-/// SQLite can copy a database only to a file.
-fn write_copy(reader: Connection, directory: &Path, out: &mut dyn Write) -> io::Result<()> {
-    let copy = NamedTempFile::new_in(directory)?;
-    reader
-        .backup(MAIN_DB, copy.path(), NO_PROGRESS)
-        .map_err(io::Error::other)?;
-    // SQLite cannot shorten its write-ahead log while the transaction is open.
-    drop(reader);
-    io::copy(&mut copy.into_file(), out).map(drop)
+fn write_rows(reader: &Connection, out: &mut dyn Write) -> Result<(), DiskError> {
+    let mut items = reader.prepare("SELECT key, value FROM items")?;
+    let mut parts = reader.prepare("SELECT number, bytes FROM raft_checkpoint")?;
+    let items = items.query_map((), |row| row.try_into().map(Row::Item))?;
+    let parts = parts.query_map((), |row| row.try_into().map(Row::Part))?;
+    let mut out = BufWriter::new(out);
+    for row in items.chain(parts) {
+        serde_json::to_writer(&mut out, &row?)?;
+        writeln!(out)?;
+    }
+    Ok(out.flush()?)
 }

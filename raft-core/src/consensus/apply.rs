@@ -168,11 +168,18 @@ impl Applier {
     }
 
     pub fn snapshot_estimate(&self) -> SnapshotEstimate {
-        if let Machine::OnDisk(store) = self.machine.clone() {
-            return Arc::new(move || store.bytes());
-        }
-        let parts = [&self.snapshots.expected_bytes, &self.applied_bytes].map(Arc::clone);
-        Arc::new(move || Ok(parts.iter().map(|it| it.load(Ordering::Relaxed)).sum()))
+        let (machine, snapshots) = (self.machine.clone(), self.snapshots.clone());
+        let applied_bytes = self.applied_bytes.clone();
+        Arc::new(move || match &machine {
+            _ if !snapshots.in_progress.is_empty() => Ok(None),
+            Machine::OnDisk(store) => store.bytes().map(Some),
+            Machine::InMemory(_) => {
+                let parts = [&snapshots.expected_bytes, &applied_bytes];
+                Ok(Some(
+                    parts.iter().map(|it| it.load(Ordering::Relaxed)).sum(),
+                ))
+            }
+        })
     }
 
     async fn apply_entries(
@@ -292,8 +299,8 @@ impl Applier {
                 .await?;
             }
             Machine::OnDisk(store) => {
-                let (file, snapshots) = (self.adopt(received, meta).await?, self.snapshots.clone());
-                blocking(move || store.install(&file, &snapshots)).await?;
+                let file = self.adopt(received, meta).await?;
+                blocking(move || store.install(&file)).await?;
             }
         }
         self.applied_bytes.store(0, Ordering::Relaxed);

@@ -242,8 +242,13 @@ mod tests {
     #[test]
     fn parts_have_the_bytes_of_released_builds() {
         let (_, stored) = with_one_session();
-        assert_eq!(stored[&0], [0]);
-        assert_eq!(stored[&1], [0]);
+        assert_eq!(
+            stored[&0],
+            [
+                1, 0, 7, 0, 0, 0, 0, 0, 1, 196, 177, 238, 172, 10, 46, 34, 48, 11
+            ]
+        );
+        assert_eq!(stored[&1], [1, 1, 1, 1, 1, 9, 0, 196, 152, 155, 165]);
     }
 
     #[test]

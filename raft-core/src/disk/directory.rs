@@ -3,6 +3,7 @@
 //! The subdirectory is named after the index of the snapshot that it was restored from, or 0. So new files never have
 //! the paths of old ones, which the writer of a backup may still have open.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,12 @@ pub(super) const STATE: &str = "state";
 fn subdirectories(state: &Path) -> io::Result<Vec<PathBuf>> {
     let all = fs::read_dir(state)?.map(|entry| Ok(entry?.path()));
     let mut paths = all.collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.is_dir());
+    let is_index = |name: &str| name.parse::<u64>().is_ok();
+    paths.retain(|path| {
+        path.file_name()
+            .and_then(OsStr::to_str)
+            .is_some_and(is_index)
+    });
     Ok(paths)
 }
 

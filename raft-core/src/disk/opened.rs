@@ -108,7 +108,7 @@ impl<M: DiskStateMachine> Opened<M> {
         if origin == Origin::Leader && found != Some(&position) {
             let why = format!(
                 "the snapshot was taken at {}, but the restored files have {}. `freeze` must capture the state and the \
-                 checkpoint at the time of its call",
+                 checkpoint at the time of its call. Correct the sender's build, and then replace this node",
                 describe(Some(&position)),
                 describe(found)
             );

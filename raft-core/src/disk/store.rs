@@ -39,8 +39,8 @@ pub(crate) trait ErasedStore: AnyMachine {
     /// The position of the last sync.
     fn synced(&self) -> SnapshotMeta;
     fn freeze(&self) -> io::Result<(SnapshotWriter, Position)>;
-    /// Replaces the state by the leader's `snapshot`, which must be durable in `snapshots`. Then deletes the snapshot.
-    fn install(&self, snapshot: &SnapshotFile, snapshots: &SnapshotStore) -> io::Result<()>;
+    /// Replaces the state by the leader's `snapshot`, which must be durable. Then deletes the snapshot.
+    fn install(&self, snapshot: &SnapshotFile) -> io::Result<()>;
     /// The size of the machine's files.
     fn bytes(&self) -> io::Result<u64>;
 }
@@ -50,6 +50,8 @@ type BoxedOpen<M> = Box<dyn Fn(&Path) -> Result<M, DiskError> + Send + Sync>;
 pub(super) struct Store<M> {
     open: BoxedOpen<M>,
     state: PathBuf,
+    /// Set at the start.
+    snapshots: OnceLock<SnapshotStore>,
     /// `None` before the start, and after a failure.
     opened: Mutex<Option<Opened<M>>>,
     /// The machine for reads. An installation holds this lock, because it deletes the machine's files.
@@ -66,6 +68,7 @@ impl<M: DiskStateMachine> Store<M> {
         Self {
             open,
             state: data_directory.join(STATE),
+            snapshots: OnceLock::new(),
             opened: Mutex::default(),
             readable: Arc::default(),
             synced: Mutex::default(),
@@ -177,6 +180,7 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         }
         let lock = open_locked(&self.state)?;
         self.lock.get_or_init(|| lock);
+        self.snapshots.get_or_init(|| snapshots.clone());
         let opened = self.open_files(node, log, snapshots)?;
         let is_comparable = opened.freeze_for_comparison().is_some();
         self.is_comparable.store(is_comparable, Ordering::Relaxed);
@@ -215,10 +219,19 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
     fn freeze(&self) -> io::Result<(SnapshotWriter, Position)> {
         let slot = self.opened.lock();
         let opened = slot.as_ref().ok_or_else(has_failed)?;
-        Ok((opened.freeze()?, opened.ledger.position.clone()))
+        let snapshots = self.snapshots.get().ok_or_else(has_failed)?;
+        // The machine may need temporary files for the copy.
+        let (in_progress, write) = (snapshots.in_progress.begin(), opened.freeze()?);
+        let write: SnapshotWriter = Box::new(move |out| {
+            let _in_progress = in_progress;
+            write(out)
+        });
+        Ok((write, opened.ledger.position.clone()))
     }
 
-    fn install(&self, snapshot: &SnapshotFile, snapshots: &SnapshotStore) -> io::Result<()> {
+    fn install(&self, snapshot: &SnapshotFile) -> io::Result<()> {
+        let snapshots = self.snapshots.get().ok_or_else(has_failed)?;
+        let _in_progress = snapshots.in_progress.begin();
         let (mut slot, mut readable) = (self.opened.lock(), self.readable.blocking_write());
         let node = slot.take().ok_or_else(has_failed)?.ledger.node;
         *readable = None;

@@ -24,7 +24,7 @@ use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
-use crate::storage::unfinished_writes::UnfinishedWrites;
+use crate::storage::unfinished_writes::{UnfinishedWrite, UnfinishedWrites};
 use crate::types::format::default_if_absent;
 use crate::types::{FIRST_COMMAND_VERSION, SnapshotMeta, format};
 
@@ -72,6 +72,8 @@ pub(crate) struct SnapshotStore {
     pub writes: UnfinishedWrites,
     /// The size of the newest snapshot, plus that of the commands in later snapshots that are not complete.
     pub expected_bytes: Arc<AtomicU64>,
+    /// The snapshots that are being built, received, installed, or copied from a machine on disk.
+    pub in_progress: UnfinishedWrites,
     /// Free space that a large snapshot must leave to the log. With 0, nothing is checked.
     pub reserve_bytes: u64,
 }
@@ -83,6 +85,7 @@ pub(crate) struct PartialSnapshot {
     unsynced: u64,
     progress: SnapshotProgress,
     store: SnapshotStore,
+    _in_progress: UnfinishedWrite,
 }
 
 /// Writes the contents of a snapshot file. Blocking.
@@ -116,6 +119,7 @@ impl SnapshotStore {
             current: Arc::default(),
             writes: UnfinishedWrites::default(),
             expected_bytes: Arc::default(),
+            in_progress: UnfinishedWrites::default(),
             reserve_bytes: 0,
         }
     }
@@ -188,6 +192,7 @@ impl SnapshotStore {
             unsynced: 0,
             progress,
             store: self.clone(),
+            _in_progress: self.in_progress.begin(),
         })
     }
 

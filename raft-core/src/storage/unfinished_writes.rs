@@ -18,6 +18,7 @@ struct Writes {
 }
 
 /// A write that counts as unfinished until this value is dropped.
+#[derive(Debug)]
 #[must_use]
 pub(crate) struct UnfinishedWrite {
     writes: UnfinishedWrites,
@@ -40,6 +41,10 @@ impl UnfinishedWrites {
         let writes = self.0.lock();
         let oldest = writes.begun_at.first();
         oldest.map_or(Duration::ZERO, Instant::elapsed)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().begun_at.is_empty()
     }
 
     /// How many writes have ended so far.

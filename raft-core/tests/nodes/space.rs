@@ -23,6 +23,8 @@ async fn entries_that_a_snapshot_covers_are_kept_up_to_a_size() {
 mod real_time {
     use std::io::{self, Read};
     use std::process::Command;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::Duration;
 
     use raft_core::{
         EntryContext, MachineError, Priority, ProposeError, SnapshotWriter, StateMachine,
@@ -32,6 +34,8 @@ mod real_time {
 
     const MIB: u64 = 1 << 20;
     const SMALL_DISK: &str = "PALISADE_ON_SMALL_DISK";
+
+    static LARGEST_FROZEN: AtomicU64 = AtomicU64::new(0);
 
     /// Each command sets the size of the state.
     #[derive(Default)]
@@ -55,6 +59,7 @@ mod real_time {
         }
 
         fn freeze(&self) -> SnapshotWriter {
+            LARGEST_FROZEN.fetch_max(self.0, Ordering::SeqCst);
             let mut zeros = io::repeat(0).take(self.0);
             Box::new(move |out| io::copy(&mut zeros, out).map(drop))
         }
@@ -98,12 +103,13 @@ mod real_time {
             Err(ProposeError::DiskFull)
         );
 
-        let too_large = resize(400, Priority::High).await.unwrap().index;
-        node.trigger_snapshot().await.unwrap();
+        resize(400, Priority::High).await.unwrap();
+        while LARGEST_FROZEN.load(Ordering::SeqCst) < 400 * MIB {
+            node.trigger_snapshot().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        // The node finds out by itself that the state is small again.
         resize(20, Priority::High).await.unwrap();
-        // This snapshot can begin only after the large one was abandoned.
-        take_snapshot(&node).await;
-        assert!(node.status().progress.snapshot_index > Some(too_large));
         wait_for("the end of the warning", || !is_low()).await;
         resize(21, Priority::Normal).await.unwrap();
     }

@@ -22,7 +22,7 @@ pub fn check_backup(input: &[u8]) {
                 assert!(bytes[..bytes.len() - 12].ends_with(&body));
             }
             let snapshot = SnapshotFile::open(file.path()).unwrap();
-            if let Err(error) = snapshot.verify().and_then(|_| snapshot.command_version()) {
+            if let Err(error) = snapshot.verify().and_then(|_| snapshot.position()) {
                 assert!(
                     matches!(
                         error.kind(),

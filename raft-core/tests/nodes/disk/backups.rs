@@ -48,7 +48,7 @@ async fn backup_that_the_machine_cannot_read_is_rejected() {
     let place = Place::new("n0", Start::Alone);
     let backup = back_up(&*place.start::<List<Plain>>().await).await;
     let error = disk::verify_backup(backup.path(), open).unwrap_err();
-    assert!(error.to_string().contains("not a database"), "{error}");
+    assert!(error.to_string().contains("failed in `restore`"), "{error}");
     let restored = restored_from(backup.path());
     let error = try_start::<1>(&restored, &Arc::default())
         .await

@@ -29,7 +29,7 @@ pub enum Mistake {
     CommitsCheckpointSeparately,
     StoresOnlyFirstCheckpoint,
     DoesNotSync,
-    /// The frozen state includes the next batch.
+    /// The frozen state includes the next batch, for which the writer waits while [`Switches::is_slow`].
     FreezesLate,
     HasOwnState,
 }
@@ -137,7 +137,10 @@ impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
         }
         let frozen_at = switches.batches.load(Ordering::SeqCst);
         Ok(Box::new(move |out| {
-            wait_while(|| switches.batches.load(Ordering::SeqCst) == frozen_at);
+            wait_while(|| {
+                switches.batches.load(Ordering::SeqCst) == frozen_at
+                    && switches.is_slow.load(Ordering::SeqCst)
+            });
             store.freeze().unwrap()(out)
         }))
     }

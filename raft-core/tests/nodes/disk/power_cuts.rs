@@ -121,7 +121,7 @@ impl Learner {
     }
 
     async fn run_round(&mut self, leader: &TestNode, with_copy: bool) -> Result<()> {
-        for words in [APPLY, START, SYNC, APPLY, PURGE, SYNC, APPLY] {
+        for words in [START, APPLY, START, SYNC, APPLY, PURGE, SYNC, APPLY] {
             self.cut_after(&[words]).await?;
         }
         if with_copy {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::replication::SlowCommand;
+use super::replication::Slowness;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -12,7 +12,7 @@ async fn slow_command_causes_no_election_and_no_unhealthy_node() {
     let (_places, nodes) = start_three(&switches).await;
     add(&nodes[0], "a").await;
     let term = nodes[0].status().progress.term;
-    let slow = SlowCommand::begin(&nodes[0], &switches).await;
+    let slow = Slowness::of_command(&nodes[0], &switches).await;
     // Twice as long as a stall with these election timeouts.
     tokio::time::sleep(Duration::from_secs(8)).await;
     for node in &nodes {

@@ -45,9 +45,9 @@ async fn state_is_copied_only_when_a_follower_is_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_that_is_newer_than_its_position_is_rejected() {
     let place = Place::new("n0", Start::Alone);
-    let leader = try_start::<1>(&place, &with_mistake(Mistake::FreezesLate))
-        .await
-        .unwrap();
+    let switches = with_mistake(Mistake::FreezesLate);
+    let _slow = Slowness::begin(&switches);
+    let leader = try_start::<1>(&place, &switches).await.unwrap();
     purge(&leader).await;
     let write = async {
         loop {
@@ -67,13 +67,17 @@ async fn copy_that_is_newer_than_its_position_is_rejected() {
     assert!(failure.contains("`freeze` must capture"), "{failure}");
 }
 
-/// Ends the slow command when dropped, so that a test that fails can end.
-pub struct SlowCommand(Arc<Switches>);
+/// Ends the machine's waiting when dropped, because the runtime cannot shut down before.
+pub struct Slowness(Arc<Switches>);
 
-impl SlowCommand {
-    pub async fn begin(node: &TestNode, switches: &Arc<Switches>) -> Self {
+impl Slowness {
+    fn begin(switches: &Arc<Switches>) -> Self {
         switches.is_slow.store(true, Ordering::SeqCst);
-        let slow = Self(switches.clone());
+        Self(switches.clone())
+    }
+
+    pub async fn of_command(node: &TestNode, switches: &Arc<Switches>) -> Self {
+        let slow = Self::begin(switches);
         tokio::select! {
             ended = node.propose(put(SLOW, ""), deadline()) => panic!("{ended:?}"),
             () = wait_for("the slow command", || switches.is_waiting.load(Ordering::SeqCst)) => slow,
@@ -81,7 +85,7 @@ impl SlowCommand {
     }
 }
 
-impl Drop for SlowCommand {
+impl Drop for Slowness {
     fn drop(&mut self) {
         self.0.is_slow.store(false, Ordering::SeqCst);
     }
@@ -95,7 +99,7 @@ async fn slow_command_blocks_neither_reads_nor_commits() {
     place.config.sync = raft_core::SyncPolicy::Never;
     let node = Arc::new(try_start(&place, &switches).await.unwrap());
     add(&node, "a").await;
-    let slow = SlowCommand::begin(&node, &switches).await;
+    let slow = Slowness::of_command(&node, &switches).await;
     let value = node.read(deadline(), |machine| machine.store.value("list"));
     assert_eq!(value.await.unwrap().unwrap().unwrap(), "a");
 

@@ -8,12 +8,13 @@ use raft_core::{DataFault, MachineFailure, NodeFailure, ProposeError};
 use super::machine::{NEW, POISON};
 use super::*;
 
-fn copy_state(from: &Path, to: &Path) {
-    fs::create_dir_all(to.join("state")).unwrap();
-    fs::remove_dir_all(to.join("state")).unwrap();
+/// Replaces the directory `name` in `to` by that in `from`.
+fn copy(name: &str, from: &Path, to: &Path) {
+    fs::create_dir_all(to.join(name)).unwrap();
+    fs::remove_dir_all(to.join(name)).unwrap();
     let copied = Program::new("cp")
         .arg("-a")
-        .args([&from.join("state"), to])
+        .args([&from.join(name), to])
         .status();
     assert!(copied.unwrap().success());
 }
@@ -63,19 +64,53 @@ async fn older_files_are_used_only_while_the_log_has_what_they_lack() {
     let node = start(&place).await;
     add(&node, "a").await;
     close(node, &place).await;
-    copy_state(data, old.path());
+    copy("state", data, old.path());
     let node = start(&place).await;
     add(&node, "b").await;
     close(node, &place).await;
 
-    copy_state(old.path(), data);
+    copy("state", old.path(), data);
     let node = start(&place).await;
     assert_eq!(list(&node).await, "ab");
     purge(&node).await;
     close(node, &place).await;
 
-    copy_state(old.path(), data);
+    copy("state", old.path(), data);
     assert_damaged(&place, "older than the first entry of the log").await;
+}
+
+/// A node applies committed entries before it has synced them itself, so a crash can leave it like this.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_may_be_ahead_of_the_log() {
+    let (of_leader, old) = (Place::new("n0", Start::Alone), tempfile::tempdir().unwrap());
+    let (leader, place) = (start(&of_leader).await, learner_of(&of_leader));
+    let node = start(&place).await;
+    add(&leader, "a").await;
+    assert_eq!(list(&node).await, "a");
+    close(node, &place).await;
+    copy("log", &place.config.data_directory, old.path());
+    add(&leader, "b").await;
+    let node = start(&place).await;
+    assert_eq!(list(&node).await, "ab");
+    close(node, &place).await;
+
+    copy("log", old.path(), &place.config.data_directory);
+    let node = start(&place).await;
+    add(&leader, "c").await;
+    assert_eq!(list(&node).await, "abc");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_from_before_the_files_term_is_rejected() {
+    let (place, old) = (Place::new("n0", Start::Alone), tempfile::tempdir().unwrap());
+    let data = &place.config.data_directory;
+    close(start(&place).await, &place).await;
+    copy("log", data, old.path());
+    let node = start(&place).await;
+    add(&node, "a").await;
+    close(node, &place).await;
+    copy("log", old.path(), data);
+    assert_damaged(&place, "the log was rolled back").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,7 +122,7 @@ async fn foreign_and_missing_files_are_rejected() {
         close(node, place).await;
     }
     let data = &place.config.data_directory;
-    copy_state(&other.config.data_directory, data);
+    copy("state", &other.config.data_directory, data);
     assert_damaged(&place, "another node or cluster").await;
     fs::remove_file(data.join("state/0/store.db")).unwrap();
     assert_damaged(&place, "checkpoint is missing").await;
@@ -112,7 +147,11 @@ async fn files_from_before_a_restore_are_rejected() {
     let node = start(&new).await;
     assert_eq!(list(&node).await, "a");
     close(node, &new).await;
-    copy_state(&old.config.data_directory, &new.config.data_directory);
+    copy(
+        "state",
+        &old.config.data_directory,
+        &new.config.data_directory,
+    );
     assert_damaged(&new, "from before a restore").await;
 }
 
