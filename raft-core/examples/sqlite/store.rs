@@ -110,10 +110,12 @@ impl DiskStateMachine for Store {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        // One synced write makes all earlier commits durable.
-        let write =
-            "PRAGMA synchronous = FULL; PRAGMA user_version = 1; PRAGMA synchronous = NORMAL;";
-        Ok(self.writer.lock().execute_batch(write)?)
+        // One synced write makes all earlier commits durable. This one changes nothing.
+        let writer = self.writer.lock();
+        let version: i32 = writer.pragma_query_value(None, "user_version", |row| row.get(0))?;
+        writer.pragma_update(None, "synchronous", "FULL")?;
+        writer.pragma_update(None, "user_version", version)?;
+        Ok(writer.pragma_update(None, "synchronous", "NORMAL")?)
     }
 
     fn freeze(&self) -> Result<SnapshotWriter, DiskError> {
