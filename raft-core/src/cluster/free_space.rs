@@ -5,7 +5,6 @@
 //! voter, the leader rejects ordinary proposals, but still serves reads and proposals of higher priority. A follower
 //! keeps appending.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::membership_coordinator::MembershipCoordinator;
+use crate::consensus::apply::SnapshotEstimate;
 use crate::consensus::gauges::set;
 use crate::metrics::{FREE_SPACE_BYTES, FREE_SPACE_FLOOR_BYTES};
 use crate::runtime::blocking;
@@ -25,10 +25,6 @@ const MAX_RESERVE_BYTES: u64 = 64 << 20;
 
 /// While the next snapshot does not seem to fit, it is tried once in this many checks.
 const CHECKS_BETWEEN_TRIES: u64 = 30;
-
-/// Estimates the size of the next snapshot. `None` while one is being made, because it has taken some of the space
-/// already. Blocking.
-pub(crate) type SnapshotEstimate = Arc<dyn Fn() -> io::Result<Option<u64>> + Send + Sync>;
 
 /// The free space at which a snapshot is abandoned, so that the log can still be written.
 pub(crate) fn reserve_bytes(floor_bytes: u64) -> u64 {

@@ -21,11 +21,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::pending::{Applied, Pending};
-use super::position::{Position, Work};
 use super::snapshot_builder::{Builder, Snapshot, Source};
 use super::state_hashes::StateHashes;
-use crate::cluster::free_space::SnapshotEstimate;
-use crate::disk::ErasedStore;
 use crate::error::ProposeError;
 use crate::machine::{
     AnyMachine, EntryContext, ErasedMachine, ErasedResponse, MachineFailure, SnapshotWriter,
@@ -33,7 +30,9 @@ use crate::machine::{
 };
 use crate::metrics::APPLY_SECONDS;
 use crate::runtime::blocking;
+use crate::storage::erased_store::ErasedStore;
 use crate::storage::log::LogStore;
+use crate::storage::position::{Position, Work};
 use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotFile, SnapshotStore};
 use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::timing::SharedTiming;
@@ -41,6 +40,10 @@ use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// A batch for a machine on disk ends with the entry that reaches this size.
 const MAX_BATCH_BYTES: usize = 16 << 20;
+
+/// Estimates the size of the next snapshot. `None` while one is being made, because it has taken some of the space
+/// already. Blocking.
+pub(crate) type SnapshotEstimate = Arc<dyn Fn() -> io::Result<Option<u64>> + Send + Sync>;
 
 type Item = io::Result<EntryResponder<TypeConfig>>;
 

@@ -16,7 +16,6 @@ pub(crate) mod gauges;
 pub(crate) mod leader_proposer;
 pub(crate) mod log_retention;
 pub(crate) mod pending;
-pub(crate) mod position;
 pub(crate) mod proposal_router;
 pub(crate) mod reads;
 mod snapshot_builder;

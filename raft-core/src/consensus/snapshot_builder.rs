@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
-use super::position::Position;
-use crate::disk::ErasedStore;
 use crate::machine::{MachineFailure, SnapshotWriter};
 use crate::runtime::blocking;
+use crate::storage::erased_store::ErasedStore;
 use crate::storage::log::LogStore;
+use crate::storage::position::Position;
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
 use crate::types::TypeConfig;
 

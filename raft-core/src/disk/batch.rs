@@ -4,15 +4,13 @@ use std::io;
 
 use super::checkpoint::{Checkpoint, Ledger};
 use super::{DiskError, DiskStateMachine};
-use crate::consensus::position::Work;
 use crate::machine::{
     EntryContext, ErasedResponse, MachineFailure, catch_panic, decode_unless_skipped,
     for_each_command,
 };
+use crate::storage::erased_store::Responses;
+use crate::storage::position::Work;
 use crate::types::Entry;
-
-/// One response for each command. `None` if the machine has skipped the command.
-pub(super) type Responses = Vec<Option<ErasedResponse>>;
 
 /// Consecutive committed commands, for [`DiskStateMachine::apply`].
 pub struct Batch<'a, M> {

@@ -8,10 +8,10 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::position::Position;
 use crate::error::corrupt_data;
 use crate::sessions::{Session, SessionId, SessionTable};
 use crate::storage::codec;
+use crate::storage::position::Position;
 use crate::types::NodeId;
 
 /// The parts of the checkpoint that a batch has changed, each with its number. Store each part in the batch's

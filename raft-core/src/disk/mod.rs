@@ -25,7 +25,6 @@ pub use self::batch::Batch;
 pub use self::checkpoint::Checkpoint;
 pub use self::node::DiskNode;
 pub use self::offline::{back_up_directory, restore, verify, verify_backup};
-pub(crate) use self::store::ErasedStore;
 use crate::machine::{EntryContext, Priority, SnapshotWriter};
 use crate::sessions::DEFAULT_LIMIT;
 use crate::types::FIRST_COMMAND_VERSION;

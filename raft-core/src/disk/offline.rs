@@ -10,12 +10,12 @@ use tempfile::TempDir;
 
 use super::directory::{self, STATE};
 use super::opened::{self, Open, Opened, Origin};
+use super::store::build_of;
 use super::{DiskError, DiskStateMachine};
 use crate::cluster::backup::{self, BackupInfo, Restored};
 use crate::cluster::survivor::backup_info;
 use crate::failure::StartError;
 use crate::inspection::{Inspection, inspect_from, list_divergence};
-use crate::machine::Build;
 use crate::storage::data_directory::{SNAPSHOTS, lock_shared};
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, Entry, NodeId};
@@ -57,7 +57,7 @@ pub fn verify<M: DiskStateMachine>(
 ) -> Result<Inspection, StartError> {
     let scratch = TempDir::new()?;
     let (mut seen, _) = replay_on_copy(directory, &open_machine, scratch.path())?;
-    list_divergence(directory, Some(Build::of_disk::<M>()), &mut seen)?;
+    list_divergence(directory, Some(build_of::<M>()), &mut seen)?;
     Ok(seen)
 }
 

@@ -4,13 +4,14 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::batch::{Batch, Responses};
+use super::batch::Batch;
 use super::checkpoint::Ledger;
 use super::{DiskError, DiskStateMachine, directory};
-use crate::consensus::position::Position;
 use crate::error::{corrupt_data, with_context};
 use crate::machine::{MachineFailure, SnapshotWriter, catch_panic, guard_writer};
 use crate::storage::durable_fs;
+use crate::storage::erased_store::Responses;
+use crate::storage::position::Position;
 use crate::storage::snapshots::SnapshotFile;
 use crate::types::{Entry, NodeId};
 

@@ -1,5 +1,6 @@
-//! A machine on disk as the inside of a running node sees it: without type parameters, and with one call at a time.
+//! Opens and replaces the files of a running node's machine, and lets one call at a time use them.
 
+use std::any::type_name;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,40 +11,18 @@ use openraft::{EntryPayload, LogIdOptionExt};
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
-use super::batch::Responses;
 use super::directory::{self, STATE};
 use super::opened::{Opened, Origin};
 use super::{DiskError, DiskStateMachine};
-use crate::consensus::position::Position;
 use crate::error::corrupt_data;
 use crate::failure::StartError;
 use crate::machine::{AnyMachine, Build, SnapshotWriter};
 use crate::storage::data_directory::open_locked;
+use crate::storage::erased_store::{ErasedStore, Responses};
 use crate::storage::log::LogStore;
+use crate::storage::position::Position;
 use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
 use crate::types::{Entry, NodeId, SnapshotMeta};
-
-/// All functions block, except `synced`.
-pub(crate) trait ErasedStore: AnyMachine {
-    /// Opens or creates the machine's files, syncs them, and returns their position. Finishes the installation of the
-    /// current snapshot, if there is one.
-    fn open(
-        &self,
-        node: NodeId,
-        log: &LogStore,
-        snapshots: &SnapshotStore,
-    ) -> Result<Position, StartError>;
-    /// Also returns the frozen state, if the last entry asks for a comparison.
-    fn apply(&self, entries: &[Entry]) -> io::Result<(Responses, Option<SnapshotWriter>)>;
-    fn sync(&self) -> io::Result<()>;
-    /// The position of the last sync.
-    fn synced(&self) -> SnapshotMeta;
-    fn freeze(&self) -> io::Result<(SnapshotWriter, Position)>;
-    /// Replaces the state by the leader's `snapshot`, which must be durable. Then deletes the snapshot.
-    fn install(&self, snapshot: &SnapshotFile) -> io::Result<()>;
-    /// The size of the machine's files.
-    fn bytes(&self) -> io::Result<u64>;
-}
 
 type BoxedOpen<M> = Box<dyn Fn(&Path) -> Result<M, DiskError> + Send + Sync>;
 
@@ -127,6 +106,11 @@ impl<M: DiskStateMachine> Store<M> {
     }
 }
 
+/// Blocking.
+pub(super) fn build_of<M: DiskStateMachine>() -> Build {
+    Build::new(type_name::<M>(), M::COMMAND_VERSION, M::BUILDS_AGREE)
+}
+
 fn has_failed() -> io::Error {
     io::Error::other("the state machine has failed earlier")
 }
@@ -152,7 +136,7 @@ impl<M: DiskStateMachine> AnyMachine for Store<M> {
     }
 
     fn build(&self) -> Build {
-        Build::of_disk::<M>()
+        build_of::<M>()
     }
 
     fn is_comparable(&self) -> bool {

@@ -8,7 +8,6 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use super::StateMachine;
-use crate::disk::DiskStateMachine;
 use crate::types::FIRST_COMMAND_VERSION;
 
 static PROGRAM_CHECKSUM: LazyLock<u32> = LazyLock::new(|| {
@@ -40,11 +39,7 @@ impl Build {
     }
 
     /// Blocking.
-    pub fn of_disk<M: DiskStateMachine>() -> Self {
-        Self::new(type_name::<M>(), M::COMMAND_VERSION, M::BUILDS_AGREE)
-    }
-
-    fn new(type_name: &str, version: u32, builds_agree: bool) -> Self {
+    pub fn new(type_name: &str, version: u32, builds_agree: bool) -> Self {
         let code = || {
             let mut checksum = crc32fast::Hasher::new_with_initial(*PROGRAM_CHECKSUM);
             checksum.update(type_name.as_bytes());

@@ -9,8 +9,8 @@ use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::disk::ErasedStore;
 use crate::runtime::blocking;
+use crate::storage::erased_store::ErasedStore;
 use crate::storage::snapshots::{SnapshotFile, write_snapshot};
 
 const CHUNK_BYTES: usize = 1 << 20;

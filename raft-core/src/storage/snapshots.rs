@@ -18,12 +18,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use crate::consensus::position::Position;
-use crate::disk::ErasedStore;
 use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
+use crate::storage::erased_store::ErasedStore;
+use crate::storage::position::Position;
 use crate::storage::unfinished_writes::{UnfinishedWrite, UnfinishedWrites};
 use crate::types::format::default_if_absent;
 use crate::types::{FIRST_COMMAND_VERSION, SnapshotMeta, format};
