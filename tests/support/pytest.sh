@@ -20,7 +20,8 @@ exec_pytest() {
 
     export PATH=$programs:$PATH:/usr/sbin PALISADED=$programs/palisaded PYTHONPATH=$PWD/lock-service/client-python/tests
     export PYTHONDONTWRITEBYTECODE=1 INSIDE_NAMESPACES=yes no_proxy='*'
-    # The shell stays as the first process, to reap orphans.
+    # The shell stays as the first process, to reap orphans. libfaketime names files in /dev/shm after process ids, which repeat in
+    # each namespace, and fails if an earlier run has left such a file.
     # shellcheck disable=SC2016 # for the inner shell
-    exec "${isolated[@]}" bash -ec 'ip link set lo up; "$@"; exit' bash "$python" -m pytest -q -p no:cacheprovider "${@:2}"
+    exec "${isolated[@]}" bash -ec 'ip link set lo up; mount -t tmpfs tmpfs /dev/shm; "$@"; exit' bash "$python" -m pytest -q -p no:cacheprovider "${@:2}"
 }
