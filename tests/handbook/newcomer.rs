@@ -104,7 +104,7 @@ fn tutorial(mut reader: Reader) {
 }
 
 fn library(mut reader: Reader) {
-    reader.follow_first_steps("docs/reference/library.md");
+    reader.follow_first_steps("docs/library/overview.md");
 }
 
 fn go(reader: Reader) {

@@ -1,4 +1,4 @@
-//! The example of docs/reference/library-simulation.md.
+//! The example of docs/library/simulation.md.
 
 use std::collections::HashMap;
 use std::io::{self, Read};

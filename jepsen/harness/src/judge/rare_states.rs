@@ -17,7 +17,7 @@ use super::queue_order;
 use crate::run_directory::{CheckResult, ClusterSample, FaultOutcome, FaultRecord, RunVerdict};
 use crate::system::palisade::applied_log::position;
 
-/// docs/internals/harness.md describes the states.
+/// docs/internals/tester.md describes the states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 enum State {
