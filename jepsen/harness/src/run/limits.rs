@@ -1,5 +1,5 @@
 //! The time limits of a run. Each [`Phase`] has a limit of its own, which a busy machine does not extend. With
-//! `--within`, each phase must also leave time for the later phases. docs/testing/details.md lists the limits.
+//! `--within`, each phase must also leave time for the later phases.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;

@@ -191,7 +191,7 @@ pub(super) fn describe_unchecked(system: &System) -> String {
     match system.kind {
         Kind::Palisade(_) => {
             "the checks nodes, specification, answers, terms, events, queue order and rare states, and the workloads \
-             events, fence-checks, one-of and once: they need nodes that the harness has started"
+             events, fence-checks, one-of and once: they need nodes that the tester has started"
         }
         Kind::Adapter(_) => "the check nodes: it needs the nodes' processes",
     }
