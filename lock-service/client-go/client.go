@@ -52,6 +52,7 @@ type Config struct {
 	// Timeout is how long a call may take without an answer, retries included. Default: 5 s.
 	Timeout time.Duration
 	// ErrorLog gets a line for each lost lock, and for each error in the background. For example, use log.Default().
+	// Without ErrorLog and Log, only panics in callbacks are logged, to the standard logger.
 	ErrorLog *log.Logger
 	// Log is an alternative to ErrorLog for other types of loggers. It takes a function like log.Print.
 	Log func(...any)

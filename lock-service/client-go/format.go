@@ -11,7 +11,8 @@ const redacted = "REDACTED"
 type redactedConfig Config
 
 // String returns the settings without the access token, passwords and header values. The package fmt does not call it
-// for a Config in an unexported field.
+// for a Config in an unexported field, so use TokenFile instead of Token there. A struct that embeds Config inherits
+// String and GoString.
 func (c Config) String() string { return fmt.Sprintf("%+v", c.redact()) }
 
 // GoString is like String, for %#v.

@@ -58,6 +58,10 @@ func (l *Lock) PreviousAttempt() RunState { return l.previousAttempt }
 // error's text. After a loss of the lock, the end of ctx or a panic, the attempt is unfinished, and the next caller takes
 // over. Work that dies before its result is recorded runs again, so make it repeatable or use the fencing token.
 //
+// The history keeps the first 512 bytes of the error's text, so keep secrets out of it. A panic propagates. The work
+// must wait for its goroutines, because the result is recorded as soon as it returns, even if ctx ends after that. If
+// the lock was lost, Once returns ErrLost, whatever the work has returned.
+//
 // Once returns nil only if the cluster has confirmed that the run has succeeded. It returns ErrRunFailed if the run gets
 // no further attempt, and ErrLost or ErrUnavailable if the cluster does not confirm the success of the work.
 func (c *Client) Once(ctx context.Context, name, run string, work Work, options ...Option) (ran bool, err error) {

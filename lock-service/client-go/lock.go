@@ -182,8 +182,12 @@ func ThroughOutages() Option { return func(o *order) { o.throughOutages = true }
 // Unlock, because your work may still run. To limit only the wait, use [Wait].
 //
 // Lock returns ErrHeld if the lock did not become free in time, and ErrUnavailable if no node answers. It returns
-// ErrRefused, for example, if the access token may not acquire this lock. It also returns ErrRefused if ctx is derived
-// from [Lock.Context] of the same lock, because the call would wait for itself forever.
+// ErrRefused, for example, if the access token may not acquire this lock.
+//
+// Locks are not reentrant. If ctx is derived from [Lock.Context] of the same lock, Lock returns ErrRefused with the
+// code "already_held", because the call would wait for itself forever. With any other context, Lock waits. That
+// includes context.WithoutCancel(lock.Context()), unless you add a timeout or a cancellation to it. So give background
+// jobs a context that was created before the lock was acquired.
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	o := c.newOrder(name, options)
 	if err := o.checkOr(); err != nil {

@@ -47,7 +47,10 @@ export interface ClientOptions extends ConnectionOptions {
 export interface LockOptions {
   /** How long to wait for the lock. With 0, the client tries only once. Default: no limit. */
   readonly timeout?: number | undefined;
-  /** Aborts the wait. If the lock was already granted, the client releases it in the background. */
+  /**
+   * Aborts the wait, and the call then throws the signal's `reason`. If the lock was already granted, the client
+   * releases it in the background. Many waits can share one signal.
+   */
   readonly signal?: AbortSignal | undefined;
   /** How long others must wait for the lock if this process dies. Default: 15000. */
   readonly ttl?: number | undefined;
@@ -102,6 +105,9 @@ export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "li
   /**
    * Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. So
    * limit the wait with `timeout`, and not with `AbortSignal.timeout`.
+   *
+   * The call then throws the error of the work if there is one, or else the signal's `reason`. If you stop the work
+   * with another signal, the work must throw, or it is recorded as a success.
    */
   readonly signal?: AbortSignal | undefined;
   /**
@@ -115,7 +121,12 @@ export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "li
 export interface OnceOptions extends JobOptions {
   /** How many attempts the run may have, counting those of all processes. Default: 3. */
   readonly maxAttempts?: number | undefined;
-  /** Tries the run again even if its last attempt has failed. By default, only an unfinished attempt is repeated. */
+  /**
+   * Tries the run again even if its last attempt has failed. By default, only an unfinished attempt is repeated.
+   *
+   * BullMQ's retries need this, and a `maxAttempts` of at least the job's `attempts`. Otherwise they throw
+   * `RunFailedError` without running the work.
+   */
   readonly retryFailed?: boolean | undefined;
 }
 
@@ -130,7 +141,12 @@ const LOCK_OPTIONS = [
   ...["owner", "metadata", "throughOutages", "traceparent"],
 ];
 
-/** A client of one cluster. Make one for the whole process. */
+/**
+ * A client of one cluster. Make one for the whole process.
+ *
+ * An invalid argument throws `TypeError` or `RangeError` before a lock is requested. `NODE_DEBUG=palisade` logs lost
+ * locks and background errors. Fake timers do not affect the client's clock, provided that you import the client first.
+ */
 export class Client {
   // These have secrets, and no logger can look into a function. Unlike `#cluster`, it also works through a `Proxy`.
   private readonly cluster: () => Cluster;
@@ -170,6 +186,15 @@ export class Client {
    *
    * If the lock is lost, `lock.signal` is aborted. After `work` has ended, `withLock` then throws `LockLostError`. If
    * `work` failed for another reason, `withLock` throws the error of `work` instead.
+   *
+   * Locks are not reentrant. Requesting the same lock from inside `work` throws `LockHeldError` with the code
+   * `already_held`, even in a function that you start without `await`. To let such a function wait for the lock, create
+   * `const outside = AsyncLocalStorage.snapshot()` at startup, and call `outside(task)`. A second request waits instead
+   * of throwing if the first used `lock` or has been released, or if it lists several names in `oneOf`.
+   *
+   * The client detects this with `AsyncLocalStorage`, so every `await` in the process is slower while the work of
+   * `withLock`, `lead`, `once` or `record` runs. On Node.js 20, an empty `await` in a loop took 0.6 µs instead of
+   * 0.2 µs. `lock` does not have this overhead.
    */
   withLock<T>(names: LockNames, work: (lock: Lock) => T): Promise<Awaited<T>>;
   withLock<T>(names: LockNames, options: LockOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
@@ -185,6 +210,13 @@ export class Client {
    * Like `withLock`, but calls `work` only if the run, such as a date or a version, has not succeeded yet. The cluster
    * records a success if `work` returns, and a failure if it throws. After a loss of the lock, the attempt is unfinished,
    * and a process that waits takes over. So work that dies before its result is recorded runs again.
+   *
+   * The job history records the class of an error, but not its message.
+   *
+   * `work` must await everything that it starts. The attempt fails with `TypeError` if `work` returns a generator, a
+   * running worker, a child process that has not exited successfully, or a collection that contains one of these or a
+   * pending promise. Plain objects are checked only for promises. Streams, other iterators, and arrays of lazy queries,
+   * such as Drizzle's, are not detected, and count as a success.
    *
    * Throws `RunFailedError` if the run gets no further attempt. If `work` has returned but the cluster does not confirm
    * the success, throws `LockLostError` or `UnavailableError`.
@@ -260,6 +292,9 @@ export class Client {
    *
    * Use `await using`, or call `release`. If you forget to release the lock, nobody else can acquire it until your
    * process ends.
+   *
+   * `await using` needs a second `await`. TypeScript rejects `await using lock = client.lock(name)`. In plain
+   * JavaScript, it throws `TypeError`, but the lock is still acquired, and stays held until the process exits.
    */
   lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
     // eslint-disable-next-line prefer-rest-params -- the types must not allow a third argument

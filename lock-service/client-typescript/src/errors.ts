@@ -47,7 +47,11 @@ export class RunFailedError extends RefusedError {
   override name = "RunFailedError";
 }
 
-/** No node could serve the request in time. */
+/**
+ * No node could serve the request in time.
+ *
+ * The error for an exceeded quota or limit, or a full disk, is both an `UnavailableError` and a `RefusedError`.
+ */
 export class UnavailableError extends PalisadeError {
   override name = "UnavailableError";
   /** @internal */

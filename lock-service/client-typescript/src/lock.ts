@@ -138,7 +138,8 @@ export class Lock {
   /**
    * Releases the lock. Throws `LockLostError` at once if the lock was already lost: somebody else may have held it
    * since. Otherwise waits for the cluster for at most 2 s, and never past the lock's local deadline. In both cases, the
-   * release continues in the background, and `Client.close` waits for it.
+   * release continues in the background, and `Client.close` waits for it. The release keeps the process alive for up
+   * to one TTL, or for 2 s after a loss.
    */
   release(): Promise<void> {
     this.releasing ??= this.checkAndEndLease();

@@ -112,6 +112,9 @@ export interface ConnectionOptions {
   /**
    * Your own `Agent` of `node:http` or `node:https`. It must not limit the number of sockets, because each wait needs
    * one. It excludes `ca`, `certificate`, `key` and `proxy`. The client never destroys it.
+   *
+   * With an HTTPS agent, the connections of abandoned requests are closed normally instead of with a TCP reset, so such
+   * a request can still arrive late.
    */
   readonly agent?: { destroy(): void } | undefined;
 }

@@ -229,6 +229,8 @@ impl<L> LockRequest<L> {
     /// with `run_done` if the run has succeeded, or succeeds during the wait. It fails with `run_failed` if this request
     /// allows no further attempt.
     ///
+    /// In a session, the wait is aborted by an [`Error::Unknown`], or when the session is lost.
+    ///
     /// ```no_run
     /// # async fn run(client: lock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use std::time::Duration;
@@ -351,6 +353,9 @@ impl LockRequest {
     /// Acquires the locks and keeps them until they are released, dropped or lost. If an answer is lost, the client
     /// repeats the request on other nodes. After a wait or a repeat, the client does not know how old the grant is. So
     /// it renews the lease once before this method returns.
+    ///
+    /// Locks are not reentrant. A second request for a lock that you hold waits or fails like any other client's, and
+    /// the first [`LockGuard`] keeps the lock.
     ///
     /// # Errors
     /// - [`Error::Refused`] with `lock_held` or `wait_timeout` if a lock was not free in time.

@@ -128,7 +128,7 @@ impl ClientBuilder {
     }
 
     /// The CA certificates to trust for `https` endpoints, as the text of a PEM file; the
-    /// machine's own by default.
+    /// machine's own by default. A node's self-signed certificate works too.
     #[must_use]
     pub fn certificate_authorities(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.authorities_pem = Some(pem.into());

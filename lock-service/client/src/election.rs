@@ -194,6 +194,8 @@ impl Candidate {
     /// client retries during outages of the cluster. If a candidate is killed, its lease expires, so it leaves the
     /// queue within its TTL.
     ///
+    /// Campaigns are not reentrant: a second campaign waits while the first one leads, even with the same candidate.
+    ///
     /// # Errors
     /// Only errors that a retry cannot fix, such as a TTL out of bounds or a forbidden name.
     ///
@@ -294,7 +296,7 @@ impl Leadership {
     }
 
     /// Gives up the leadership. Stop leading first. Call this after a loss too: leases do not expire during an outage,
-    /// so the old lease would block the next election.
+    /// so the old lease would block the next election. This method waits for the cluster even after a loss.
     ///
     /// # Errors
     /// The errors of [`Session::close`]. If the cluster is unreachable, the client retries in the background: for one

@@ -339,6 +339,10 @@ impl LockGuard {
     /// So after [`Loss::NotRenewed`], this returns [`Error::Unknown`] at once. Call
     /// [`Client::settle`](crate::Client::settle) before the runtime stops, or the lock stays held for its TTL.
     ///
+    /// After a revocation or a maximum hold, this method still waits for the cluster, because it returns the response.
+    /// So stop your work when the guard reports the loss. A session releases a shared lock by cancelling its acquire,
+    /// so watchers see an event with the reason `cancel`.
+    ///
     /// # Errors
     /// [`Error::Refused`] with `token_stale`, `lease_ended` or `lease_not_found` if there was nothing left
     /// to release. After [`Error::Unavailable`] and [`Error::Unknown`] the locks become free when their

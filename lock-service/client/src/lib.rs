@@ -38,7 +38,7 @@
 //!   have done by then.
 //!
 //! Linux only, because of `CLOCK_BOOTTIME` timers. Tests can replace the clock with [`ClientBuilder::clock`]
-//! and HTTP with [`ClientBuilder::exchange`].
+//! and HTTP with [`ClientBuilder::exchange`]. `tests/client/simulation.rs` demonstrates both.
 
 #![forbid(unsafe_code)]
 

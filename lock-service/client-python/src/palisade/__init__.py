@@ -10,6 +10,8 @@
 
 `AsyncClient` offers the same methods for asyncio.
 
+An invalid argument raises `TypeError` or `ValueError`. The logger `palisade` emits a warning when a lock is lost.
+
 Rare cases:
 
 - `gevent.Timeout` and `kill` end a wait, unless you give them an `OSError` with a socket's own message, such as
@@ -21,6 +23,11 @@ Rare cases:
   the client logs a warning. The releasing thread then calls the observer.
 - `Client` ignores the frozen time of freezegun and time-machine.
 - With `transport`, the client's threads drop httpcore's debug records, so that a stuck log handler stops no renewal.
+- With gevent and gunicorn's `--preload`, apply gevent's monkey patching first, or Django's own database connections
+  fail.
+- In a traceback, the frames of a request and of the client's constructor have no local variables, so that crash
+  reporters such as Sentry do not leak secrets. Your own frames can still expose an access token, so pass it as a
+  `Path`.
 
 To understand the source, read `_client.py` first, then `_lock.py`. Decisions need no IO, and are shared by threads and
 asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.py` and `_attempt.py` for requests.

@@ -144,7 +144,8 @@ class BaseClient(Generic[L]):
             balancer, because the client cannot drop its idle connections. To reset the connections of abandoned
             requests, give it `socket_options=[(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))]`.
         observer: a function that gets an `Observation` for each wait, grant, release and loss. The client calls it in a
-            separate thread, for one observation after the other.
+            separate thread, for one observation after the other. If 10,000 observations are waiting, it drops those of
+            further lock requests, and logs a warning.
         """
         if (timeout := seconds("timeout", timeout, may_be_infinite=True)) <= 0:
             raise ValueError(f"timeout must be more than 0 s, not {timeout}; to try a lock once, pass 0 to lock()")
@@ -201,7 +202,7 @@ class BaseClient(Generic[L]):
 
         one_of: instead of `name`, up to 1,024 locks of which you get the first that is free. `Lock.name` says which.
         ttl: how long the lock stays held if this process dies, in seconds.
-        timeout: how long to wait for the lock. 0 tries once. None waits without a limit.
+        timeout: how long to wait for the lock. 0 or less tries once. None waits without a limit.
         shared: hold the lock together with other clients that also set `shared`.
         permits, limit: acquire `permits` of the lock's `limit` permits. All clients must use the same limit.
         minimum_hold: nobody else gets the lock for this many seconds, even if you release it earlier.
@@ -221,9 +222,9 @@ class BaseClient(Generic[L]):
 
         To give a lock its own mode, write it as in the HTTP API: `{"name": "stock", "mode": "shared"}`.
 
-        A `with` inside a `with` of the same lock raises `LockHeld` with the code `already_held`. After `acquire()` or
-        through a `@contextmanager`, another thread may release the lock. So a second request waits until `timeout`, and
-        logs a warning after 5 s.
+        Locks are not reentrant. A `with` inside a `with` of the same lock raises `LockHeld` with the code
+        `already_held`. After `acquire()` or through a `@contextmanager`, another thread may release the lock. So a
+        second request waits until `timeout`, and logs a warning after 5 s.
         """
         names = check_names(name, others, one_of)
         check_flags(shared=shared, through_outages=through_outages)
@@ -294,8 +295,11 @@ class BaseClient(Generic[L]):
 
 
 class Client(BaseClient[Lock]):
-    """A client of one cluster, for programs with threads. Make one for the whole process. Forked children may use it
-    too."""
+    """A client of one cluster, for programs with threads. Make one for the whole process.
+
+    A forked child may use the client too, but does not inherit its locks: using one of them raises `LockLost`.
+    A client cannot be pickled, so do not pass it as an argument to a task or a process pool.
+    """
 
     _lock_type = Lock
 
@@ -442,6 +446,17 @@ class Client(BaseClient[Lock]):
         lock, an interruption or `stop`, the attempt is unfinished, and the next caller takes over. Work that dies just
         before its result is recorded runs again, so make it repeatable or use the fencing token.
 
+        The job history records the type name of an exception. `KeyboardInterrupt` and `sys.exit` are interruptions. If
+        `stop` is set when `work` returns, this method raises `Stopped`.
+
+        `work` must finish before it returns. The attempt fails with `TypeError` if `work` returns a coroutine, an
+        unstarted generator, a `map` or `filter` object, a pending `Future`, or a running thread or process, even inside
+        a list or dict. Futures are cancelled or awaited first, but anything else keeps running without the lock. Other
+        lazy objects, such as `Pool.imap` or a Django `QuerySet`, are not detected, and count as a success.
+
+        A Celery task that retries this call needs `retry_failed=True`, or each retry raises `RunFailed` without calling
+        `work`. Also set `max_attempts` to the task's `max_retries + 1`.
+
         Raises `RunFailed` if the run gets no further attempt, and `LockLost` or `Unavailable` if the cluster does not
         confirm the success.
 
@@ -508,6 +523,9 @@ class AsyncClient(BaseClient[AsyncLock]):
     A cancel scope of anyio, as in FastAPI, also applies to the work of `with_lock`, `lock.run`, `lead`, `once` and
     `record`. Shielded parts, such as `anyio.to_thread.run_sync`, finish before the lock is released, so shield your
     clean-up. A job that was cancelled is unfinished, even if its work then returns.
+
+    asyncio cannot cancel a thread. So after any other cancellation, a worker thread of anyio or FastAPI keeps running
+    without the lock. A thread of `asyncio.to_thread` does so after every cancellation.
     """
 
     _lock_type = AsyncLock
@@ -600,7 +618,14 @@ class AsyncClient(BaseClient[AsyncLock]):
         next_due: datetime | None = None,
         **options: Unpack[JobOptions],
     ) -> bool:
-        """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished."""
+        """Like `Client.once`. Cancels the work when the lock is lost. A cancelled attempt is unfinished.
+
+        `work` must return a coroutine. A synchronous function is executed, but its attempt then fails with `TypeError`.
+
+        To stop a job, cancel the task that calls this method, or all tasks. If you cancel only the task that runs
+        `work`, and `work` suppresses the cancellation and returns, the attempt succeeds. The client runs a task of its
+        own during a job, so `work` must not await or cancel `all_tasks()`.
+        """
         lock = self._job_lock(name, work, run_fields(run, max_attempts, retry_failed), next_due, options)
         with _unless_done(lock):
             await lock._do_job(work)
@@ -630,7 +655,10 @@ class AsyncClient(BaseClient[AsyncLock]):
         return str((await self._cluster.tasks().call(_fence_request(name, token)))["verdict"])
 
     def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> AsyncEvents:
-        """Like `Client.watch`. To end the watch, call the iterator's `aclose`."""
+        """Like `Client.watch`. To end the watch, call the iterator's `aclose`.
+
+        The watch remains usable after `asyncio.wait_for` times out, and no events are lost.
+        """
         return AsyncEvents(self._cluster.tasks, self._stream(name, prefix, after))
 
     async def close(self) -> None:

@@ -158,7 +158,15 @@ class BaseLock:
 
 
 class Lock(BaseLock):
-    """A lock for programs with threads. Use each object only once, preferably in a `with` statement."""
+    """A lock for programs with threads. Use each object only once, preferably in a `with` statement.
+
+    The object belongs to one thread. A second `acquire()` raises `RuntimeError`, and the first caller keeps the lock.
+
+    `with` takes over a lock that you have acquired, as in `with lock.acquire():`, and releases it at the end of the
+    block. A `release()` after that block raises `RuntimeError`.
+
+    `await` on the result of `acquire()` raises `TypeError`, and leaves the lock held. Use `AsyncClient` with asyncio.
+    """
 
     def __init__(self, cluster: Cluster, lease: Lease, lost: Lost | None) -> None:
         super().__init__(cluster, lease, lost)
@@ -297,7 +305,10 @@ class Lock(BaseLock):
 
 
 class AsyncLock(BaseLock):
-    """A lock for asyncio. Use each object only once, preferably in an `async with` statement."""
+    """A lock for asyncio. Use each object only once, preferably in an `async with` statement.
+
+    A plain `with` on an acquired lock raises `TypeError`, and leaves the lock held.
+    """
 
     # Created in the loop, which Python 3.9 needs.
     _is_updating: asyncio.Lock | None = None

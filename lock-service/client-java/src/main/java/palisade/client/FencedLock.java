@@ -18,6 +18,11 @@ import java.util.concurrent.locks.Lock;
  * <p>The methods that lock throw {@link UnavailableException} if no node answers, {@link RefusedException} if the
  * cluster rejects the request, and {@link LockLostException} if the thread has lost the lock and not yet unlocked it.
  * After an exception, the hold count is unchanged.
+ *
+ * <p>The first call that locks determines the options. In an outage, even a {@code tryLock} of 100 ms throws only after
+ * the client's timeout, so reduce that timeout to fail sooner. With {@code throughOutages()}, {@code lock} keeps
+ * waiting, {@code tryLock(time, unit)} throws up to the client's timeout after its own, and {@code tryLock()} still
+ * throws after the client's timeout.
  */
 public final class FencedLock implements Lock {
     /**

@@ -79,6 +79,9 @@ public final class HeldLock implements AutoCloseable {
      * Changes the {@link LockRequest#value value} of each lock, one after the other. Null removes it. After an
      * exception, some of several locks can have the new value, whatever {@code maybeApplied} says.
      *
+     * <p>If the request is retried, the abandoned attempt can arrive late and overwrite a newer value, because Java's
+     * {@code HttpClient} cannot close a connection with a TCP reset.
+     *
      * @throws LockLostException if the lock is no longer held
      * @throws UnavailableException if no node answers. The value may have changed all the same.
      * @throws RefusedException if the cluster rejects the value

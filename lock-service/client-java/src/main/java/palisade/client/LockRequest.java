@@ -277,9 +277,10 @@ public final class LockRequest {
     /**
      * Waits for the locks. An interrupt ends the wait: the client leaves the queue, and releases any granted lock.
      *
-     * <p>A thread that asks for its own lock gets the code {@code already_held} only inside {@code call} or
-     * {@code lead}, or while it holds a {@link FencedLock}. After {@code acquire}, another thread may close the lock.
-     * So the client waits, and logs a warning.
+     * <p>Only a {@link FencedLock} is reentrant. A thread that asks for its own lock inside {@code call} or
+     * {@code lead}, or while it holds a {@code FencedLock}, gets a {@link LockHeldException} with the code
+     * {@code already_held}. After {@code acquire}, another thread may close the lock. So a second request waits, and
+     * logs a warning.
      *
      * @throws LockHeldException if the locks do not become free in time
      * @throws UnavailableException if no node answers
@@ -505,6 +506,9 @@ public final class LockRequest {
     /**
      * Acquires the lock, calls {@code work}, releases the lock, and returns the result of {@code work}.
      *
+     * <p>The lock does not cover a {@code Future} that {@code work} returns. If it is unfinished, this method logs a
+     * warning, as {@code lead} does.
+     *
      * @throws LockLostException after the work, if the lock was lost: somebody else may have held it since
      * @throws Exception any exception of {@code work} or of {@link #acquire}
      */
@@ -518,6 +522,13 @@ public final class LockRequest {
      *
      * <p>If the lock is lost or the thread is interrupted, the attempt is unfinished, and a process that waits takes
      * over. So work that dies before its result is recorded runs again.
+     *
+     * <p>After an interrupt, this method throws the job's exception if there is one, or else
+     * {@code InterruptedException}. A job that catches an interrupt must throw or restore the thread's interrupt flag,
+     * or the client cannot detect the interrupt.
+     *
+     * <p>The job history records the class of an exception, but not its message. The job must wait for each
+     * {@code Future} that it starts, because its success is recorded as soon as it returns.
      *
      * @return true if this call has done the run, and false if the run had already succeeded
      * @throws RunFailedException if the run gets no further attempt
@@ -575,6 +586,9 @@ public final class LockRequest {
      * listener have returned, so they must first wait for the tasks that they have started.
      *
      * <p>The wait continues through outages. An interrupt or {@link PalisadeClient#close} ends it.
+     *
+     * <p>Do not interrupt this thread from the {@code onLost} listener, because that withdraws the candidate from the
+     * election. Signal your work in another way.
      */
     public <T, E extends Exception> T lead(Leader<T, E> leader) throws E, InterruptedException {
         checkNotOneOf("lead(...), because each of the locks would have a leader");

@@ -33,6 +33,9 @@ import javax.net.ssl.SSLContext;
  *
  * <p>When DNS fails, the {@code Host} header has the name's last address, so a gateway cannot route by it. That also
  * happens if a name's first address is unreachable, or the name has an underscore. A proxy's address is not remembered.
+ *
+ * <p>Each request in flight uses a platform thread, even if the caller is a virtual thread. The {@code System.Logger}
+ * named {@code palisade.client} logs warnings about lost locks and background errors.
  */
 public class PalisadeClient implements AutoCloseable {
     final Cluster cluster;
@@ -129,6 +132,9 @@ public class PalisadeClient implements AutoCloseable {
     /**
      * Ends all waits for locks, and reports all held locks as lost. Then waits up to 3 s until their holders have
      * closed them. Locks that are not closed by then become free after their TTL.
+     *
+     * <p>Waits and elections throw {@code IllegalStateException}. Close each {@code Watch} yourself, or it continues
+     * until its connection breaks.
      */
     @Override
     public void close() {

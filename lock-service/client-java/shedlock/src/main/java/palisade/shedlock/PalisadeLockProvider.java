@@ -22,7 +22,20 @@ import palisade.client.PalisadeException;
  *
  * <p>If a lock is lost or reaches {@code lockAtMostFor}, the thread that acquired it is interrupted, and {@code unlock}
  * throws {@link LockLostException}. So the job must run in that thread, and stop within the stop time. A lock
- * that is left to expire interrupts its thread too, once.
+ * that is left to expire interrupts its thread too, once, whatever the thread is running by then. So for a cool-down
+ * period, set {@code lockAtLeastFor} and unlock.
+ *
+ * <p>At {@code lockAtMostFor}, the lock is released when the job returns, or at the latest after the stop time.
+ * ShedLock unlocks in a {@code finally} block, so a {@code LockLostException} replaces the job's own result or
+ * exception. Log errors inside the job.
+ *
+ * <p>With a {@code lockAtLeastFor} above 1 h, every invocation throws {@code LockException}, unless you increase the
+ * nodes' {@code lock_delay_max_ms}. {@code LockExtender} and {@code KeepAliveLockProvider} are not supported. The
+ * client renews the lock, so choose a long {@code lockAtMostFor} instead.
+ *
+ * <p>The provider passes the basic provider tests of {@code shedlock-test-support} 6.6.1, with one deliberate
+ * difference: {@code shouldTimeout} expects a lock to expire silently at {@code lockAtMostFor}, but this provider
+ * interrupts the thread and gives it the stop time.
  */
 public final class PalisadeLockProvider implements LockProvider {
     /** The locks of each thread, innermost last. Another thread may unlock them. */
