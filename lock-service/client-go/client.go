@@ -301,15 +301,15 @@ type Verdict string
 
 // What Fence returns.
 const (
-	// Current means that the fencing token was the lock's newest a moment ago.
+	// Current means that the lock was held with this fencing token a moment ago.
 	Current Verdict = "current"
-	// Superseded means that a later holder has a larger fencing token. This is final.
+	// Superseded means that the lock was released or lost, even if nobody has acquired it since. This is final.
 	Superseded Verdict = "superseded"
-	// Unknown means that the fencing token was never issued for this lock.
+	// Unknown means that the fencing token is larger than any that the cluster has issued.
 	Unknown Verdict = "unknown"
 )
 
-// Fence compares a fencing token with the newest fencing token of the lock.
+// Fence checks whether the lock is still held with this fencing token.
 func (c *Client) Fence(ctx context.Context, name string, token int64) (Verdict, error) {
 	query := url.Values{"lock": {name}, "token": {strconv.FormatInt(token, 10)}}
 	answer, err := c.call(ctx, request{path: "/v1/fence?" + query.Encode(), about: subject{lock: name, token: token}})

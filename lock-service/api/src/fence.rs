@@ -1,4 +1,4 @@
-//! Fence checks: whether a fencing token is still the newest of its lock.
+//! Fence checks: whether a lock is still held with a fencing token.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -28,7 +28,7 @@ open_enum! {
         /// 200: the fencing token was current at `position`, but it may be stale when the response arrives. To be
         /// certain, the protected resource itself must store the largest fencing token that it has seen.
         Current = "current",
-        /// 409: the fencing token is no longer current and never will be again.
+        /// 409: the lock was released or lost, so the fencing token will never be current again.
         Superseded = "superseded",
         /// 404: the fencing token is larger than all fencing tokens issued up to `position`.
         Unknown = "unknown",

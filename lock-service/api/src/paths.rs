@@ -44,7 +44,7 @@ pub mod path {
     pub const END_DELAY: &str = "/v1/locks/end-delay";
     /// `GET`: events of a lock, or of all locks with a prefix, as server-sent events.
     pub const EVENTS: &str = "/v1/events";
-    /// `GET`: check whether a fencing token is still the newest of its lock. `POST`: check several fencing tokens.
+    /// `GET`: check whether a lock is still held with a fencing token. `POST`: check several fencing tokens.
     pub const FENCE: &str = "/v1/fence";
     /// `GET`: the members of the cluster, and the leader.
     pub const CLUSTER: &str = "/v1/cluster";

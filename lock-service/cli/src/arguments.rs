@@ -107,9 +107,10 @@ pub(crate) enum Command {
         #[arg(long, value_name = "POSITION")]
         after: Option<String>,
     },
-    /// Check whether a fencing token is still the newest of its lock
+    /// Check whether a lock is still held with a fencing token
     #[command(after_help = "\
-Exit status: 0 current (at the time of the check), 1 superseded (final), 3 larger than any issued fencing token.")]
+Exit status: 0 current (at the time of the check), 1 superseded (the lock was released or lost, which is final), \
+3 larger than any issued fencing token.")]
     FenceCheck {
         /// Name of the lock
         name: LockName,

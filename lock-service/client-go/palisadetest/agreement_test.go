@@ -223,6 +223,9 @@ func TestHoldersAndFenceFollowTheGrants(t *testing.T) {
 		first := take(t, client, "a")
 		old := first.Token()
 		expect(t, first.Unlock(ctx), nil)
+		if got, err := client.Fence(ctx, "a", old); got != palisade.Superseded {
+			t.Error("after the release:", got, err)
+		}
 		token := take(t, client, "a", palisade.Value("here")).Token()
 		holders, err := client.Holders(ctx, "a")
 		if err != nil || len(holders) != 1 || holders[0].Value != "here" || holders[0].Token != token {

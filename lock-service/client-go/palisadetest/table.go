@@ -42,8 +42,7 @@ type table struct {
 	queue    []*claim
 	// The claim whose minimum hold keeps others from each lock.
 	blockers map[string]*claim
-	// The newest fencing token of each lock, and of all locks.
-	newest    map[string]int64
+	// The newest fencing token of all locks.
 	lastToken int64
 	// The recorded holds of each lock, newest first.
 	histories map[string][]*palisade.RecordedHold
@@ -52,7 +51,7 @@ type table struct {
 func newTable() *table {
 	return &table{
 		bySecret: map[string]*claim{}, holders: map[string]*claim{}, blockers: map[string]*claim{},
-		newest: map[string]int64{}, histories: map[string][]*palisade.RecordedHold{},
+		histories: map[string][]*palisade.RecordedHold{},
 	}
 }
 
@@ -98,7 +97,7 @@ func (t *table) grantWaiting() {
 		}
 		for _, name := range c.names {
 			t.lastToken++
-			t.holders[name], t.newest[name] = c, t.lastToken
+			t.holders[name] = c
 			c.tokens = append(c.tokens, t.lastToken)
 		}
 		if c.minimumHold > 0 {
@@ -207,13 +206,17 @@ func (t *table) holderOf(name string) *claim {
 func (t *table) verdict(name string, token int64) string {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
-	switch {
-	case token == t.newest[name] && token > 0:
-		return "current"
-	case token < t.newest[name]:
-		return "superseded"
+	if token > t.lastToken {
+		return "unknown"
 	}
-	return "unknown"
+	if holder := t.holders[name]; holder != nil {
+		for i, held := range holder.names {
+			if held == name && holder.tokens[i] == token {
+				return "current"
+			}
+		}
+	}
+	return "superseded"
 }
 
 func (t *table) holdForOther(name string) bool {

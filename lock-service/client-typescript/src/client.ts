@@ -412,11 +412,11 @@ export class Client {
   }
 
   /**
-   * Compares a fencing token with the newest fencing token of the lock.
+   * Checks whether the lock is still held with this fencing token.
    *
-   * - `current`: it was the newest a moment ago.
-   * - `superseded`: a later holder has a higher fencing token. This result is final.
-   * - `unknown`: the cluster never issued it.
+   * - `current`: it was held with this fencing token a moment ago.
+   * - `superseded`: it was released or lost, even if nobody has acquired it since. This result is final.
+   * - `unknown`: the cluster never issued this fencing token.
    */
   async fence(name: string, token: number): Promise<"current" | "superseded" | "unknown"> {
     if (!/^-?\d+$/.test(String(token))) throw wrongKind("token", "a fencing token, such as `lock.token`", token);

@@ -295,6 +295,7 @@ onBoth("lead runs again after lose", async (cluster, client) => {
 
 onBoth("holders and fence follow the grants", async (_, client) => {
   const old = await client.withLock("read", (lock) => lock.token);
+  assert.equal(await client.fence("read", old), "superseded");
   await client.withLock("read", { value: "here" }, async ({ token }) => {
     const holders = (await client.holders("read")).map((holder) => [holder.value, holder.token]);
     assert.deepEqual(holders, [["here", token]]);

@@ -352,7 +352,7 @@ impl Client {
         self.read(path::LOCKS, &query).await
     }
 
-    /// Checks whether a fencing token is still the newest of its lock. Cancellation safe.
+    /// Checks whether the lock is still held with this fencing token. Cancellation safe.
     ///
     /// # Errors
     /// See [`Error`]. The verdicts `superseded` and `unknown` are answers, not errors.

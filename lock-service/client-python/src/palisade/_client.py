@@ -487,10 +487,10 @@ class Client(BaseClient[Lock]):
         return cast("list[Holder]", self._cluster.threads().call(view_request(name))["holders"])
 
     def fence(self, name: str, token: int) -> str:
-        """Compares a fencing token with the newest fencing token of the lock.
+        """Checks whether the lock is still held with this fencing token.
 
-        Returns `superseded` if there is a newer fencing token, which is final. Returns `current` if the fencing token
-        was the newest a moment ago. Returns `unknown` if the fencing token was never issued.
+        Returns `current` if it was a moment ago. Returns `superseded` if the lock was released or lost, even if nobody
+        has acquired it since, which is final. Returns `unknown` if the fencing token was never issued.
         """
         return str(self._cluster.threads().call(_fence_request(name, token))["verdict"])
 

@@ -158,8 +158,8 @@ export class FakeTransport implements Transport {
   }
 
   private fence(lock: string, token: number): Json {
-    const newest = this.table.newest.get(lock) ?? -Infinity;
-    return { lock, token, verdict: token === newest ? "current" : token < newest ? "superseded" : "unknown" };
+    const isCurrent = this.table.holders.get(lock)?.tokens.get(lock) === token;
+    return { lock, token, verdict: isCurrent ? "current" : token > this.table.lastToken ? "unknown" : "superseded" };
   }
 }
 

@@ -45,14 +45,13 @@ export class Claim {
 
 export class Table {
   readonly holders = new Map<string, Claim>();
-  /** The newest fencing token of each lock. */
-  readonly newest = new Map<string, number>();
+  /** The newest fencing token of all locks. */
+  lastToken = 0;
   /** The claims that hold or wait, the oldest first. */
   private readonly claims = new Set<Claim>();
   /** The claim whose minimum hold keeps others from each lock. */
   private readonly blockers = new Map<string, Claim>();
   private readonly histories = new Map<string, FakeHistory>();
-  private lastToken = 0;
 
   history(name: string): FakeHistory {
     const history = this.histories.get(name) ?? new FakeHistory();
@@ -119,7 +118,6 @@ export class Table {
       for (const name of free.slice(0, needed)) {
         this.lastToken += 1;
         this.holders.set(name, claim);
-        this.newest.set(name, this.lastToken);
         claim.tokens.set(name, this.lastToken);
       }
       if (claim.minimumHold > 0) this.startMinimumHold(claim);

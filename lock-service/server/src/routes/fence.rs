@@ -1,4 +1,4 @@
-//! The routes that check whether a fencing token is still the newest of its lock.
+//! The routes that check whether a lock is still held with a fencing token.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;

@@ -366,6 +366,7 @@ class TestingTest {
 
     private static void tokens(World world, String name) throws Exception {
         long first = world.client.lock(name).lead(HeldLock::token);
+        assertEquals(Fence.SUPERSEDED, world.client.fence(name, first));
         try (HeldLock second = world.client.lock(name).acquire()) {
             assertTrue(second.token() > first);
             assertEquals(Fence.SUPERSEDED, world.client.fence(name, first));

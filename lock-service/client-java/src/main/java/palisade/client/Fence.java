@@ -1,10 +1,10 @@
 package palisade.client;
 
-/** How a fencing token compares with the newest fencing token of its lock. */
+/** Whether a lock is still held with a fencing token. */
 public enum Fence {
-    /** The fencing token was the newest a moment ago. */
+    /** The lock was held with this fencing token a moment ago. */
     CURRENT,
-    /** A later holder has a higher fencing token. This result is final. */
+    /** The lock was released or lost, even if nobody has acquired it since. This result is final. */
     SUPERSEDED,
     /** The cluster never issued this fencing token. */
     UNKNOWN

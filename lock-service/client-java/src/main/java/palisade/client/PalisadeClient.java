@@ -100,8 +100,8 @@ public class PalisadeClient implements AutoCloseable {
     }
 
     /**
-     * Compares a fencing token with the newest fencing token of the lock. The result can be out of date when you use
-     * it, so a resource is safe only if it checks fencing tokens itself.
+     * Checks whether the lock is still held with this fencing token. The result can be out of date when you use it,
+     * so a resource is safe only if it checks fencing tokens itself.
      */
     public Fence fence(String name, long token) throws InterruptedException {
         Map<String, Object> reply = call("/v1/fence?lock=" + encoded(name) + "&token=" + token, null).answer();

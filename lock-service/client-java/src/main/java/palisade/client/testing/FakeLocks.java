@@ -287,8 +287,8 @@ final class FakeLocks {
     }
 
     private Map<String, Object> fence(String name, long token) {
-        long newest = newestByName.containsKey(name) ? newestByName.get(name).tokens.get(name) : 0;
-        String verdict = token < newest ? "superseded" : token == newest && token > 0 ? "current" : "unknown";
+        boolean isCurrent = isHeld(name) && holderByName.get(name).tokens.get(name) == token;
+        String verdict = isCurrent ? "current" : token > lastToken ? "unknown" : "superseded";
         return reply(Map.of("lock", name, "token", token, "verdict", verdict));
     }
 
