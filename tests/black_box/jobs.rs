@@ -529,7 +529,7 @@ async fn later_steps_learn_that_their_hold_is_lost() {
     let token = holder(&cluster.http(0).lock("job").await)["token"].clone();
     assert_eq!(step("renew", 0).await.0, format!("{token}\n"));
     let (_, said) = step("acquire other", 75).await;
-    assert!(said.contains("contains a hold on job"), "{said}");
+    assert!(said.contains("contains a handle for job"), "{said}");
 
     step("force-release job --now --yes", 0).await;
     for line in ["renew", "release"] {

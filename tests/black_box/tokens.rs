@@ -220,7 +220,7 @@ async fn end_restore_hold_lets_a_restored_cluster_grant() {
     assert!(shown.contains("grants locks, "), "{shown}");
     waiting.await.unwrap().expect(200);
     let (shown, _) = run(&cluster, "end-restore-hold", 0).await;
-    assert!(shown.contains("no restore hold is active"), "{shown}");
+    assert!(shown.contains("already grants locks"), "{shown}");
 }
 
 #[tokio::test]

@@ -296,7 +296,7 @@ pub struct ReadyResponse {
     /// After a restore from a backup, the cluster grants no lock for this many more milliseconds. Absent at all other
     /// times.
     pub held_back_ms: Option<u64>,
-    /// With `held_back_ms`: why no lock is granted, and how to end this restore hold early.
+    /// With `held_back_ms`: why no lock is granted, and how to end this wait early.
     pub detail: Option<String>,
     /// Position of this response.
     pub position: Position,

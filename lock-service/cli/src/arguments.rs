@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Renew(HoldArguments),
     /// Release a lock from `acquire`
     #[command(
-        after_help = "Exit status: 0 released, 70 the lock was lost before, 69 cluster unreachable."
+        after_help = "Exit status: 0 released, 70 the lock was lost before, 69 cluster unreachable (retry), 2 invalid usage (still held)."
     )]
     Release {
         #[command(flatten)]
@@ -70,13 +70,19 @@ pub(crate) enum Command {
     /// Turn off a job's overdue alert
     ///
     /// The job's history and runs are kept. The alert is turned on again when the job next starts with a schedule.
+    /// Needs the role `admin`.
     Retire {
         /// Name of the job's lock
         name: LockName,
     },
     /// Show the health of the cluster and its members
+    #[command(after_help = "\
+Tests the cluster by committing a no-op write, which needs only the role `read`.
+
+Exit status: 0, or 69 if that write fails, the endpoints belong to different clusters, or the cluster cannot grant locks \
+for another reason than the wait after a restore.")]
     Status {
-        /// Also show each member's version and certificates, and where settings differ
+        /// Also show each member's version, certificates, memory use and sync latency, and where settings differ
         #[arg(long)]
         details: bool,
     },
@@ -144,10 +150,10 @@ Exit status: 0 current (at the time of the check), 1 superseded (the lock was re
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Grant locks again after a restore, before the restore hold expires
+    /// End the wait after a restore, and grant locks again
     ///
     /// A restored cluster grants nothing at first, because locks that were granted after the backup may still be held.
-    /// Ending the restore hold early is only safe if all holders of these locks have stopped.
+    /// Ending this wait early is only safe if all holders of these locks have stopped.
     EndRestoreHold {
         /// Do not ask for confirmation
         #[arg(long, short)]

@@ -21,7 +21,7 @@ pub struct Verdict {
     /// The node that computed the health status. Absent before 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_by: Option<NodeId>,
-    /// Whether a new lock can be granted. A restore hold is ignored.
+    /// Whether a new lock can be granted. The wait after a restore is ignored.
     pub can_grant: bool,
     /// Failure tolerance: how many more voters can fail, whichever they are, while the others still elect a leader and
     /// commit.

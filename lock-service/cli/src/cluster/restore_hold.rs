@@ -19,7 +19,7 @@ pub(crate) async fn end(client: &Client, yes: bool, output: Output) -> Outcome {
     }
     output.show(&client.end_restore_hold().await?, |ended| {
         match ended.remaining_ms {
-            0 => "no restore hold is active: the cluster grants locks\n".to_owned(),
+            0 => "nothing to end: the cluster already grants locks\n".to_owned(),
             ms => format!("the cluster grants locks, {} early\n", time(ms)),
         }
     })

@@ -13,9 +13,16 @@ use crate::inspect::locks::parse_token;
 /// holds the lock any more but it is still blocked, --now frees it. To cancel a request that waits for the lock, name
 /// its lease with --lease.
 ///
-/// --prefix and --access-token-name revoke many leases. Without a terminal, they need --yes.
+/// --prefix and --access-token-name revoke many leases, up to 250 per second, and can be combined. They need an
+/// administrator without prefixes, and --yes if there is no terminal. If all holders have stopped, pass --now at once:
+/// afterwards, blocked locks can only be freed one at a time. Leases that only wait, or that acquire a lock after they
+/// were listed, are skipped.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: palisade force-release --prefix imports/")]
+#[command(after_help = "\
+Example: palisade force-release --prefix imports/
+
+Exit status: 0 done, 75 nothing matched, not confirmed, or leases were skipped, 69 a request failed or its outcome is \
+unknown (run the command again to see what remains).")]
 pub(crate) struct ForceReleaseArguments {
     /// Name of the lock. Omit it with --prefix or --access-token-name
     #[arg(required = true)]

@@ -25,8 +25,8 @@ pub(crate) struct RequestArguments {
     #[arg(long = "and", value_name = "NAME")]
     pub(crate) others: Vec<LockName>,
 
-    /// Instead of NAME: acquire the first of these locks that is free. Separate up to 1024 names with commas. With
-    /// `palisade lock`, PALISADE_LOCK tells the command which one it has
+    /// Instead of NAME: acquire the first of these locks that is free. Separate up to 1024 names with commas or
+    /// newlines. With `palisade lock`, PALISADE_LOCK tells the command which one it has
     #[arg(
         long,
         value_name = "NAMES",
@@ -82,6 +82,10 @@ pub(crate) struct RequestArguments {
 
     /// Hold the lock for at least this long, even if the command exits earlier. This keeps a short cron job from
     /// running again on a machine whose clock is behind
+    ///
+    /// Use it with --try, and choose a time above your clock skew and below the interval between runs, by default at
+    /// most 1h. A cluster outage extends this minimum hold, so the next run can be skipped; `palisade force-release
+    /// NAME --now` ends it. No other machine takes over if the job crashes, so prefer --schedule.
     #[arg(
         long,
         value_name = "DURATION",

@@ -25,7 +25,7 @@ const VARIABLE: &str = "PALISADE_HOLD";
 
 /// Acquire a lock and leave it held, for the later steps of a pipeline or for manual work
 ///
-/// Prints the hold, a secret handle that `renew` and `release` need. The lock expires after --ttl, unless you renew it.
+/// Prints the handle, a secret that `renew` and `release` need. The lock expires after --ttl, unless you renew it.
 /// NOTHING STOPS YOUR WORK THEN: it can overlap with the next holder. If the work is one command, use `palisade lock`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -48,8 +48,7 @@ pub(crate) struct AcquireArguments {
 #[derive(Debug, Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct HoldArguments {
-    /// File that stores the hold (the lock's secret handle), which only you can read [default: the variable
-    /// PALISADE_HOLD]
+    /// File that stores the lock's secret handle, which only you can read [default: the variable PALISADE_HOLD]
     #[arg(long, env = "PALISADE_HOLD_FILE", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 }
@@ -176,7 +175,7 @@ async fn prepare_file(client: &Client, path: &Path) -> Result<NamedTempFile, Fai
                 let locks = found?.lease.holds.into_iter().map(|it| it.lock).join(", ");
                 let path = path.display();
                 let message = format!(
-                    "{path} already contains a hold on {locks}. Release it first, or use another file"
+                    "{path} already contains a handle for {locks}. Release it first, or use another file"
                 );
                 return Err(Failure::new(exit::NOT_ACQUIRED, message));
             }
@@ -197,7 +196,7 @@ fn parse_secret(text: &str) -> anyhow::Result<LeaseSecret> {
     unquote(text)
         .parse()
         .ok()
-        .context("this is not a hold from `palisade acquire`")
+        .context("this is not a handle from `palisade acquire`")
 }
 
 fn read_secret(path: &Path) -> anyhow::Result<LeaseSecret> {
@@ -277,7 +276,7 @@ pub(crate) async fn release(
         {
             if result.is_some() {
                 say(
-                    "the hold was already released, so this result is not recorded. See `palisade history`",
+                    "the lock was already released, so this result is not recorded. See `palisade history`",
                 );
             }
             Ok(false)

@@ -17,10 +17,15 @@ use crate::text::date;
 const UNKNOWN: u8 = 1;
 
 /// Delete a run's state so that it can run again, or delete job histories
+///
+/// Needs the role `admin`. A run is not deleted while one of its attempts holds the lock, and a history is not deleted
+/// while a recorded request holds the lock or waits for it.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples: palisade forget reports/nightly --run 2026-12-28T03:00Z
-          palisade forget --prefix invoice/ --older-than 90d")]
+          palisade forget --prefix invoice/ --older-than 90d
+
+Exit status: 0, or 1 if there is nothing to delete.")]
 #[command(group = ArgGroup::new("what").args(["run", "all", "prefix"]).required(true))]
 pub(crate) struct ForgetArguments {
     /// Name of the lock

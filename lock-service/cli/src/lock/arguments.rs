@@ -31,8 +31,10 @@ use crate::jobs::arguments::OnceArguments;
 Example: palisade lock reports/nightly --ttl 30s -- ./make-report
 
 Exit status: that of the command (128+N if signal N killed it), or
-  2    invalid usage            69   cluster unreachable
-  70   lock lost while the command ran, or its output cut off after --linger
+  0    also if the command is skipped, because its run has already succeeded
+  2    invalid usage, or a rejected access token
+  69   cluster unreachable or rejecting new locks, or a run's success perhaps not recorded
+  70   lock lost, --maximum-hold exceeded, or output or a job cut off after --linger
   75   lock not acquired in time (or --conflict-exit-code)
   76   the run of --schedule or --once has failed, and is not retried
   126  command cannot be run    127  command not found
@@ -69,10 +71,13 @@ pub(crate) struct LockArguments {
     pub(crate) value: Option<LockValue>,
 
     /// Publish the text of this file instead, and follow its changes, such as the command's progress
+    ///
+    /// The file is read once a second. A missing or empty file means no value.
     #[arg(long, value_name = "FILE")]
     pub(crate) value_file: Option<PathBuf>,
 
-    /// How long processes that outlive the command may keep running under the lock, before palisade stops them
+    /// How long processes that outlive the command may keep running under the lock, before palisade stops them.
+    /// Use 0 if your script leaves a background process behind
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
     pub(crate) linger: Duration,
 

@@ -129,10 +129,10 @@ impl Operation {
             let codes: Vec<_> = ErrorCode::ALL
                 .iter()
                 .filter(|it| it.status() == *status)
-                .map(|code| format!("`{code}`"))
+                .map(|code| format!("- `{code}`: {}", code.title()))
                 .collect();
             let problem = Ref::from_schema_name("Problem").into();
-            operation.responds(*status, &codes.join(", "), PROBLEM_CONTENT_TYPE, problem)
+            operation.responds(*status, &codes.join("\n"), PROBLEM_CONTENT_TYPE, problem)
         })
     }
 }

@@ -51,7 +51,7 @@ macro_rules! declare {
 
 declare! {
     describe_gauge VERDICT_CAN_GRANT = "palisade_verdict_can_grant", Count:
-        "1 if the cluster grants new locks, else 0. A restore hold is ignored.";
+        "1 if the cluster grants new locks, else 0. The wait after a restore is ignored.";
     describe_gauge VERDICT_MAY_FAIL = "palisade_verdict_may_fail", Count:
         "Failure tolerance: how many more voters can fail without loss of quorum, as in `palisade status`.";
     describe_gauge VERDICT_FINDINGS = "palisade_verdict_findings", Count:
@@ -96,7 +96,7 @@ declare! {
     describe_gauge DELAYED_LOCKS = "palisade_delayed_locks", Count:
         "Temporarily blocked locks, by reason: delayed, held_back, minimum_hold.";
     describe_gauge RESTORE_HOLD_SECONDS = "palisade_restore_hold_seconds", Seconds:
-        "Remaining time of the restore hold, during which a restored cluster grants no locks; otherwise 0.";
+        "Remaining time of the wait after a restore, during which the cluster grants no locks; otherwise 0.";
     describe_gauge OLDEST_LOCK_SECONDS = "palisade_oldest_lock_seconds", Seconds:
         "Age of the oldest held lock; 0 if none is held.";
     describe_gauge LONGEST_WAIT_SECONDS = "palisade_longest_wait_seconds", Seconds:
