@@ -33,7 +33,7 @@ help:
 	@echo 'Build and run:'
 	@echo '  make run              start a cluster of $(NODES) nodes on this machine, in $(DATA)'
 	@echo '  make build            palisaded and palisade, in target/release'
-	@echo '  make tester           the fault tester palisade-jepsen, in target/release'
+	@echo '  make tester           the tester palisade-jepsen, in target/release'
 	@echo '  make package          a .deb with optimised binaries, for this system and newer ones'
 	@echo '  make release          runs the campaigns, and writes what one would publish; nothing is uploaded'
 	@echo '  make book             the handbook as HTML, in target/book'

@@ -1,4 +1,4 @@
-//! Mutual TLS between the peers of a real cluster, with certificates made as docs/operating/security.md says.
+//! Mutual TLS between the peers of a real cluster, with certificates made as docs/operating/certificates.md says.
 
 use std::time::Duration;
 

@@ -11,8 +11,6 @@ static LINK: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\]\(([^)\s]+)").unw
 static INCLUDE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{#include ([^}]+)\}\}").unwrap());
 static HEADING: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?m)^#+ +(.*)$").unwrap());
-/// A renamed heading keeps its old anchor in this form.
-static ANCHOR: LazyLock<Regex> = LazyLock::new(|| Regex::new(r#"<a id="([^"]+)">"#).unwrap());
 
 /// Returns the targets of a page's Markdown links, without the links inside code blocks.
 pub fn link_targets(text: &str) -> Vec<String> {
@@ -80,7 +78,6 @@ fn anchors(file: &Path) -> HashSet<String> {
         let mut names = std::iter::once(anchor.clone()).chain(numbered);
         names.find(|name| anchors.insert(name.clone()));
     }
-    anchors.extend(ANCHOR.captures_iter(&text).map(|it| it[1].to_owned()));
     anchors
 }
 
@@ -94,7 +91,7 @@ fn broken_links_reports_invalid_targets() {
         "docs/a.md",
         "# A b\n[x](b.md#c-d) [y](#a-b) [z](none.md) [w](#none) [out](../r.md)\n{{#include x}}",
     );
-    write("docs/b.md", "<a id=\"old\"></a>\n\n## C: d\n[x](#old)\n");
+    write("docs/b.md", "## C: d\n");
     write("r.md", "");
     write("c.md", "[into the book](docs/b.md#c-d) [gone](docs/d.md)");
     let book = ["docs/a.md".into(), "docs/b.md".into()];

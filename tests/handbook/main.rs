@@ -47,7 +47,8 @@ pages! {
     setting_up_a_cluster_runs => "docs/operating/cluster.md",
     changing_the_members_runs => "docs/operating/members.md",
     comparing_the_members_runs => "docs/operating/disk-snapshots.md",
-    certificates_and_tokens_run => "docs/operating/security.md",
+    the_page_on_access_tokens_runs => "docs/operating/security.md",
+    the_page_on_certificates_runs => "docs/operating/certificates.md",
     the_console_page_runs => "docs/operating/console.md",
     the_page_on_problems_runs => "docs/operating/problems.md",
     the_kubernetes_page_runs => "docs/operating/kubernetes.md",
@@ -71,6 +72,8 @@ mod real_time {
         the_api_page_runs => "docs/reference/http.md",
         #[ignore = "real time: `make campaigns` runs it"]
         the_performance_page_runs => "docs/performance.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_comparison_with_etcdctl_runs => "docs/how-it-works/comparison.md",
         #[ignore = "real time: `make campaigns` runs it"]
         the_page_on_other_systems_runs => "docs/testing/another-system.md",
         #[ignore = "real time: `make campaigns` runs it"]
@@ -101,16 +104,6 @@ fn contributors_pages() -> Vec<PathBuf> {
     }
     pages
 }
-
-/// Pages that only say where their text has moved, so that old links work.
-const MOVED_PAGES: [&str; 6] = [
-    "docs/operating/sizing.md",
-    "docs/operating/upgrade-from-early-builds.md",
-    "docs/recipes/file.md",
-    "docs/recipes/postgresql.md",
-    "docs/reference/client-details.md",
-    "docs/reference/dotnet.md",
-];
 
 #[test]
 fn pages_with_commands_have_a_test() {
@@ -163,9 +156,7 @@ fn pages_are_in_the_book_once() {
 
 #[test]
 fn links_lead_somewhere() {
-    let mut others = contributors_pages();
-    others.extend(MOVED_PAGES.map(PathBuf::from));
-    let broken = links::broken_links(&root(), &book(), &others);
+    let broken = links::broken_links(&root(), &book(), &contributors_pages());
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 

@@ -1,4 +1,4 @@
-//! The example of a `Stamper` in docs/library/overview.md.
+//! The example of a `Stamper` in docs/library/state-machine.md.
 
 use std::io::{self, Read};
 use std::time::{SystemTime, UNIX_EPOCH};

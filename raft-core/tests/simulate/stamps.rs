@@ -1,4 +1,4 @@
-//! A machine that measures time with stamps. docs/library/overview.md shows the safe way.
+//! A machine that measures time with stamps. docs/library/state-machine.md shows the safe way.
 
 use std::io::{self, Read};
 

@@ -17,7 +17,6 @@ FACTS = {
     "memory": "awk '/^MemTotal/ {printf \"%.0f\", $2 / 2^20}' /proc/meminfo",
     "kernel": "uname -r",
     "filesystem": "findmnt --noheadings --output FSTYPE --target . | tail -1",
-    "load": "cut -d ' ' -f 1 /proc/loadavg",
     "palisade_version": "\"$PROGRAMS/palisaded\" --version | cut -d ' ' -f 2-",
     "etcd_version": "etcd --version | awk 'NR == 1 {print $NF}'",
     "etcd_client_version": "dpkg-query --show --showformat '${source:Upstream-Version}' golang-etcd-server-dev",

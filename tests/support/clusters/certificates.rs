@@ -1,4 +1,4 @@
-//! Certificates for peers, made by the commands in docs/operating/security.md.
+//! Certificates for peers, made by the commands in docs/operating/certificates.md.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -96,13 +96,13 @@ pub fn put(from: &Path, to: &Path) {
     std::fs::rename(&new, to).expect("a file can be renamed");
 }
 
-/// The block of shell commands in docs/operating/security.md that holds `command`.
+/// The block of shell commands in docs/operating/certificates.md that holds `command`.
 fn find_documented(command: &str) -> String {
-    include_str!("../../../docs/operating/security.md")
+    include_str!("../../../docs/operating/certificates.md")
         .split("```sh\n")
         .skip(1)
         .filter_map(|rest| rest.split_once("```").map(|(block, _)| block))
         .find(|block| block.contains(command))
-        .unwrap_or_else(|| panic!("docs/operating/security.md has no block with `{command}`"))
+        .unwrap_or_else(|| panic!("docs/operating/certificates.md has no block with `{command}`"))
         .to_owned()
 }
