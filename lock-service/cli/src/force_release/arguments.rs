@@ -14,9 +14,10 @@ use crate::inspect::locks::parse_token;
 /// its lease with --lease.
 ///
 /// --prefix and --access-token-name revoke many leases, up to 250 per second, and can be combined. They need an
-/// administrator without prefixes, and --yes if there is no terminal. If all holders have stopped, pass --now at once:
-/// afterwards, blocked locks can only be freed one at a time. Leases that only wait, or that acquire a lock after they
-/// were listed, are skipped.
+/// administrator without prefixes, and --yes if there is no terminal. If all holders have stopped, pass --now the first
+/// time: afterwards, blocked locks can only be freed one at a time. Leases that only wait are not affected. A lease
+/// whose locks have changed since the listing is skipped. If they change just before its revocation, it loses the new
+/// locks too, and the command says so.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example: palisade force-release --prefix imports/

@@ -39,7 +39,7 @@ Exit status: that of the command (128+N if signal N killed it), or
   76   the run of --schedule or --once has failed, and is not retried
   126  command cannot be run    127  command not found
 
-If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock \
+If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. Before the lock \
 expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).
 
 Palisade cannot stop work that a server does for the command, as with ssh, docker run, systemd-run, or \
