@@ -138,8 +138,11 @@ class Retries(unittest.TestCase):
         client = palisade.Client(nodes.urls, token=file)
         for change in (lambda: None, file.unlink, lambda: file.write_text("second")):
             change()
-            client.lock("a").acquire().release()
-        self.assertEqual(nodes.authorizations, ["Bearer first"] * 4 + ["Bearer second"] * 2)
+            client.lock("rotated").acquire().release()
+        # Probes have no token, and the clients of earlier tests may still retry at a port that this node has reused.
+        leases = {body["lease"] for body in nodes.bodies("/v1/acquire") if body["locks"][0]["name"] == "rotated"}
+        sent = [token for (*_, body), token in zip(nodes.requests, nodes.authorizations) if body.get("lease") in leases]
+        self.assertEqual(sent, ["Bearer first"] * 4 + ["Bearer second"] * 2)
 
     def test_an_exceeded_quota_is_both_refused_and_unavailable(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (429, {**OVERLOADED, "code": "quota_exceeded", "retry_after_ms": 5000}))
