@@ -187,6 +187,10 @@ pub(crate) enum Language {
     Python,
     /// Node.js 20 or later. Implies --lock
     Node,
+    /// Go. PATH becomes a directory. Implies --lock
+    Go,
+    /// Java 17 or later, with Maven. PATH becomes a directory. Implies --lock
+    Java,
 }
 
 /// Verify that the tester detects deliberately planted bugs and reports no false positives

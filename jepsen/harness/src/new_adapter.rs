@@ -1,4 +1,4 @@
-//! `palisade-jepsen new`: writes an adapter to start from, and the file that it needs.
+//! `palisade-jepsen new`: writes an adapter to start from, and the files that it needs.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -46,11 +46,35 @@ const NODE_LOCK: Template = Template {
     next_steps: "Replace the adapter's calls with your library's, or try it as it is:\n  npm install ioredis@5 redis-semaphore",
 };
 
+/// The names and texts of a project's files, starting with the one to edit.
+const GO_LOCK: &[[&str; 2]] = &[
+    ["main.go", include_str!("../templates/go/main.go")],
+    [
+        "lock_adapter.go",
+        include_str!("../templates/go/lock_adapter.go"),
+    ],
+];
+const GO_BUILD: &str = "go mod init adapter\n  go mod tidy && go build";
+const JAVA_LOCK: &[[&str; 2]] = &[
+    [
+        "Adapter.java",
+        include_str!("../templates/java/Adapter.java"),
+    ],
+    [
+        "LockAdapter.java",
+        include_str!("../templates/java/LockAdapter.java"),
+    ],
+    ["pom.xml", include_str!("../templates/java/pom.xml")],
+    ["adapter", include_str!("../templates/java/adapter")],
+];
+
 pub(crate) fn run(arguments: &NewArguments) -> Result<u8> {
     let template = match (arguments.language, arguments.lock) {
         (Language::Python, false) => SERVER,
         (Language::Python, true) => PYTHON_LOCK,
         (Language::Node, _) => NODE_LOCK,
+        (Language::Go, _) => return create_project(&arguments.path, GO_LOCK, GO_BUILD),
+        (Language::Java, _) => return create_project(&arguments.path, JAVA_LOCK, "mvn -q package"),
     };
     let ([name, description, text], next_steps) = (template.companion, template.next_steps);
     let adapter = &arguments.path;
@@ -75,6 +99,25 @@ pub(crate) fn run(arguments: &NewArguments) -> Result<u8> {
          {next_steps}\n  palisade-jepsen run --system {folder}{adapter} --time 10s\n"
     );
     let printed = io::stdout().lock().write_all(text.as_bytes());
+    printed.context("cannot print")?;
+    Ok(command::VALID)
+}
+
+/// Writes a new directory, because compilers take every source file that they find in it.
+fn create_project(path: &Path, files: &[[&str; 2]], build: &str) -> Result<u8> {
+    let directory = path.display();
+    std::fs::create_dir(path).with_context(|| format!("cannot create {directory}"))?;
+    for [name, text] in files {
+        let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
+        create_file(&path.join(name), mode, text)?;
+    }
+    let source = path.join(files.first().map_or("", |[name, _]| *name));
+    let printed = writeln!(
+        io::stdout(),
+        "Replace the calls in {} with your library's, or try it as it is. Build after each change:\n  \
+         cd {directory}\n  {build}\n  palisade-jepsen run --system ./adapter --time 10s",
+        source.display()
+    );
     printed.context("cannot print")?;
     Ok(command::VALID)
 }
