@@ -16,12 +16,17 @@ import pytest
 FIRST_SEED = int(os.environ.get("PALISADE_SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("PALISADE_CASES", "3")))
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "palisade/lock-libraries"
+ADAPTERS = Path("jepsen/adapters/libraries")
 TWO_HOLDERS = frozenset({"holder overlap", "early expiry", "linearizability"})
 REDIS, IOREDIS = "redis==3.5.3", "ioredis@5.11.1"
+REDSYNC = "github.com/go-redsync/redsync/v4@v{} github.com/redis/go-redis/v9@v9.19.0"
+# etcd's client moved to another module, and the old one compiles only with an old gRPC.
+ETCD, OLD_ETCD = "go.etcd.io/etcd/client/v3", "github.com/coreos/etcd/clientv3"
+ETCD_VERSIONS = f"{OLD_ETCD}@v3.3.27 google.golang.org/grpc@v1.26.0", f"{ETCD}@v3.5.0"
 
 
 class Library(NamedTuple):
-    # Arguments of pip or npm, with {} for the version.
+    # Arguments of pip, npm or `go get`, with {} for the version.
     packages: str
     buggy: str
     fixed: str
@@ -46,6 +51,9 @@ LIBRARIES = {
     "simple-redis-mutex": Library(
         "simple-redis-mutex@{} redis@4.7.0 " + IOREDIS, "1.4.0", "2.1.0", "simple-redis-mutex.cjs", "expiry"
     ),
+    "etcd": Library("{}", *ETCD_VERSIONS, "etcd_mutex.go", "holder overlap"),
+    "redsync": Library(REDSYNC, "4.12.0", "4.12.1", "redsync.go", "early expiry"),
+    "pglock": Library("cirello.io/pglock@v{}", "1.8.0", "1.9.0", "pglock.go", "confirmed overlap"),
 }
 
 
@@ -62,22 +70,43 @@ def install(packages: list[str], language: str) -> Path:
     return directory
 
 
+def new(path: Path, language: str) -> Path:
+    subprocess.run(["palisade-jepsen", "new", path, "--lock", "--language", language], check=True, timeout=60)
+    return path
+
+
+def build_go(packages: str, adapter: str | None, directory: Path) -> Path:
+    project = new(directory / "project", "go")
+    if adapter:
+        source = (ADAPTERS / adapter).read_text()
+        (project / "main.go").write_text(source.replace(ETCD, OLD_ETCD) if OLD_ETCD in packages else source)
+    # `go mod tidy` would also resolve the tests of the old etcd, whose dependencies have moved.
+    for command in ("mod init adapter", f"get {packages}", "build -mod=mod"):
+        subprocess.run(["go", *command.split()], cwd=project, check=True, timeout=900)
+    return project / "adapter"
+
+
 def run(packages: str, adapter: str | None, seed: int, directory: Path) -> dict[str, str]:
-    """Returns the verdicts of the checks that did not pass."""
+    if "@v" in packages:
+        return run_tester(build_go(packages, adapter, directory), {}, seed, directory)
     language = "node" if "@" in packages else "python"
     installed = install(packages.split(), language)
-    system = str(directory / ("adapter.cjs" if language == "node" else "adapter"))
-    subprocess.run(["palisade-jepsen", "new", system, "--lock", "--language", language], check=True, timeout=60)
+    system = new(directory / ("adapter.cjs" if language == "node" else "adapter"), language)
     if adapter:
-        shutil.copy(Path("jepsen/adapters/libraries") / adapter, system)
-    environment = {
-        "PATH": os.environ["PATH"],
+        shutil.copy(ADAPTERS / adapter, system)
+    variables = {
         "PYTHONPATH": str(installed),
         "NODE_PATH": str(installed / "node_modules"),
         # Otherwise each client spends most of its start importing setuptools.
         "SETUPTOOLS_USE_DISTUTILS": "stdlib",
     }
-    options = ["--system", system, "--time", "10s", "--seed", str(seed), "--out", str(directory / "run")]
+    return run_tester(system, variables, seed, directory)
+
+
+def run_tester(system: Path, variables: dict[str, str], seed: int, directory: Path) -> dict[str, str]:
+    """Returns the verdicts of the checks that did not pass."""
+    environment = {"PATH": os.environ["PATH"], **variables}
+    options = ["--system", str(system), "--time", "10s", "--seed", str(seed), "--out", str(directory / "run")]
     status = subprocess.run(["palisade-jepsen", "run", *options], env=environment, check=False, timeout=600).returncode
     checks = json.loads((directory / "run/results.json").read_text())["checks"]
     verdicts = {it["check"]: it["verdict"] for it in checks if it["counts"] and it["verdict"] != "valid"}
@@ -102,3 +131,13 @@ def test_fixed_version_passes(name: str, seed: int, tmp_path: Path) -> None:
 
 def test_python_template_is_valid_as_written(tmp_path: Path) -> None:
     assert run("redis==8.2.1", None, FIRST_SEED, tmp_path) == {}
+
+
+def test_go_template_is_valid_as_written(tmp_path: Path) -> None:
+    assert run("github.com/bsm/redislock@v0.10.0", None, FIRST_SEED, tmp_path) == {}
+
+
+def test_java_template_is_valid_as_written(tmp_path: Path) -> None:
+    project = new(tmp_path / "project", "java")
+    subprocess.run(["mvn", "-q", "package"], cwd=project, check=True, timeout=900)
+    assert run_tester(project / "adapter", {}, FIRST_SEED, tmp_path) == {}
