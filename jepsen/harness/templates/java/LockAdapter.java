@@ -5,6 +5,8 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -81,6 +83,7 @@ final class LockAdapter<C, L> {
                 case "info" -> out.println(info());
                 case "node" -> printServerCommand(new JSONObject(arguments[1]), out);
                 case "client" -> respond(out);
+                case "load-classes" -> loadClasses();
                 default -> exit("usage: palisade-jepsen run --system ./adapter");
             }
         } catch (Exception | Error error) {
@@ -105,6 +108,14 @@ final class LockAdapter<C, L> {
         Files.createDirectories(Path.of(data));
         for (String word : server.command(host(listen), port(listen), data)) {
             out.print(" '" + word.replace("'", "'\\''") + "'");
+        }
+    }
+
+    /** Loads the library's classes for the archive that `adapter` makes, with an acquire that gets no response. */
+    private void loadClasses() throws Exception {
+        try (var silent = new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"))) {
+            String node = "127.0.0.1:" + silent.getLocalPort();
+            callAcquire("", new JSONObject(Map.of("key", "lock", "node", node, "value", Map.of("ttl_ms", 1000))), 3000);
         }
     }
 

@@ -34,19 +34,15 @@
         <configuration><compilerArgs><arg>-Xlint:all,-classfile,-path</arg></compilerArgs></configuration>
       </plugin>
       <plugin>
-        <artifactId>maven-jar-plugin</artifactId>
-        <version>3.4.2</version>
-        <configuration>
-          <archive>
-            <!-- The jar finds its dependencies in Maven's local repository. -->
-            <manifest>
-              <mainClass>Adapter</mainClass>
-              <addClasspath>true</addClasspath>
-              <classpathLayoutType>repository</classpathLayoutType>
-              <classpathPrefix>${settings.localRepository}</classpathPrefix>
-            </manifest>
-          </archive>
-        </configuration>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.8.1</version>
+        <executions>
+          <execution>
+            <phase>package</phase>
+            <goals><goal>build-classpath</goal></goals>
+            <configuration><outputFile>${project.build.directory}/classpath</outputFile></configuration>
+          </execution>
+        </executions>
       </plugin>
     </plugins>
   </build>
