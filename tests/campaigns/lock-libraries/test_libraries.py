@@ -22,7 +22,7 @@ REDIS, IOREDIS = "redis==3.5.3", "ioredis@5.11.1"
 REDSYNC = "github.com/go-redsync/redsync/v4@v{} github.com/redis/go-redis/v9@v9.19.0"
 # etcd's client moved to another module, and the old one compiles only with an old gRPC.
 ETCD, OLD_ETCD = "go.etcd.io/etcd/client/v3", "github.com/coreos/etcd/clientv3"
-ETCD_VERSIONS = f"{OLD_ETCD}@v3.3.27 google.golang.org/grpc@v1.26.0", f"{ETCD}@v3.5.0"
+ETCD_VERSIONS = "github.com/coreos/etcd@v3.3.27+incompatible google.golang.org/grpc@v1.26.0", f"{ETCD}@v3.5.0"
 
 
 class Library(NamedTuple):
@@ -79,7 +79,7 @@ def build_go(packages: str, adapter: str | None, directory: Path) -> Path:
     project = new(directory / "project", "go")
     if adapter:
         source = (ADAPTERS / adapter).read_text()
-        (project / "main.go").write_text(source.replace(ETCD, OLD_ETCD) if OLD_ETCD in packages else source)
+        (project / "main.go").write_text(source.replace(ETCD, OLD_ETCD) if "coreos" in packages else source)
     # `go mod tidy` would also resolve the tests of the old etcd, whose dependencies have moved.
     for command in ("mod init adapter", f"get {packages}", "build -mod=mod"):
         subprocess.run(["go", *command.split()], cwd=project, check=True, timeout=900)
