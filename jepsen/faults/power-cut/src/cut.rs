@@ -7,11 +7,9 @@ use crate::hard_links::{HardLinks, directory_id};
 use crate::report::{Report, compare, survey};
 use crate::watch::watch;
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -299,7 +297,7 @@ fn build(into: &Path, durable: &Durable, id: DirectoryId, hard_links: &HardLinks
     // A directory that was never synced survives, but empty.
     let known = durable.directories.get(&id);
     for entry in known.iter().flat_map(|known| &known.entries) {
-        let path = into.join(OsStr::from_bytes(&entry.name));
+        let path = into.join(&entry.name);
         match &entry.kind {
             EntryKind::File(file) => {
                 fs::hard_link(hard_links.path(*file), &path)
@@ -312,7 +310,7 @@ fn build(into: &Path, durable: &Durable, id: DirectoryId, hard_links: &HardLinks
                     .map_err(Error::io("restoring the mode of", &path))?;
             }
             EntryKind::Symlink { target } => {
-                symlink(OsStr::from_bytes(target), &path).map_err(Error::io("restoring", &path))?;
+                symlink(target, &path).map_err(Error::io("restoring", &path))?;
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use crate::report::Report;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
 
 /// A regular file's inode number. A hard link pins it, so the number is not reused while the file is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,8 +19,7 @@ pub(crate) struct DirectoryId {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Not always UTF-8.
-    pub name: Vec<u8>,
+    pub name: OsString,
     pub kind: EntryKind,
 }
 
@@ -26,7 +27,7 @@ pub(crate) struct Entry {
 pub(crate) enum EntryKind {
     File(Inode),
     Directory { id: DirectoryId, mode: u32 },
-    Symlink { target: Vec<u8> },
+    Symlink { target: PathBuf },
 }
 
 /// The durable state of everything under the directory.

@@ -7,7 +7,6 @@ use crate::durable::{DirectoryId, Entry, EntryKind, Inode};
 use rustix::fs::{AtFlags, CWD, linkat};
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -65,10 +64,7 @@ impl HardLinks {
         for entry in fs::read_dir(directory)? {
             let name = entry?.file_name();
             if let Some(kind) = self.entry(&directory.join(&name))? {
-                entries.push(Entry {
-                    name: name.into_vec(),
-                    kind,
-                });
+                entries.push(Entry { name, kind });
             }
         }
         entries.sort_by(|a, b| a.name.cmp(&b.name));
@@ -92,10 +88,7 @@ impl HardLinks {
                 }));
             } else if kind.is_symlink() {
                 match fs::read_link(path) {
-                    Ok(target) => {
-                        let target = target.into_os_string().into_vec();
-                        return Ok(Some(EntryKind::Symlink { target }));
-                    }
+                    Ok(target) => return Ok(Some(EntryKind::Symlink { target })),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                     Err(error) => return Err(error),
                 }

@@ -14,16 +14,14 @@
 
 mod sync;
 
-use crate::durable::{Durable, DurableDirectory, DurableFile, EntryKind, Inode, Overwritten};
+use crate::durable::{Durable, DurableFile, EntryKind, Inode, Overwritten};
 use crate::error::{Error, Result};
 use crate::hard_links::{HardLinks, directory_id};
 use parking_lot::Mutex;
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -95,7 +93,7 @@ impl Disk {
     fn mark_all_durable(&self, durable: &mut Durable, directory: &Path) -> io::Result<()> {
         let entries = self.hard_links.list(directory)?;
         for entry in &entries {
-            let path = directory.join(OsStr::from_bytes(&entry.name));
+            let path = directory.join(&entry.name);
             match entry.kind {
                 EntryKind::File(file) => {
                     let length_bytes = fs::metadata(&path)?.len();
@@ -107,11 +105,7 @@ impl Disk {
             }
         }
         let id = directory_id(&fs::metadata(directory)?);
-        let known = DurableDirectory {
-            entries,
-            ..DurableDirectory::default()
-        };
-        durable.directories.insert(id, known);
+        durable.directories.entry(id).or_default().entries = entries;
         Ok(())
     }
 

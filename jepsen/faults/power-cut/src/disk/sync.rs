@@ -5,7 +5,6 @@ use crate::durable::{DirectoryId, Durable, DurableFile, Entry, EntryKind, Inode,
 use crate::hard_links::directory_id;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -293,7 +292,7 @@ impl Disk {
             let id = directory_id(&metadata);
             let known = durable.directories.entry(id).or_default();
             if !known.failed {
-                let name = name.as_bytes().to_vec();
+                let name = name.to_owned();
                 known.entries.retain(|other| other.name != name);
                 known.entries.push(Entry { name, kind });
             }
