@@ -215,7 +215,8 @@ impl History {
     ) -> Result<Self, Malformed> {
         let events: Vec<Event> = events.into_iter().collect();
         let mut operations: Vec<Operation> = Vec::new();
-        let mut clients: HashMap<u64, Client> = HashMap::new();
+        // The operation that each busy client waits for.
+        let mut pending: HashMap<u64, OperationId> = HashMap::new();
         let mut last_index = None;
         for (at, event) in (0..).map(EventIndex).zip(&events) {
             let malformed = |problem: String| Malformed::new(event.line, problem);
@@ -226,22 +227,34 @@ impl History {
                 return Err(malformed(problem));
             }
             last_index = event.recorded_index.or(last_index);
-            let process = &event.process;
-            let Process::Client(number) = process else {
-                let is_client = matches!(event.kind, EventKind::Ok | EventKind::Fail);
-                if is_client && process.to_string() != "nemesis" {
-                    let problem = format!(
-                        "process {process} has `{}` of `{}`, which it did not invoke",
-                        event.kind, event.function
-                    );
-                    return Err(malformed(problem));
-                }
+            let (process, kind, function) = (&event.process, event.kind, &event.function);
+            if let Some(id) = event.client().and_then(|client| pending.remove(&client)) {
+                complete(&mut operations[id.0 as usize], at, &events)?;
                 continue;
-            };
-            let client = clients.entry(*number).or_insert(Client::Idle);
-            *client = client
-                .apply_event(*number, at, &events, &mut operations)
-                .map_err(|problem| malformed(format!("process {number} {problem}")))?;
+            }
+            match (process, kind) {
+                (Process::Client(client), EventKind::Invoke) => {
+                    let id = OperationId(operations.len() as u32);
+                    pending.insert(*client, id);
+                    operations.push(Operation {
+                        id,
+                        client: *client,
+                        function: function.clone(),
+                        key: event.key.clone(),
+                        input: event.value.clone(),
+                        outcome: OperationOutcome::Info,
+                        invocation: at,
+                        completion: None,
+                    });
+                }
+                (Process::Named(_), EventKind::Invoke | EventKind::Info) => {}
+                (Process::Named(name), _) if &**name == "nemesis" => {}
+                _ => {
+                    return Err(malformed(format!(
+                        "process {process} has `{kind}` of `{function}`, which it did not invoke"
+                    )));
+                }
+            }
         }
         Ok(History {
             events,
@@ -363,103 +376,31 @@ impl History {
     }
 }
 
-/// The state of a client while [`History::new`] goes through the events.
-enum Client {
-    Idle,
-    Busy(OperationId),
-}
-
-/// Why a client cannot have an event. The message follows the name of the client.
-#[derive(Debug, thiserror::Error)]
-enum UnexpectedEvent<'e> {
-    #[error("has `{kind}` of `{function}`, which it did not invoke")]
-    NotInvoked { kind: EventKind, function: &'e str },
-    #[error("invokes `{function}` while its `{pending}` of line {line} is pending")]
-    StillPending {
-        function: &'e str,
-        pending: &'e str,
-        line: u64,
-    },
-    #[error("completes `{function}`, but its `{pending}` of line {line} is pending")]
-    OtherFunction {
-        function: &'e str,
-        pending: &'e str,
-        line: u64,
-    },
-    #[error("completes `{function}` with another key than on line {line}")]
-    OtherKey { function: &'e str, line: u64 },
-    #[error("ends `{function}` at {ended} ns, before it began at {began} ns")]
-    EndsTooEarly {
-        function: &'e str,
-        began: u64,
-        ended: u64,
-    },
-}
-
-impl Client {
-    /// Records an event in `operations`, and returns the client's next state, or why the event is not allowed.
-    fn apply_event<'e>(
-        &self,
-        number: u64,
-        at: EventIndex,
-        events: &'e [Event],
-        operations: &mut Vec<Operation>,
-    ) -> Result<Client, UnexpectedEvent<'e>> {
-        let event = &events[at.0 as usize];
-        let (kind, function) = (event.kind, &*event.function);
-        let id = match self {
-            Client::Busy(id) => id,
-            Client::Idle if kind == EventKind::Invoke => {
-                let id = OperationId(operations.len() as u32);
-                operations.push(Operation {
-                    id,
-                    client: number,
-                    function: event.function.clone(),
-                    key: event.key.clone(),
-                    input: event.value.clone(),
-                    outcome: OperationOutcome::Info,
-                    invocation: at,
-                    completion: None,
-                });
-                return Ok(Client::Busy(id));
-            }
-            Client::Idle => return Err(UnexpectedEvent::NotInvoked { kind, function }),
-        };
-        let operation = &mut operations[id.0 as usize];
-        let invocation = &events[operation.invocation.0 as usize];
-        let (pending, line) = (&*invocation.function, invocation.line);
-        if kind == EventKind::Invoke {
-            return Err(UnexpectedEvent::StillPending {
-                function,
-                pending,
-                line,
-            });
-        }
-        if pending != function {
-            return Err(UnexpectedEvent::OtherFunction {
-                function,
-                pending,
-                line,
-            });
-        }
-        if event.key.is_some() && event.key != invocation.key {
-            return Err(UnexpectedEvent::OtherKey { function, line });
-        }
-        if let (Some(began), Some(ended)) = (invocation.time_ns, event.time_ns)
-            && ended < began
-        {
-            return Err(UnexpectedEvent::EndsTooEarly {
-                function,
-                began,
-                ended,
-            });
-        }
+/// Records the outcome of an operation. Fails if `at`, the next event of its client, is not its completion.
+fn complete(operation: &mut Operation, at: EventIndex, events: &[Event]) -> Result<(), Malformed> {
+    let event = &events[at.0 as usize];
+    let invocation = &events[operation.invocation.0 as usize];
+    let (kind, function) = (event.kind, &event.function);
+    let (pending, line) = (&invocation.function, invocation.line);
+    let problem = if kind == EventKind::Invoke {
+        format!("invokes `{function}` while its `{pending}` of line {line} is pending")
+    } else if pending != function {
+        format!("completes `{function}`, but its `{pending}` of line {line} is pending")
+    } else if event.key.is_some() && event.key != invocation.key {
+        format!("completes `{function}` with another key than on line {line}")
+    } else if let (Some(began), Some(ended)) = (invocation.time_ns, event.time_ns)
+        && ended < began
+    {
+        format!("ends `{function}` at {ended} ns, before it began at {began} ns")
+    } else {
         operation.completion = Some(at);
         operation.outcome = match kind {
             EventKind::Ok => OperationOutcome::Ok(event.value.clone()),
             EventKind::Fail => OperationOutcome::Fail(event.value.clone()),
             EventKind::Info | EventKind::Invoke => OperationOutcome::Info,
         };
-        Ok(Client::Idle)
-    }
+        return Ok(());
+    };
+    let problem = format!("process {} {problem}", event.process);
+    Err(Malformed::new(event.line, problem))
 }
