@@ -20,6 +20,7 @@ pub enum Value {
     /// Any other number, as exact text, because rounding could make two different values equal. [`Value::number`] gives
     /// equal numbers the same text.
     Decimal(Arc<str>),
+    #[from(&str)]
     Text(Arc<str>),
     /// An EDN keyword or symbol, without the colon. In JSON it becomes a string.
     Keyword(Arc<str>),
@@ -186,12 +187,6 @@ pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
 /// A number is written with an exponent if it ends in more than `MAX_ZEROS` zeros, or its exponent is too small.
 const MAX_ZEROS: i64 = 40;
 const MIN_EXPONENT: i64 = -40;
-
-impl From<&str> for Value {
-    fn from(text: &str) -> Self {
-        Value::text(text)
-    }
-}
 
 impl fmt::Display for Value {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -15,7 +15,7 @@ use crate::{Malformed, Value};
 /// A float with so many digits was written in full.
 const DIGITS_OF_FLOAT: usize = 15;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Kind {
     /// Keys, locks and processes.
     Name,
@@ -29,6 +29,7 @@ enum Kind {
     Time,
     /// Says yes or no about a lock operation.
     Flag,
+    #[default]
     Other,
 }
 
@@ -88,6 +89,7 @@ enum UnclearCell {
     OtherSpelling { first: String },
 }
 
+#[derive(Default)]
 pub(super) struct Column {
     /// All rows share the name.
     pub(super) name: Arc<str>,
@@ -150,15 +152,7 @@ impl Column {
             kind,
             is_known: names::is_known(name) || lock_events::is_known(name),
             is_text: kind == Kind::Text,
-            spellings: HashMap::new(),
-            data_words: HashSet::new(),
-            nil_words: HashSet::new(),
-            has_prose: false,
-            has_true_grant: false,
-            unknown_grant: None,
-            short_times: HashSet::new(),
-            unclear_time: None,
-            has_full_time: false,
+            ..Column::default()
         }
     }
 

@@ -52,7 +52,7 @@ pub use times::{TimeUnit, UnknownTimeUnit};
 pub use unread::{Doubt, UnclearField};
 
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, VariantArray)]
-#[strum(serialize_all = "lowercase", parse_err_ty = UnknownFormat, parse_err_fn = unknown_format)]
+#[strum(serialize_all = "lowercase", parse_err_ty = UnknownFormat, parse_err_fn = UnknownFormat::from)]
 pub enum Format {
     Edn,
     /// One JSON object on each line, or one array of objects.
@@ -192,10 +192,7 @@ impl Format {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From, thiserror::Error)]
+#[from(&str)]
 #[error("there is no format {0:?}; use one of {names}", names = Format::VARIANTS.iter().join(", "))]
 pub struct UnknownFormat(String);
-
-fn unknown_format(name: &str) -> UnknownFormat {
-    UnknownFormat(name.to_owned())
-}

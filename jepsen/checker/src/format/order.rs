@@ -10,7 +10,7 @@ use crate::{Event, EventKind, FailMeaning, History, Malformed};
 
 /// What tells the real order of the events.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq)]
-#[strum(serialize_all = "lowercase", parse_err_ty = UnknownOrder, parse_err_fn = unknown_order)]
+#[strum(serialize_all = "lowercase", parse_err_ty = UnknownOrder, parse_err_fn = UnknownOrder::from)]
 pub enum Order {
     /// One observer wrote the events as they happened.
     File,
@@ -20,13 +20,10 @@ pub enum Order {
     Time,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From, thiserror::Error)]
+#[from(&str)]
 #[error("there is no order {0:?}; use file, index or time")]
 pub struct UnknownOrder(String);
-
-fn unknown_order(name: &str) -> UnknownOrder {
-    UnknownOrder(name.to_owned())
-}
 
 /// The times of a history do not confirm the order in which it was read. So [`Order::Time`] may be the real one.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use crate::{EventKind, Malformed, Value};
 
 /// A unit of time. The discriminant is the length of the unit in nanoseconds.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, Hash, VariantArray)]
-#[strum(parse_err_ty = UnknownTimeUnit, parse_err_fn = unknown_unit)]
+#[strum(parse_err_ty = UnknownTimeUnit, parse_err_fn = UnknownTimeUnit::from)]
 pub enum TimeUnit {
     #[strum(to_string = "s")]
     Seconds = 1_000_000_000,
@@ -25,13 +25,10 @@ pub enum TimeUnit {
     Nanoseconds = 1,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From, thiserror::Error)]
+#[from(&str)]
 #[error("there is no unit {0:?} of time; use s, ms, us or ns")]
 pub struct UnknownTimeUnit(String);
-
-fn unknown_unit(name: &str) -> UnknownTimeUnit {
-    UnknownTimeUnit(name.to_owned())
-}
 
 /// The range in which the median duration of an operation is plausible.
 const OPERATION_SECONDS: std::ops::Range<f64> = 2e-6..100.0;

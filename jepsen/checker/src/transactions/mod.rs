@@ -47,7 +47,7 @@ pub const FUNCTION: &str = "txn";
 
 /// What a system promises about concurrent transactions. Each level includes the promises of the levels before it.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
-#[strum(serialize_all = "kebab-case", parse_err_ty = UnknownIsolation, parse_err_fn = unknown_isolation)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = UnknownIsolation, parse_err_fn = UnknownIsolation::from)]
 pub enum Isolation {
     /// Appends of different transactions do not interleave.
     ReadUncommitted,
@@ -62,13 +62,10 @@ pub enum Isolation {
     StrictSerializable,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From, thiserror::Error)]
+#[from(&str)]
 #[error("there is no isolation level {0:?}; use one of {names}", names = Isolation::VARIANTS.iter().join(", "))]
 pub struct UnknownIsolation(String);
-
-fn unknown_isolation(name: &str) -> UnknownIsolation {
-    UnknownIsolation(name.to_owned())
-}
 
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnomalyKind {
