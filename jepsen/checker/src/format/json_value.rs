@@ -1,7 +1,6 @@
 //! Reads and writes single values as JSON.
 
 use std::fmt;
-use std::io::{self, Write};
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
@@ -12,10 +11,6 @@ use crate::Value;
 #[derive(Debug, thiserror::Error)]
 #[error("invalid JSON: {0}")]
 pub struct InvalidJson(pub(super) serde_json::Error);
-
-pub fn write_value(output: &mut dyn Write, value: &Value) -> io::Result<()> {
-    Ok(serde_json::to_writer(output, value)?)
-}
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -31,8 +26,8 @@ impl Serialize for Value {
             Value::Text(text) | Value::Keyword(text) => serializer.serialize_str(text),
             Value::List(items) => serializer.collect_seq(items.iter()),
             Value::Map(entries) => {
-                let name = |key: &Value| key.as_str().map_or_else(|| key.to_string(), String::from);
-                serializer.collect_map(entries.iter().map(|(key, value)| (name(key), value)))
+                let entries = entries.iter();
+                serializer.collect_map(entries.map(|(key, value)| (key.to_plain_text(), value)))
             }
         }
     }

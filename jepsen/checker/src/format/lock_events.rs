@@ -175,24 +175,16 @@ pub(super) fn read(fields: &Value, function: &str, kind: EventKind) -> Option<Lo
         .filter(|_| names_lock)
         .find_map(|name| find_field(fields, name))
         .cloned();
-    let is_ok = kind == EventKind::Ok;
-    let refusal = find_refusal(function, &value)
-        .filter(|_| is_ok)
-        .map(Arc::from);
+    let (kind, refusal) = match find_refusal(function, &value) {
+        _ if kind != EventKind::Ok => (kind, None),
+        Some(refusal) => (EventKind::Fail, (function == "release").then_some(refusal)),
+        None => (kind, find_unknown_word(function, &value)),
+    };
     Some(LockEvent {
         lock,
-        value: value.clone(),
-        kind: if refusal.is_some() {
-            EventKind::Fail
-        } else {
-            kind
-        },
-        refusal: match refusal {
-            Some(refusal) => (function == "release").then_some(refusal),
-            None => find_unknown_word(function, &value)
-                .filter(|_| is_ok)
-                .map(Arc::from),
-        },
+        refusal: refusal.map(Arc::from),
+        value,
+        kind,
     })
 }
 

@@ -46,7 +46,7 @@ pub use csv_header::has_csv_header;
 pub(crate) use edn::value as edn_value;
 pub use edn::write as write_edn;
 pub use json::{write as write_json_lines, write_event as write_json_event};
-pub use json_value::{InvalidJson, read_value as read_json_value, write_value as write_json_value};
+pub use json_value::{InvalidJson, read_value as read_json_value};
 pub use order::{Order, OrderDoubt, UnknownOrder};
 pub use times::{TimeUnit, UnknownTimeUnit};
 pub use unread::{Doubt, UnclearField};
@@ -139,15 +139,16 @@ impl Format {
         time_unit: Option<TimeUnit>,
         order: Option<Order>,
     ) -> Result<Reading, Malformed> {
-        let read = self.read_events(input, time_unit)?;
+        let mut read = self.read_events(input, time_unit)?;
         conventions::check(&read.events)?;
-        let ordered = order::put_in_order(read.events, self, order, fail_meaning)?;
+        let (history, order_doubt) =
+            order::put_in_order(read.events, self, order, fail_meaning, &mut read.notes)?;
         Ok(Reading {
-            history: ordered.history,
-            notes: [read.notes, ordered.notes].concat(),
+            history,
+            notes: read.notes,
             time_units: read.time_units,
             unclear_fields: read.unclear_fields,
-            order_doubt: ordered.doubt,
+            order_doubt,
         })
     }
 

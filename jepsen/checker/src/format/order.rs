@@ -34,19 +34,14 @@ pub struct OrderDoubt {
     pub evidence: String,
 }
 
-pub(super) struct Ordered {
-    pub(super) history: History,
-    pub(super) notes: Vec<String>,
-    pub(super) doubt: Option<OrderDoubt>,
-}
-
-/// Builds the history in the `wanted` order, or else in the likeliest one.
+/// Builds the history in the `wanted` order, or else in the likeliest one. Adds to `notes` what it adjusted.
 pub(super) fn put_in_order(
     mut events: Vec<Event>,
     format: Format,
     wanted: Option<Order>,
     fail_meaning: FailMeaning,
-) -> Result<Ordered, Malformed> {
+    notes: &mut Vec<String>,
+) -> Result<(History, Option<OrderDoubt>), Malformed> {
     let order = match wanted {
         Some(order) => order,
         None => guess(&events)?,
@@ -55,7 +50,6 @@ pub(super) fn put_in_order(
         events.iter_mut().for_each(|it| it.recorded_index = None);
     }
     let numbers = number_events(&events, order)?;
-    let mut notes = Vec::new();
     let mut history = if numbers.is_sorted() {
         History::new(events, fail_meaning)?
     } else {
@@ -81,11 +75,7 @@ pub(super) fn put_in_order(
         }
     };
     let doubt = evidence.map(|evidence| OrderDoubt { order, evidence });
-    Ok(Ordered {
-        history,
-        notes,
-        doubt,
-    })
+    Ok((history, doubt))
 }
 
 fn clients(events: &[Event]) -> impl Iterator<Item = &Event> {

@@ -79,15 +79,6 @@ pub(super) struct DepthFirst<'p, S: Specification, const R: usize, const O: usiz
     visited_more_bytes: u64,
 }
 
-enum Entered {
-    /// The configuration is new, and its choices are on the stack.
-    Frame,
-    /// The configuration was visited before, or cannot lead to a linearization.
-    Pruned,
-    /// All calls that returned have taken effect.
-    Complete,
-}
-
 impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, O> {
     pub(super) fn new(
         problem: &'p mut Problem<S>,
@@ -133,11 +124,8 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
     fn depth_first(&mut self) -> Result<Found, UnknownReason> {
         let initial = self.specification.initial();
         let initial = self.intern_state(initial);
-        let mut entered = self.enter(initial)?;
-        loop {
-            if matches!(entered, Entered::Complete) {
-                return Ok(Found::Linearization(self.order()));
-            }
+        let mut is_complete = self.enter(initial)?;
+        while !is_complete {
             let Some(frame) = self.frames.last_mut() else {
                 let stuck = self.layout.returns[self.furthest as usize];
                 let mut dead_ends = std::mem::take(&mut self.dead_ends);
@@ -159,28 +147,29 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
                     let choice = self.choices[choice];
                     self.take(choice);
                     self.pass_returns();
-                    entered = self.enter(choice.state)?;
+                    is_complete = self.enter(choice.state)?;
                 }
                 None => {
                     self.record_dead_end();
                     if let Some(frame) = self.frames.pop() {
                         self.choices.truncate(frame.first_choice);
                     }
-                    entered = Entered::Pruned;
                 }
             }
         }
+        Ok(Found::Linearization(self.order()))
     }
 
     /// Enters a configuration: applies the legal read-only calls. If the result is new, puts its choices on the stack.
-    fn enter(&mut self, state: u32) -> Result<Entered, UnknownReason> {
+    /// Returns whether all calls that returned have taken effect.
+    fn enter(&mut self, state: u32) -> Result<bool, UnknownReason> {
         self.check_budget()?;
         let layout = self.layout;
         let first_choice = self.choices.len();
         let mut rank = self.required.first();
         let deadline = loop {
             let Some(&returning) = layout.returns.get(self.position as usize) else {
-                return Ok(Entered::Complete);
+                return Ok(true);
             };
             let deadline = layout.required[returning as usize].returned;
             while let Some(call) = layout.required.get(rank as usize)
@@ -211,7 +200,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         self.looked_ahead |= is_hopeless;
         if is_hopeless || !self.visit(state)? {
             self.choices.truncate(first_choice);
-            return Ok(Entered::Pruned);
+            return Ok(false);
         }
         let mut rank = self.open.first();
         while let Some(call) = layout.open.get(rank as usize)
@@ -241,7 +230,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
             first_choice,
             last_choice: self.choices.len(),
         });
-        Ok(Entered::Frame)
+        Ok(false)
     }
 
     /// Whether the required call of this rank has taken effect. True for [`NONE`].

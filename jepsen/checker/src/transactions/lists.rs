@@ -104,9 +104,8 @@ impl<'h> Lists<'h> {
                     is_last: true,
                 };
                 if list.appends.insert(value, append).is_some() {
-                    let line = history.event(operation.invocation).line;
                     let problem = format!("{value} is appended to list {} twice", step.list);
-                    return Err(Malformed::new(line, problem));
+                    return Err(history.bad_request(operation, problem));
                 }
             }
         }

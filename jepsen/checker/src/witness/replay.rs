@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use itertools::Itertools;
+
 use super::claims::Place;
 use super::{WitnessVerdict, describe};
 use crate::{History, Moment, OperationId, Origin, Position, Problem, Specification, TimedCall};
@@ -39,7 +41,12 @@ fn replay_part<S: Specification>(
         mut specification,
         calls,
     } = problem;
-    let mut derived = Derived::from_calls(&calls);
+    let mut derived = Derived::default();
+    for (index, timed) in (0..).zip(&calls) {
+        if let Origin::Derived(id) = timed.origin {
+            derived.of_operation.entry(id).or_default().push(index);
+        }
+    }
     let mut states = vec![specification.initial()];
     for (place, until) in places.iter().zip(first_returns(places)) {
         let call = &calls[place.call as usize].call;
@@ -56,8 +63,7 @@ fn replay_part<S: Specification>(
             let specification = &mut specification;
             after.extend(derived.expire_obstacles(specification, &calls, &refusing, call, until));
         }
-        let mut seen = HashSet::new();
-        after.retain(|state| seen.insert(state.clone()));
+        let after = after.into_iter().unique().collect_vec();
         let position = place.position;
         let verdict = if after.is_empty() && derived.gave_up {
             WitnessVerdict::Unknown(format!(
@@ -116,17 +122,6 @@ struct Derived {
 }
 
 impl Derived {
-    fn from_calls<C>(calls: &[TimedCall<C>]) -> Self {
-        let mut derived = Self::default();
-        for (index, timed) in calls.iter().enumerate() {
-            if let Origin::Derived(id) = timed.origin {
-                let of_operation = derived.of_operation.entry(id).or_default();
-                of_operation.push(index as u32);
-            }
-        }
-        derived
-    }
-
     fn enable_calls_of(&mut self, operation: OperationId) {
         self.possible
             .extend(self.of_operation.remove(&operation).unwrap_or_default());

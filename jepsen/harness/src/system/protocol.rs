@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use itertools::Itertools;
-use jepsen_checker::format::{read_json_value, write_json_value};
+use jepsen_checker::format::read_json_value;
 use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::{Position, Value};
 use rand::RngExt;
@@ -220,10 +220,8 @@ pub(crate) fn request_line<'a>(
         .map(|(name, text)| (name, Value::text(text)));
     let options = request.options.iter();
     let more = more.chain(options.map(|(name, text)| (*name, Value::text(text))));
-    let mut line = Vec::new();
     // Writing to memory cannot fail.
-    let _ = write_json_value(&mut line, &map(fields.into_iter().chain(more)));
-    line
+    serde_json::to_vec(&map(fields.into_iter().chain(more))).unwrap_or_default()
 }
 
 /// Parses the answer of a client. An error says how the answer breaks the protocol. The second value is a warning if

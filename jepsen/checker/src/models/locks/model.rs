@@ -1,5 +1,6 @@
 //! Defines the lock models, and translates lock operations into calls of the specification.
 
+use itertools::Itertools;
 use rustc_hash::{FxHashMap, FxHashSet};
 use strum::IntoStaticStr;
 
@@ -12,7 +13,7 @@ use crate::lock_operation::{
 };
 use crate::models::intern::Interner;
 use crate::models::operation::{has_failed, timed, unsupported};
-use crate::{History, Malformed, Model, Operation, OperationId, Problem, TimedCall, Value};
+use crate::{History, Malformed, Model, Operation, OperationId, Problem, Value};
 
 /// A family of lock models, which read operations as described in [`lock_operation`](crate::lock_operation).
 ///
@@ -193,20 +194,14 @@ impl Model for Locks {
 
 /// Finds the leases that acquire only once and are never revoked.
 fn find_single_use_leases(calls: &[TimedLockCall]) -> FxHashSet<u32> {
-    let mut single_use = FxHashSet::default();
-    let mut others = FxHashSet::default();
-    for TimedCall { call, .. } in calls {
-        let is_single_use = match call.action {
-            Action::Acquire { .. } => single_use.insert(call.holder),
-            Action::Revoke => false,
-            _ => true,
-        };
-        if !is_single_use {
-            others.insert(call.holder);
-        }
+    let calls = || calls.iter().map(|timed| &timed.call);
+    let acquires = calls().filter(|call| matches!(call.action, Action::Acquire { .. }));
+    let mut counts = acquires.counts_by(|call| call.holder);
+    counts.retain(|_, count| *count == 1);
+    for revoke in calls().filter(|call| call.action == Action::Revoke) {
+        counts.remove(&revoke.holder);
     }
-    single_use.retain(|holder| !others.contains(holder));
-    single_use
+    counts.into_keys().collect()
 }
 
 #[derive(Debug, thiserror::Error)]
