@@ -1,7 +1,6 @@
 //! Classifies an answer that no order of operations explains, and finds the change that the answer contradicts.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use strum::Display;
 
@@ -91,10 +90,6 @@ impl<'h> Object<'h> {
         later.filter_map(|read| Some((read, read.answer()?)))
     }
 
-    fn node(&self, operation: &Operation) -> Option<&'h Arc<str>> {
-        self.history.event(operation.invocation).node.as_ref()
-    }
-
     /// Decides whether the change that `wrong` lacks is lost, or only missing from an old copy. `shows` returns whether
     /// a later answer contains this change or a newer change, or `None` if that answer does not tell.
     fn lost_or_stale(
@@ -102,25 +97,21 @@ impl<'h> Object<'h> {
         wrong: &'h Operation,
         shows: impl Fn(&Value) -> Option<bool>,
     ) -> Mistake {
-        let mut nodes_without: BTreeSet<Option<&Arc<str>>> = BTreeSet::new();
+        let node = |operation| self.history.node(operation);
+        let mut nodes_without = BTreeSet::new();
         for (read, answer) in self.later_reads(wrong) {
             match shows(answer) {
                 Some(true) => return Mistake::Stale,
-                Some(false) => drop(nodes_without.insert(self.node(read))),
+                Some(false) => drop(nodes_without.insert(node(read))),
                 None => {}
             }
         }
         if nodes_without.is_empty() {
             return Mistake::Missing;
         }
-        nodes_without.insert(self.node(wrong));
+        nodes_without.insert(node(wrong));
         // One node may have an old copy. The change is lost only if every node that clients asked lacks it.
-        let asked: BTreeSet<_> = self
-            .history
-            .operations()
-            .iter()
-            .map(|operation| self.node(operation))
-            .collect();
+        let asked = self.history.operations().iter().map(node).collect();
         if nodes_without == asked {
             Mistake::Lost
         } else {

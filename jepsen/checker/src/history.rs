@@ -346,6 +346,17 @@ impl History {
         self.completion(operation)?.error.as_ref()
     }
 
+    /// The field `code` of the error, or else the whole error.
+    pub fn error_code(&self, operation: &Operation) -> Option<&Value> {
+        let error = self.error(operation)?;
+        Some(error.field("code").unwrap_or(error))
+    }
+
+    /// The node that the client asked.
+    pub fn node(&self, operation: &Operation) -> Option<&str> {
+        self.event(operation.invocation).node.as_deref()
+    }
+
     /// The client's id of the request. It comes from the invocation, or else from the completion.
     pub fn request(&self, operation: &Operation) -> Option<&Arc<str>> {
         let mut events = operation.events();

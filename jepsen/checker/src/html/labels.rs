@@ -59,7 +59,7 @@ pub(super) fn operation_detail(history: &History, id: OperationId) -> String {
         let took_ms = ended_ns.saturating_sub(began_ns) as f64 / 1e6;
         lines.push(format!("took: {took_ms:.3} ms"));
     }
-    let node = history.event(operation.invocation).node.as_ref();
+    let node = history.node(operation);
     lines.extend(node.map(|node| format!("node: {node}")));
     let error = history.error(operation);
     lines.extend(error.map(|error| format!("error: {error}")));

@@ -50,9 +50,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         report.examined += 1;
         let (operations, has_succeeded) = functions.entry(&operation.function).or_default();
         operations.push(operation.id);
-        let code = history
-            .error(operation)
-            .map(|it| it.field("code").unwrap_or(it));
+        let code = history.error_code(operation);
         let is_held = matches!(operation.outcome, OperationOutcome::Fail(_))
             && code.and_then(Value::as_str) == Some("lock_held");
         *has_succeeded |= is_held || operation.answer().is_some();
@@ -108,11 +106,7 @@ fn describe_unknown_outcomes(
     let is_open = |operation: &&Operation| operation.outcome == OperationOutcome::Info;
     let mut groups: BTreeMap<String, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
-        let node = history
-            .event(operation.invocation)
-            .node
-            .as_ref()
-            .map(|node| format!("node {node}"));
+        let node = history.node(operation).map(|node| format!("node {node}"));
         let key = operation.key.as_ref().map(|key| format!("key {key}"));
         for group in node.into_iter().chain(key) {
             groups.entry(group).or_default().push(operation);
@@ -142,9 +136,8 @@ fn describe_unknown_outcomes(
 fn describe_common_error(history: &History, operations: &[OperationId]) -> String {
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
     for operation in operations.iter().map(|id| history.operation(*id)) {
-        let error = history.error(operation);
+        let error = history.error_code(operation);
         if let (OperationOutcome::Fail(_), Some(error)) = (&operation.outcome, error) {
-            let error = error.field("code").unwrap_or(error);
             *reasons.entry(error.to_plain_text()).or_default() += 1;
         }
     }

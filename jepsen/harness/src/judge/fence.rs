@@ -25,7 +25,7 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
         let later = of_lock.find(|it| it.token > Some(token) && it.completed < check.invocation);
         report.examined += usize::from(later.is_some());
         if let ("current", Some(later)) = (verdict, later) {
-            let node = record.history.event(check.invocation).node.as_deref();
+            let node = record.history.node(check);
             let (node, holder) = (node.unwrap_or("a node"), &later.holder);
             let words = format!(
                 "{node} called the fencing token {token} of {lock} current, although {holder} had got a later one"

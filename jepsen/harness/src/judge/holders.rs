@@ -1,10 +1,9 @@
 //! Judges the reads of a lock's holders, for systems without a log.
 
-use std::collections::BTreeMap;
-
+use itertools::Itertools;
 use jepsen_checker::lock_checks::GrantHistory;
 use jepsen_checker::lock_operation::{Holder, shortest_life_ns};
-use jepsen_checker::{CheckReport, Operation, Value};
+use jepsen_checker::{CheckReport, Operation};
 
 const NO_CASE: &str = "no lock was read while it was certainly held";
 
@@ -15,10 +14,7 @@ pub(super) fn check(record: &GrantHistory<'_>) -> CheckReport {
     let mut report = CheckReport::new("reads of holders", promise);
     let history = record.history;
     let is_read = |operation: &&Operation| &*operation.function == "read";
-    let mut grants = BTreeMap::<&Value, Vec<_>>::new();
-    for grant in &record.grants {
-        grants.entry(&grant.lock).or_default().push(grant);
-    }
+    let grants = record.grants.iter().into_group_map_by(|grant| &grant.lock);
     for read in history.operations().iter().filter(is_read) {
         let (Some(lock), Some(answer), Some(end)) = (&read.key, read.answer(), read.completion)
         else {

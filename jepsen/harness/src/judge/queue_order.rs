@@ -96,7 +96,7 @@ pub(super) fn read_grants(history: &History) -> Result<Vec<Granted<'_>>, Malform
                     .parse()
                     .ok()?,
                 granted: history.position(operation)?,
-                node: history.event(operation.invocation).node.as_deref()?,
+                node: history.node(operation)?,
                 time_ns: history.time_ns(operation.invocation)?
                     ..history.time_ns(operation.completion?)?,
                 is_first_attempt,

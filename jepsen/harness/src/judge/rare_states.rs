@@ -8,7 +8,7 @@ use jepsen_checker::{
     EventIndex, History, Malformed, Operation, OperationOutcome, Position, Value,
 };
 use lock_specification::{
-    AppliedLog, Cancelled, Command, EventKind, Response, acquire_of, unwrapped,
+    AppliedLog, Cancelled, Command, EventKind, LeaseId, RequestId, Response, acquire_of, unwrapped,
 };
 use strum::{IntoStaticStr, VariantArray};
 
@@ -38,6 +38,10 @@ const LOST_AFTER_NS: u64 = 2_000_000_000;
 
 /// The lease id and the request id of an acquire.
 type Request = (String, String);
+
+fn request_of(lease: &LeaseId, id: &RequestId) -> Request {
+    (lease.to_string(), id.as_str().to_owned())
+}
 
 /// Returns the count of each state by its name, also if the count is 0.
 pub(super) fn count(
@@ -127,7 +131,7 @@ impl Log {
                 match &event.kind {
                     EventKind::Expired { .. } => expired.push(event.kind.lock()),
                     EventKind::Granted { lease, request, .. } => {
-                        let request = (lease.to_string(), request.as_str().to_owned());
+                        let request = request_of(lease, request);
                         if expired.contains(&event.kind.lock())
                             && log.open_attempts.contains_key(&request)
                         {
@@ -144,10 +148,7 @@ impl Log {
 
     fn add_command(&mut self, command: &Command, response: &Response, at: Position) {
         if let Some(acquire) = acquire_of(unwrapped(command)) {
-            let request = (
-                acquire.lease.to_string(),
-                acquire.request.as_str().to_owned(),
-            );
+            let request = request_of(&acquire.lease, &acquire.request);
             self.last_attempts.insert(request.clone(), at);
             match response {
                 Response::Granted(_) if self.granted.contains(&request) => {
@@ -168,10 +169,7 @@ impl Log {
         }
         if let Command::ReportAttempts { attempts, .. } = command {
             for attempt in attempts {
-                let request = (
-                    attempt.lease.to_string(),
-                    attempt.request.as_str().to_owned(),
-                );
+                let request = request_of(&attempt.lease, &attempt.request);
                 if self.granted.contains(&request) {
                     self.reached.push(State::ReportAfterGrant);
                 }
@@ -225,25 +223,14 @@ fn states_of_requests(history: &History, log: &Log) -> Vec<State> {
 
 /// For each invocation, the earliest position that was answered to it or to a later invocation.
 fn earliest_positions(history: &History) -> BTreeMap<EventIndex, Position> {
-    history
-        .operations()
-        .iter()
-        .rev()
-        .filter_map(|operation| {
-            Some((
-                operation.invocation,
-                position_of_known_answer(history, operation)?,
-            ))
-        })
-        .scan(
-            None,
-            |earliest: &mut Option<Position>, (invocation, position)| {
-                let position = earliest.map_or(position, |earliest| earliest.min(position));
-                *earliest = Some(position);
-                Some((invocation, position))
-            },
-        )
-        .collect()
+    let mut earliest = BTreeMap::new();
+    for operation in history.operations().iter().rev() {
+        if let Some(position) = position_of_known_answer(history, operation) {
+            let of_later = earliest.values().next().copied().unwrap_or(position);
+            earliest.insert(operation.invocation, position.min(of_later));
+        }
+    }
+    earliest
 }
 
 /// Whether a read was open at a node that still led, while another node led in a later term.
@@ -252,7 +239,7 @@ fn is_read_at_deposed_leader(
     operation: &Operation,
     samples: &[ClusterSample],
 ) -> bool {
-    let node = history.event(operation.invocation).node.as_deref();
+    let node = history.node(operation);
     let began_ns = history.time_ns(operation.invocation);
     let ended_ns = operation
         .completion

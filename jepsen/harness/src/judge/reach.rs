@@ -187,8 +187,7 @@ impl Reach {
 }
 
 fn node_of<'h>(history: &'h History, operation: &Operation) -> &'h str {
-    let invocation = history.event(operation.invocation);
-    invocation.node.as_deref().unwrap_or_default()
+    history.node(operation).unwrap_or_default()
 }
 
 /// The objects that an operation asks to change, each with the value.

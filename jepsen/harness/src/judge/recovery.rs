@@ -90,8 +90,7 @@ fn find_final_refusal(history: &History) -> Option<String> {
             OperationOutcome::Ok(_) => return None,
             OperationOutcome::Info => {}
             OperationOutcome::Fail(_) => {
-                let error = history.error(operation);
-                let code = error.map(|error| error.field("code").unwrap_or(error).to_string());
+                let code = history.error_code(operation).map(ToString::to_string);
                 *reasons.entry(code.unwrap_or_default()).or_default() += 1;
             }
         }

@@ -159,10 +159,7 @@ fn cause_words(
     mistake: Mistake,
     contradicted: Option<OperationId>,
 ) -> String {
-    let node = |id: OperationId| {
-        let invocation = history.event(history.operation(id).invocation);
-        invocation.node.as_deref().unwrap_or("the system")
-    };
+    let node = |id| history.node(history.operation(id)).unwrap_or("the system");
     let words = format!("; {mistake}: {} responded", node(wrong));
     let Some(change) = contradicted else {
         return format!("{words} what nobody wrote");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures::StreamExt;
-use jepsen_checker::History;
+use jepsen_checker::{History, Value};
 use tokio::time::{Instant, timeout_at};
 
 use super::Plan;
@@ -172,9 +172,8 @@ fn describe_failed_start(plan: &Plan, history: &History) -> String {
         .operations()
         .iter()
         .rev()
-        .find_map(|operation| history.error(operation))
-        .map(|error| error.field("code").unwrap_or(error).to_plain_text())
-        .unwrap_or_else(|| "no response".to_owned());
+        .find_map(|operation| history.error_code(operation))
+        .map_or("no response".to_owned(), Value::to_plain_text);
     let lacks_setup = plan.system.features.contains(&Feature::Setup) && !plan.sends_setup;
     let advice = if lacks_setup {
         "; if the tables or buckets do not exist yet, add --setup"

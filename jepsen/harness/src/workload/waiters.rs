@@ -14,7 +14,7 @@ use super::client::Client;
 use super::grant::Grant;
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::palisade::Patience;
-use crate::system::{Lease, LockRequest};
+use crate::system::{Lease, LockRequest, NOT_SERVED};
 
 /// The longest TTL of any workload. It outlasts most faults, so a holder still counts on its lock when they end.
 pub(crate) const LONG_TTL_MS: u64 = 4_000;
@@ -151,11 +151,7 @@ async fn acquire(
 
 /// Whether the same request may succeed later, at another node or with a new access token.
 fn is_temporary(failure: &Completion) -> bool {
-    let error = failure.error.as_ref();
-    matches!(
-        error.and_then(|error| error.field("code")?.as_str()),
-        Some("no_leader" | "connection_refused" | "overloaded" | "unauthenticated")
-    )
+    failure.code().is_some_and(|it| NOT_SERVED.contains(&it))
 }
 
 /// Holds a lock for `hold`, and renews its lease when that is due. Returns false if the lease has ended.

@@ -4,7 +4,7 @@
 
 use jepsen_checker::Value;
 
-use crate::history::{Completion, Invocation, map};
+use crate::history::{Completion, Invocation, with_field};
 
 /// How many lists of transactions a run can have.
 const LISTS_OF_RUN: i64 = 1_000_000;
@@ -98,21 +98,10 @@ fn rename_locks(value: &Value, rename: impl Fn(&str) -> String) -> Value {
         return value.clone();
     };
     let rename_lock = |lock: &Value| match lock.field("name").and_then(Value::as_str) {
-        Some(name) => replace_field(lock, "name", Value::text(&rename(name))),
+        Some(name) => with_field(lock, "name", Value::text(&rename(name))),
         None => lock.clone(),
     };
-    replace_field(value, "locks", Value::list(locks.iter().map(rename_lock)))
-}
-
-fn replace_field(value: &Value, name: &str, new: Value) -> Value {
-    let Value::Map(fields) = value else {
-        return value.clone();
-    };
-    let others = fields
-        .iter()
-        .filter_map(|(field, value)| Some((field.as_str()?, value.clone())))
-        .filter(|(field, _)| *field != name);
-    map(others.chain([(name, new)]))
+    with_field(value, "locks", Value::list(locks.iter().map(rename_lock)))
 }
 
 #[cfg(test)]
