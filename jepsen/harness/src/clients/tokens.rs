@@ -100,9 +100,9 @@ impl Tokens {
             node.process.signal(Signal::SIGHUP)?;
         }
         let deadline = Instant::now() + READ_LIMIT;
+        let client = Palisade::new(Some((self.nodes.clone(), token.to_owned())));
         for node in &cluster.nodes {
-            let path = "/v1/locks?name=x";
-            let ask = || self.palisade.get_as(Some(token), &node.spec, path);
+            let ask = || client.get(&node.spec, "/v1/locks?name=x");
             while ask().await.is_none_or(|(status, _)| status != wanted) {
                 if Instant::now() >= deadline {
                     bail!("{} did not read its tokens again", node.spec.name);

@@ -13,7 +13,7 @@ use super::Fault;
 use super::injector::{Heal, Injected, Injector};
 use crate::command::error_text;
 use crate::system::Kind;
-use crate::system::palisade::{Palisade, TokenChange};
+use crate::system::palisade::Palisade;
 use crate::workload::{AccessToken, TEAMS};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -69,20 +69,10 @@ impl Injector<'_> {
                 .invalidate(*team)
                 .context("a team has no access token")?;
             if fault == Fault::TokensRemoved {
-                return palisade
-                    .change_access_token(node, TokenChange::Remove { name: &name })
-                    .await;
+                return palisade.remove_token(node, &name).await;
             }
-            let replace = TokenChange::Replace {
-                name: &name,
-                secret: &secret,
-            };
-            palisade.change_access_token(node, replace).await?;
-            tokens.teams.lock()[*team] = Some(AccessToken {
-                name,
-                secret,
-                is_valid: true,
-            });
+            palisade.replace_token(node, &name, &secret).await?;
+            tokens.teams.lock()[*team] = Some(AccessToken::new(name, secret));
             Ok(())
         };
         join_all(teams.iter().zip(secrets).map(change))
@@ -107,28 +97,16 @@ impl Injector<'_> {
             .into_iter()
             .map(|team| {
                 let name = format!("team-{team}-{:08x}", self.rng.random::<u32>());
-                (
-                    team,
-                    AccessToken {
-                        name,
-                        secret: self.new_secret(),
-                        is_valid: true,
-                    },
-                )
+                (team, AccessToken::new(name, self.new_secret()))
             })
             .collect_vec();
         let (palisade, node) = (self.palisade()?, self.wait_for_leader().await?);
         let node = &self.cluster.nodes[node].spec;
         if teams.iter().all(Option::is_none) {
-            palisade
-                .change_access_token(node, TokenChange::AddAdmin { secret: &admin })
-                .await?;
+            palisade.add_admin_token(node, &admin).await?;
         }
         let add = async |(team, token): (usize, AccessToken)| {
-            let (name, secret) = (&*token.name, &*token.secret);
-            palisade
-                .change_access_token(node, TokenChange::Add { name, secret })
-                .await?;
+            palisade.add_token(node, &token.name, &token.secret).await?;
             tokens.teams.lock()[team] = Some(token);
             Ok(())
         };

@@ -14,6 +14,16 @@ pub(crate) struct AccessToken {
     pub(crate) is_valid: bool,
 }
 
+impl AccessToken {
+    pub(crate) fn new(name: String, secret: String) -> Self {
+        AccessToken {
+            name,
+            secret,
+            is_valid: true,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct AccessTokens {
     /// The secret of the harness's own access token. `None` while the cluster needs no access tokens.

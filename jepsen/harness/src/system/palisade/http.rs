@@ -59,11 +59,11 @@ fn tcp() -> HttpConnector {
 }
 
 impl Http {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(token: Option<String>) -> Self {
         let mut client = Client::builder(TokioExecutor::new());
         Self {
             client: Connections::Plain(client.pool_timer(TokioTimer::new()).build(tcp())),
-            access_token: Arc::default(),
+            access_token: Arc::new(Mutex::new(token)),
         }
     }
 

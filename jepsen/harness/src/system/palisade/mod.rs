@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use hyper::StatusCode;
+use hyper::http::response::Parts;
 use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -23,7 +24,7 @@ use super::{
     Watched,
 };
 use http::{Http, NoAnswer, next_piece};
-pub(crate) use operator::{TokenChange, restore};
+pub(crate) use operator::restore;
 pub(crate) use patience::Patience;
 
 const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
@@ -36,8 +37,8 @@ const ANSWER_GRACE: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct Palisade {
     http: Http,
-    /// The path of the nodes' `--auth-file`, and the access token that the harness sends.
-    access: Option<(PathBuf, String)>,
+    /// The path of the nodes' `--auth-file`.
+    auth_file: Option<PathBuf>,
 }
 
 /// Uses `binary`, or finds `palisaded` in `PALISADE_BIN_DIR`. Without both, searches this program's folder and its parent.
@@ -101,17 +102,13 @@ fn version(program: &Path) -> Result<String> {
 }
 
 impl Palisade {
-    /// With `access`, the nodes are started with that `--auth-file`, and `get` and `post` send that access token.
+    /// With `access`, the nodes are started with that `--auth-file`, and all requests carry that access token.
     pub(crate) fn new(access: Option<(PathBuf, String)>) -> Self {
+        let (auth_file, token) = access.unzip();
         Palisade {
-            http: Http::new(),
-            access,
+            http: Http::new(token),
+            auth_file,
         }
-    }
-
-    async fn get(&self, node: &NodeSpec, path: &str) -> Option<(StatusCode, Json)> {
-        let token = self.access.as_ref().map(|(_, token)| &**token);
-        self.get_as(token, node, path).await
     }
 
     async fn get_ok(&self, node: &NodeSpec, path: &str) -> Option<Json> {
@@ -119,38 +116,19 @@ impl Palisade {
         (status == StatusCode::OK).then_some(body)
     }
 
-    /// Sends a GET request with the given access token. Returns `None` if the node does not answer in time.
-    pub(crate) async fn get_as(
-        &self,
-        token: Option<&str>,
-        node: &NodeSpec,
-        path: &str,
-    ) -> Option<(StatusCode, Json)> {
-        let bearer = token.map(|token| format!("Bearer {token}"));
-        let header = bearer.as_deref().map(|bearer| ("authorization", bearer));
+    /// Sends a GET request. Returns `None` if the node does not answer in time.
+    pub(crate) async fn get(&self, node: &NodeSpec, path: &str) -> Option<(StatusCode, Json)> {
         let address = node.addresses.client;
-        let asked = self.http.call(address, path, header, None, STATUS_TIMEOUT);
+        let asked = self.http.call(address, path, None, None, STATUS_TIMEOUT);
         let (head, body) = asked.await.ok()?;
         Some((head.status, body))
     }
 
     /// Sends a POST request once. Returns the body of a successful answer.
     pub(crate) async fn post(&self, node: &NodeSpec, path: &str, body: &Json) -> Result<Json> {
-        let bearer = self
-            .access
-            .as_ref()
-            .map(|(_, token)| format!("Bearer {token}"));
-        let header = bearer.as_deref().map(|bearer| ("authorization", bearer));
         let (address, limit) = (node.addresses.client, Duration::from_secs(10));
-        match self
-            .http
-            .call(address, path, header, Some(body), limit)
-            .await
-        {
-            Ok((head, answer)) if head.status == StatusCode::OK => Ok(answer),
-            Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
-            Err(error) => Err(anyhow!("{path} got no response: {}", error.reason)),
-        }
+        let sent = self.http.call(address, path, None, Some(body), limit);
+        expect_success(path, sent.await)
     }
 
     /// Lists the leases that have not ended. Returns `None` if the node does not return them in time.
@@ -187,7 +165,7 @@ impl Palisade {
             .arg("--record-applied")
             .arg(&node.applied)
             .env("PALISADE_LOG", "info,openraft=error");
-        if let Some((file, _)) = &self.access {
+        if let Some(file) = &self.auth_file {
             command.arg("--auth-file").arg(file);
         }
         let (option, peers) = match membership {
@@ -242,6 +220,14 @@ impl Palisade {
         }
         let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
         Err(anyhow!("{}: {}", text("code"), text("detail")))
+    }
+}
+
+fn expect_success(path: &str, response: Result<(Parts, Json), NoAnswer>) -> Result<Json> {
+    match response {
+        Ok((head, answer)) if head.status == StatusCode::OK => Ok(answer),
+        Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
+        Err(error) => Err(anyhow!("{path} got no response: {}", error.reason)),
     }
 }
 

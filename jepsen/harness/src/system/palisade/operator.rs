@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use http_body_util::BodyExt;
 use hyper::StatusCode;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
 
-use super::{ANSWER_GRACE, Palisade, TIMEOUT_HEADER};
+use super::{ANSWER_GRACE, Palisade, TIMEOUT_HEADER, expect_success};
 use crate::system::NodeSpec;
 use crate::system::protocol::hex;
 
@@ -21,62 +21,45 @@ const CHANGE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) enum TokenChange<'a> {
-    /// From now on, the cluster needs access tokens, and the harness sends this one.
-    AddAdmin {
-        secret: &'a str,
-    },
-    Add {
-        name: &'a str,
-        secret: &'a str,
-    },
-    Replace {
-        name: &'a str,
-        secret: &'a str,
-    },
-    Remove {
-        name: &'a str,
-    },
+fn hash(secret: &str) -> String {
+    hex(&Sha256::digest(secret))
 }
 
 impl Palisade {
-    /// Sends the change once. After an error, its outcome is unknown.
-    pub(crate) async fn change_access_token(
+    /// From now on, the cluster needs access tokens, and the harness sends this one.
+    pub(crate) async fn add_admin_token(&self, node: &NodeSpec, secret: &str) -> Result<()> {
+        self.http.use_access_token(secret);
+        let body = json!({"name": ADMIN, "sha256": hash(secret), "role": "admin"});
+        self.change_tokens(node, "/v1/tokens", body).await
+    }
+
+    pub(crate) async fn add_token(&self, node: &NodeSpec, name: &str, secret: &str) -> Result<()> {
+        let body = json!({"name": name, "sha256": hash(secret), "role": "lock"});
+        self.change_tokens(node, "/v1/tokens", body).await
+    }
+
+    pub(crate) async fn replace_token(
         &self,
         node: &NodeSpec,
-        change: TokenChange<'_>,
+        name: &str,
+        secret: &str,
     ) -> Result<()> {
-        let hash = |secret: &str| hex(&Sha256::digest(secret));
-        let (path, body) = match change {
-            TokenChange::AddAdmin { secret } => {
-                self.http.use_access_token(secret);
-                (
-                    "/v1/tokens",
-                    json!({"name": ADMIN, "sha256": hash(secret), "role": "admin"}),
-                )
-            }
-            TokenChange::Add { name, secret } => (
-                "/v1/tokens",
-                json!({"name": name, "sha256": hash(secret), "role": "lock"}),
-            ),
-            TokenChange::Replace { name, secret } => (
-                "/v1/tokens/rotate",
-                json!({"name": name, "sha256": hash(secret), "overlap_ms": 0}),
-            ),
-            TokenChange::Remove { name } => ("/v1/tokens/remove", json!({"name": name})),
-        };
+        let body = json!({"name": name, "sha256": hash(secret), "overlap_ms": 0});
+        self.change_tokens(node, "/v1/tokens/rotate", body).await
+    }
+
+    pub(crate) async fn remove_token(&self, node: &NodeSpec, name: &str) -> Result<()> {
+        let body = json!({"name": name});
+        self.change_tokens(node, "/v1/tokens/remove", body).await
+    }
+
+    /// Sends the change once. After an error, its outcome is unknown.
+    async fn change_tokens(&self, node: &NodeSpec, path: &str, body: Json) -> Result<()> {
         let timeout_ms = CHANGE_TIMEOUT.as_millis().to_string();
         let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
         let (address, limit) = (node.addresses.client, CHANGE_TIMEOUT + ANSWER_GRACE);
-        match self
-            .http
-            .call(address, path, header, Some(&body), limit)
-            .await
-        {
-            Ok((head, _)) if head.status == StatusCode::OK => Ok(()),
-            Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
-            Err(error) => Err(anyhow!("{path} got no response: {}", error.reason)),
-        }
+        let sent = self.http.call(address, path, header, Some(&body), limit);
+        expect_success(path, sent.await).map(drop)
     }
 
     pub(crate) async fn back_up(&self, node: &NodeSpec, file: &Path) -> Result<()> {

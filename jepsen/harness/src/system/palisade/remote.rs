@@ -32,7 +32,7 @@ impl Palisade {
         let tls = access.tls_config().context("--ca cannot be used")?;
         Ok(Palisade {
             http: Http::with_access(tls, access.token.clone()),
-            access: None,
+            auth_file: None,
         })
     }
 
