@@ -423,9 +423,9 @@ impl Cluster {
     /// Tells the member `asked` that the node `new` will join.
     pub(crate) async fn announce_member(&mut self, asked: usize, new: usize) -> Result<()> {
         let spec = |node: usize| self.nodes[node].spec.clone();
-        self.system
-            .announce_member(&spec(asked), &spec(new))
-            .await?;
+        let node = spec(new);
+        let request = AdminRequest::AnnounceMember(node.name, node.addresses.advertised_peer);
+        self.send_admin_request(asked, &request).await?;
         self.nodes[new].joins = self.members.iter().copied().map(spec).collect();
         Ok(())
     }

@@ -145,31 +145,14 @@ impl Adapter {
                 ("transfer-leadership", map([("to", to)]))
             }
             AdminRequest::TakeSnapshot => ("snapshot", Value::Nil),
+            AdminRequest::AnnounceMember(name, peer) => {
+                let peer = ("peer", Value::text(&peer.to_string()));
+                ("add-member", map([("name", Value::text(name)), peer]))
+            }
             AdminRequest::RemoveMember(name) => {
                 ("remove-member", map([("name", Value::text(name))]))
             }
         };
-        self.administer(system, node, function, value).await
-    }
-
-    pub(super) async fn announce_member(
-        &self,
-        system: &System,
-        asked: &NodeSpec,
-        new: &NodeSpec,
-    ) -> Result<()> {
-        let peer = Value::text(&new.addresses.advertised_peer.to_string());
-        let member = map([("name", Value::text(&new.name)), ("peer", peer)]);
-        self.administer(system, asked, "add-member", member).await
-    }
-
-    async fn administer(
-        &self,
-        system: &System,
-        node: &NodeSpec,
-        function: &'static str,
-        value: Value,
-    ) -> Result<()> {
         let request = Invocation::new(function, None, value);
         match self.ask(system, node, &request, ADMIN_LIMIT).await.error {
             None => Ok(()),

@@ -137,6 +137,8 @@ pub(crate) enum AdminRequest {
     /// Transfer the leadership to the named node, or with `None` to any node.
     TransferLeadership(Option<String>),
     TakeSnapshot,
+    /// The node with this name and peer address will join.
+    AnnounceMember(String, SocketAddr),
     RemoveMember(String),
 }
 
@@ -219,14 +221,6 @@ impl System {
         match &self.kind {
             Kind::Palisade(palisade) => palisade.send_admin_request(node, request).await,
             Kind::Adapter(adapter) => adapter.send_admin_request(self, node, request).await,
-        }
-    }
-
-    /// Tells the member `asked` that the node `new` will join. Palisade's nodes do that themselves.
-    pub(crate) async fn announce_member(&self, asked: &NodeSpec, new: &NodeSpec) -> Result<()> {
-        match &self.kind {
-            Kind::Palisade(_) => Ok(()),
-            Kind::Adapter(adapter) => adapter.announce_member(self, asked, new).await,
         }
     }
 }

@@ -204,6 +204,8 @@ impl Palisade {
                 ("transfer", json!({"to_node_id": to}))
             }
             AdminRequest::TakeSnapshot => ("snapshot", json!({})),
+            // Palisade's nodes announce themselves.
+            AdminRequest::AnnounceMember(..) => return Ok(()),
             AdminRequest::RemoveMember(name) => {
                 let member = self.member_id(node, name).await?;
                 ("remove", json!({"node_id": member}))
