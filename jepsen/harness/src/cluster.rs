@@ -166,8 +166,10 @@ impl Cluster {
         members
     }
 
-    pub(crate) fn find_unused_node(&self) -> Option<usize> {
-        (0..self.nodes.len()).find(|node| !self.nodes[*node].process.log_file().exists())
+    pub(crate) fn find_unused_node(&self) -> Result<usize> {
+        (0..self.nodes.len())
+            .find(|node| !self.nodes[*node].process.log_file().exists())
+            .context("no spare node is left")
     }
 
     pub(crate) fn start(&mut self, number: usize) -> Result<()> {

@@ -54,10 +54,8 @@ impl Injector<'_> {
             Ok(()) => self.change_teams(fault, node, &teams).await,
             failed => failed,
         };
-        Ok(Injected {
-            doubt: changed.err().map(error_text),
-            ..Injected::new(target, Vec::new(), Heal::AccessTokens)
-        })
+        let doubt = changed.err().map(error_text);
+        Ok(Injected::new(target, Vec::new(), Heal::AccessTokens).with_doubt(doubt))
     }
 
     async fn change_teams(&mut self, fault: Fault, node: usize, teams: &[usize]) -> Result<()> {

@@ -40,10 +40,8 @@ impl Injector<'_> {
             nodes.len() == members && self.cluster.listening_members().len() == members;
         // Perhaps only the leader's clock matters.
         let missed = (!self.has_jumped_far).then(|| "it did not reach every node".to_owned());
-        Ok(Injected {
-            doubt: self.check_clocks(&nodes).err().map(error_text).or(missed),
-            ..Injected::new(offsets.join(", "), nodes, Heal::ClockOffsets)
-        })
+        let doubt = self.check_clocks(&nodes).err().map(error_text).or(missed);
+        Ok(Injected::new(offsets.join(", "), nodes, Heal::ClockOffsets).with_doubt(doubt))
     }
 
     /// Restarts some members, each with a different clock rate. The rate cannot change while a process runs: that
@@ -64,12 +62,10 @@ impl Injector<'_> {
             let restarted = self.restart_at_rate(*node, Some(rate)).await;
             problem = restarted.err().or(problem);
         }
-        Ok(Injected {
-            doubt: problem
-                .or_else(|| self.check_clocks(&nodes).err())
-                .map(error_text),
-            ..Injected::new(rates.join(", "), nodes, Heal::ClockRates)
-        })
+        let doubt = problem
+            .or_else(|| self.check_clocks(&nodes).err())
+            .map(error_text);
+        Ok(Injected::new(rates.join(", "), nodes, Heal::ClockRates).with_doubt(doubt))
     }
 
     fn check_clocks(&self, nodes: &[usize]) -> Result<()> {

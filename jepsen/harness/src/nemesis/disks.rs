@@ -246,9 +246,8 @@ impl Injector<'_> {
             Ok(flip) => flip,
             Err(error) => {
                 self.cluster.start(node)?;
-                let mut injected = self.injected(vec![node], Heal::Nothing);
-                injected.doubt = Some(format!("no bit could be flipped: {error}"));
-                return Ok(injected);
+                let doubt = Some(format!("no bit could be flipped: {error}"));
+                return Ok(self.injected(vec![node], Heal::Nothing).with_doubt(doubt));
             }
         };
         let target = format!("{}, {flip}", self.cluster.name(node));

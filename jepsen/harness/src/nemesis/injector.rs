@@ -41,6 +41,10 @@ impl Injected {
             heal,
         }
     }
+
+    pub(super) fn with_doubt(self, doubt: Option<String>) -> Self {
+        Injected { doubt, ..self }
+    }
 }
 
 /// What must be done to end a fault.

@@ -46,10 +46,7 @@ impl Injector<'_> {
         let (shortest_ms, _) = Fault::LateReplies.duration_ms();
         let (from, within) = (Instant::now(), Duration::from_millis(shortest_ms));
         self.set_links(&all, Rule::OneByOne { from, within });
-        Ok(Injected {
-            doubt,
-            ..self.injected(vec![node], Heal::Network)
-        })
+        Ok(self.injected(vec![node], Heal::Network).with_doubt(doubt))
     }
 
     /// The requests that are on their way when the fault ends still arrive late.

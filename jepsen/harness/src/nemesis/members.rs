@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use faults::ProcessState;
 use tokio::time::Instant;
 
@@ -24,10 +24,7 @@ impl Injector<'_> {
             Some(unfinished) => unfinished,
             None => Replacement {
                 leaving: self.members()[0],
-                spare: self
-                    .cluster
-                    .find_unused_node()
-                    .context("no spare node is left")?,
+                spare: self.cluster.find_unused_node()?,
                 is_announced: false,
             },
         };
@@ -45,10 +42,7 @@ impl Injector<'_> {
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         };
-        Ok(Injected {
-            doubt,
-            ..Injected::new(target, vec![spare, leaving], Heal::Nothing)
-        })
+        Ok(Injected::new(target, vec![spare, leaving], Heal::Nothing).with_doubt(doubt))
     }
 
     async fn continue_replacement(&mut self, replacement: &mut Replacement) -> Result<()> {

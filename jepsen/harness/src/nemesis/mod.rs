@@ -46,6 +46,21 @@ const COVERAGE_LIMIT: Duration = Duration::from_secs(40);
 /// How often the nemesis tries to give access tokens to clients that a fault has left without one.
 const ACCESS_TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 
+fn new_record(number: u64, fault: &str, group: &str, begin_ns: u64) -> FaultRecord {
+    FaultRecord {
+        number,
+        fault: fault.to_owned(),
+        group: group.to_owned(),
+        target: String::new(),
+        nodes: Vec::new(),
+        outcome: FaultOutcome::Installed,
+        begin_ns,
+        end_ns: begin_ns,
+        reason: None,
+        lost_bytes: None,
+    }
+}
+
 struct ActiveFault {
     fault: Fault,
     record: FaultRecord,
@@ -249,18 +264,7 @@ impl<'r> Nemesis<'r> {
             solo.request().await;
         }
         let begin_ns = self.injector.shared.recorder.now_ns();
-        let mut record = FaultRecord {
-            number: self.begun,
-            fault: fault.into_str().to_owned(),
-            group: fault.group().to_owned(),
-            target: String::new(),
-            nodes: Vec::new(),
-            outcome: FaultOutcome::Installed,
-            begin_ns,
-            end_ns: begin_ns,
-            reason: None,
-            lost_bytes: None,
-        };
+        let mut record = new_record(self.begun, fault.into_str(), fault.group(), begin_ns);
         self.begun += 1;
         let coverage = &self.injector.shared.coverage;
         coverage.lock().begin_fault(record.number);

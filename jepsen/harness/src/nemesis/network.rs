@@ -25,15 +25,10 @@ fn cut_both_ways(rules: &mut Rules, one: &[usize], other: &[usize]) {
 impl Injector<'_> {
     /// The links from a node to all other members, and those back to it.
     pub(super) fn links_of(&self, node: usize) -> [Vec<(End, End)>; 2] {
-        let (outward, inward) = self
-            .cluster
-            .members
-            .iter()
-            .filter(|other| **other != node)
-            .map(|other| (End::Node(node), End::Node(*other)))
-            .map(|(node, other)| ((node, other), (other, node)))
-            .unzip();
-        [outward, inward]
+        let others = self.cluster.members.iter().filter(|other| **other != node);
+        let outward = others.map(|other| (End::Node(node), End::Node(*other)));
+        let inward = outward.clone().map(|(node, other)| (other, node));
+        [outward.collect(), inward.collect()]
     }
 
     /// Gives these links one rule, and lets all other links pass.
@@ -49,10 +44,8 @@ impl Injector<'_> {
         let heal = Heal::SmallMessages(self.cluster.network.large_pieces());
         self.set_links(&self.links_of(node).concat(), Rule::SmallOnly { max_bytes });
         let target = format!("{}, up to {max_bytes} bytes", self.cluster.name(node));
-        Ok(Injected {
-            doubt: self.describe_direct_connection().await,
-            ..Injected::new(target, vec![node], heal)
-        })
+        let doubt = self.describe_direct_connection().await;
+        Ok(Injected::new(target, vec![node], heal).with_doubt(doubt))
     }
 
     /// Says how many connections were stopped since their count was `before`. Fails if there were none.
@@ -124,10 +117,7 @@ impl Injector<'_> {
         };
         self.cluster.network.set(&rules);
         let doubt = self.describe_direct_connection().await;
-        Ok(Injected {
-            doubt,
-            ..Injected::new(target, nodes, Heal::Network)
-        })
+        Ok(Injected::new(target, nodes, Heal::Network).with_doubt(doubt))
     }
 
     /// Describes a connection between two nodes that no rule can affect, if there is one.

@@ -62,14 +62,9 @@ impl Injector<'_> {
         let age = Duration::from_millis(self.rng.random_range(300..2_500));
         sleep(age).await;
         let target = format!("on {}, from a backup of {age:?} before", first.name);
-        Ok(Injected {
-            doubt: self
-                .replace_cluster(&members, &backup)
-                .await
-                .err()
-                .map(error_text),
-            ..Injected::new(target, members, Heal::AccessTokens)
-        })
+        let replaced = self.replace_cluster(&members, &backup).await;
+        let doubt = replaced.err().map(error_text);
+        Ok(Injected::new(target, members, Heal::AccessTokens).with_doubt(doubt))
     }
 
     /// Destroys all members. The first is restored from the backup, and the others join it.

@@ -134,18 +134,13 @@ impl Injector<'_> {
         let target = format!("from {from} to {}", new.unwrap_or("any node"));
         let request = AdminRequest::TransferLeadership(to);
         let sent = self.cluster.send_admin_request(leader, &request).await;
-        Ok(Injected {
-            doubt: sent.err().map(error_text),
-            ..Injected::new(target, vec![leader], Heal::Nothing)
-        })
+        let doubt = sent.err().map(error_text);
+        Ok(Injected::new(target, vec![leader], Heal::Nothing).with_doubt(doubt))
     }
 
     /// Lets a spare node join the cluster, and then removes an old member permanently.
     pub(super) async fn replace_member(&mut self) -> Result<Injected> {
-        let spare = self
-            .cluster
-            .find_unused_node()
-            .context("no spare node is left")?;
+        let spare = self.cluster.find_unused_node()?;
         let leaving = self.running_members()?[0];
         let (new, old) = (self.cluster.name(spare), self.cluster.name(leaving));
         let target = format!("{new} replaces {old}");

@@ -10,8 +10,8 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::COVERAGE_LIMIT;
 use super::shell::Shell;
+use super::{COVERAGE_LIMIT, new_record};
 use crate::arguments::RemoteArguments;
 use crate::command::{error_text, message};
 use crate::gap::{Gap, GapKind};
@@ -191,18 +191,8 @@ impl<'r> UserFaults<'r> {
         let recorder = &self.shared.recorder;
         self.shared.begin_outage();
         recorder.nemesis(fault, &target, None);
-        let record = FaultRecord {
-            number: self.records.len() as u64,
-            fault: fault.to_owned(),
-            group: group.to_owned(),
-            target,
-            nodes: Vec::new(),
-            outcome: FaultOutcome::Installed,
-            begin_ns: recorder.now_ns(),
-            end_ns: recorder.now_ns(),
-            reason: None,
-            lost_bytes: None,
-        };
+        let mut record = new_record(self.records.len() as u64, fault, group, recorder.now_ns());
+        record.target = target;
         self.shared.coverage.lock().begin_fault(record.number);
         self.active = Some(ActiveFault { record, heal });
     }
