@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::program::{Answer, ClientProgram};
+use super::program::{Answer, CHECK_INTERVAL, ClientProgram};
 use super::relay::Relay;
 use super::tokens::Tokens;
 use super::{Ended, Result};
@@ -16,9 +16,6 @@ use crate::run_directory::RunDirectory;
 
 /// Long enough that a busy machine does not end a lease.
 const TTL: Duration = Duration::from_secs(5);
-/// How long a program may take to send the event `lost` once it knows that its lock is lost.
-const REPORT_LIMIT: Duration = Duration::from_secs(10);
-const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 struct Trial<'t> {
     program: ClientProgram,
@@ -105,10 +102,7 @@ impl Trial<'_> {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        let deadline = Instant::now() + REPORT_LIMIT;
-        while self.program.count_loss_reports(token) == 0 && Instant::now() < deadline {
-            sleep(CHECK_INTERVAL).await;
-        }
+        self.program.wait_for_loss_report(token).await;
         self.revoke(lease).await?;
         match self.program.count_loss_reports(token) {
             1 => Ok(()),

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::program::{Answer, ClientProgram};
+use super::program::{Answer, CHECK_INTERVAL, ClientProgram, REPORT_LIMIT};
 use super::{Ended, Result};
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::workload::Resources;
@@ -20,9 +20,6 @@ pub(super) const TTL: Duration = Duration::from_secs(2);
 /// The TTL of the leases at the end of a run. It is long, so that a lease that a program fails to end is still there
 /// when the harness looks for such leases.
 const LONG_TTL: Duration = Duration::from_secs(60);
-/// How long a program may take to send the event `lost` once it knows that its lock is lost.
-const REPORT_LIMIT: Duration = Duration::from_secs(10);
-const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(super) struct Competition {
     pub(super) programs: Vec<ClientProgram>,
@@ -213,10 +210,7 @@ impl Competition {
             }
             Err(_) => {}
         }
-        let deadline = Instant::now() + REPORT_LIMIT;
-        while program.count_loss_reports(token) == 0 && Instant::now() < deadline {
-            sleep(CHECK_INTERVAL).await;
-        }
+        program.wait_for_loss_report(token).await;
         match program.count_loss_reports(token) {
             1 => Ok(false),
             reports => Err(Ended::Violation(format!(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ::faults::{End, Rule, Rules};
+use itertools::Itertools;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -156,14 +157,8 @@ impl Injector<'_> {
     async fn find_holder(&mut self) -> Option<usize> {
         let deadline = Instant::now() + Duration::from_secs(5);
         while Instant::now() < deadline {
-            let holders: Vec<usize> = self
-                .competition
-                .programs
-                .iter()
-                .enumerate()
-                .filter(|(_, program)| program.holds.get())
-                .map(|(number, _)| number)
-                .collect();
+            let programs = self.competition.programs.iter();
+            let holders = programs.positions(|it| it.holds.get()).collect_vec();
             if !holders.is_empty() {
                 return Some(holders[self.rng.random_range(0..holders.len())]);
             }

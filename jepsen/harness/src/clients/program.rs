@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Ended, Result};
 use crate::children::{LineProcess, spawn_line_process};
@@ -26,6 +26,9 @@ use crate::run_directory::RunDirectory;
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 /// How long a program may take to exit after its standard input is closed.
 const END_LIMIT: Duration = Duration::from_secs(20);
+/// How long a program may take to send the event `lost` once it knows that its lock is lost.
+pub(super) const REPORT_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A result, or the kind of an error and its message.
 pub(super) type Answer = std::result::Result<Json, (String, String)>;
@@ -163,6 +166,14 @@ impl ClientProgram {
     pub(super) fn count_loss_reports(&self, token: u64) -> usize {
         let shared = self.shared.lock();
         shared.lost.iter().filter(|lost| **lost == token).count()
+    }
+
+    /// Waits up to [`REPORT_LIMIT`] for the first report that this fencing token is lost.
+    pub(super) async fn wait_for_loss_report(&self, token: u64) {
+        let deadline = Instant::now() + REPORT_LIMIT;
+        while self.count_loss_reports(token) == 0 && Instant::now() < deadline {
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     pub(super) async fn set_paused(&self, is_paused: bool) -> Result {

@@ -72,7 +72,6 @@ pub(super) struct Timeline {
     pub(super) lanes: Vec<Lane>,
     /// Notes that tell the reader what the timeline leaves out.
     pub(super) notes: Vec<String>,
-    has_leaders: bool,
     pub(super) has_holds: bool,
     end_ns: u64,
 }
@@ -191,15 +190,14 @@ impl Timeline {
         if begins_group {
             self.height += GROUP_GAP;
         }
-        self.lanes.push(Lane {
+        let lane = Lane {
             label: label.to_owned(),
             y: self.height,
             begins_group,
             ..Lane::default()
-        });
+        };
         self.height += height + 3.0;
-        let last = self.lanes.len() - 1;
-        &mut self.lanes[last]
+        self.lanes.push_mut(lane)
     }
 
     /// Adds a lane of spans. Spans that overlap are in different rows.
@@ -262,8 +260,8 @@ impl Timeline {
                 Span::new(from, until, class, label.clone(), &label)
             })
             .collect();
-        self.has_leaders = !leaders.is_empty();
-        if self.has_leaders {
+        let has_leaders = !leaders.is_empty();
+        if has_leaders {
             self.add_spans("leader", true, leaders);
         }
         let nodes = samples.iter().flat_map(|sample| &sample.nodes);
@@ -282,7 +280,7 @@ impl Timeline {
                         let title = format!("{name}: {label}");
                         Span::new(from, until, format!("node {class}"), label, &title)
                     });
-            self.add_spans(name, number == 0 && !self.has_leaders, pieces.collect());
+            self.add_spans(name, number == 0 && !has_leaders, pieces.collect());
         }
     }
 

@@ -205,21 +205,15 @@ pub(super) fn repeat_options(arguments: &RemoteArguments, remote: &Remote) -> Ve
             .replace(' ', "")
     };
     let mut words = vec!["--endpoints".to_owned(), remote.endpoints.join(",")];
-    for (option, file) in [
-        ("--token-file", &arguments.token_file),
-        ("--ca", &arguments.ca),
-    ] {
-        words.extend(
-            file.iter()
-                .flat_map(|file| [option.to_owned(), file.display().to_string()]),
-        );
+    if let Some(file) = &arguments.token_file {
+        words.extend(["--token-file".to_owned(), file.display().to_string()]);
     }
-    words.extend(
-        arguments
-            .prefix
-            .iter()
-            .map(|prefix| format!("--prefix={prefix}")),
-    );
+    if let Some(file) = &arguments.ca {
+        words.extend(["--ca".to_owned(), file.display().to_string()]);
+    }
+    if let Some(prefix) = &arguments.prefix {
+        words.push(format!("--prefix={prefix}"));
+    }
     for (fault, heal) in arguments.faults.iter().zip(&arguments.heals) {
         words.extend(["--fault", fault, "--heal", heal].map(String::from));
     }
@@ -230,11 +224,7 @@ pub(super) fn repeat_options(arguments: &RemoteArguments, remote: &Remote) -> Ve
             duration(arguments.command_timeout),
         ]);
     }
-    for (option, is_set) in [
-        ("--by-hand", arguments.by_hand),
-        ("--setup", arguments.setup),
-    ] {
-        words.extend(is_set.then(|| option.to_owned()));
-    }
+    words.extend(arguments.by_hand.then(|| "--by-hand".to_owned()));
+    words.extend(arguments.setup.then(|| "--setup".to_owned()));
     words.iter().map(|word| remote.hide_token(word)).collect()
 }
