@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -64,9 +64,7 @@ impl Process {
 
     /// Starts the process in its own process group, so that Ctrl-C at a terminal reaches neither it nor its children.
     pub fn start(&mut self, command: &mut Command) -> Result<()> {
-        if self.child.is_some() {
-            bail!("{} is running already", self.name);
-        }
+        ensure!(self.child.is_none(), "{} is running already", self.name);
         let started = self.spawn(command);
         started.with_context(|| format!("{} cannot be started", self.name))
     }

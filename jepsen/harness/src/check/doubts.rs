@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use itertools::Itertools;
 use jepsen_checker::format::{Doubt, UnclearField};
 use jepsen_checker::lock_operation::{Holder, LockAnswer, LockFunction, LockReader, is_nothing};
@@ -15,15 +15,11 @@ use jepsen_checker::{
 pub(super) fn refuse_empty(history: &History) -> Result<()> {
     let operations = history.operations();
     let is_open = |operation: &Operation| operation.outcome == OperationOutcome::Info;
-    if history.events().is_empty() {
-        Err(anyhow!("the history is empty"))
-    } else if !operations.is_empty() && operations.iter().all(is_open) {
-        Err(anyhow!(
-            "no operation ends with `ok` or `fail`, so there is nothing to check"
-        ))
-    } else {
-        Ok(())
+    ensure!(!history.events().is_empty(), "the history is empty");
+    if !operations.is_empty() && operations.iter().all(is_open) {
+        bail!("no operation ends with `ok` or `fail`, so there is nothing to check");
     }
+    Ok(())
 }
 
 /// Refuses transactions that use the same list under different keys: each key may or may not have its own lists.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail, ensure};
 use hyper::StatusCode;
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
@@ -34,12 +34,9 @@ fn create_token(binary: &Path, name: &str, role: &str, file: &Path) -> Result<St
     let mut command = Command::new(binary);
     command.args(["token", "--name", name, "--role", role, "--token-file"]);
     let made = command.arg(file).output()?;
-    if made.status.success() {
-        Ok(String::from_utf8_lossy(&made.stdout).into_owned())
-    } else {
-        let why = String::from_utf8_lossy(&made.stderr);
-        Err(anyhow!("no token: {why}"))
-    }
+    let why = String::from_utf8_lossy(&made.stderr);
+    ensure!(made.status.success(), "no token: {why}");
+    Ok(String::from_utf8_lossy(&made.stdout).into_owned())
 }
 
 fn read_token(file: &Path) -> Result<String> {

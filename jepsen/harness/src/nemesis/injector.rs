@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail, ensure};
 use faults::{ProcessState, Rules};
 use power_cut::Fsync;
 use rand::RngExt;
@@ -246,11 +246,8 @@ impl Injector<'_> {
     pub(super) fn running_members(&mut self) -> Result<Vec<usize>> {
         let mut running = self.cluster.running_members();
         running.shuffle(&mut self.rng);
-        if running.is_empty() {
-            Err(anyhow!("no node is running"))
-        } else {
-            Ok(running)
-        }
+        ensure!(!running.is_empty(), "no node is running");
+        Ok(running)
     }
 
     /// Kills a node, unless it has already exited because of a fault.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, ensure};
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
@@ -42,11 +42,9 @@ async fn copy_folder(from: &Path, to: &Path) -> Result<()> {
         .await
         .map_err(|_| anyhow!("`cp` did not exit within {COPY_LIMIT:?}"))?
         .context("`cp` cannot be started")?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        bail!("{}", String::from_utf8_lossy(&output.stderr).trim())
-    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", said.trim());
+    Ok(())
 }
 
 impl Injector<'_> {

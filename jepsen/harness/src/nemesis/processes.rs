@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
@@ -113,9 +113,7 @@ impl Injector<'_> {
             // A partition may keep the node from serving. The next node is restarted anyway.
             let _ = self.cluster.wait_until_ready(node, SERVE_LIMIT).await;
         }
-        if restarted.is_empty() {
-            bail!("the run ends too soon");
-        }
+        ensure!(!restarted.is_empty(), "the run ends too soon");
         Ok(Injected {
             note: problem,
             ..self.injected(restarted, Heal::Nothing)

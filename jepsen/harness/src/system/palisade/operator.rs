@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, ensure};
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use serde_json::{Value as Json, json};
@@ -68,9 +68,8 @@ impl Palisade {
                 .http
                 .send(node.addresses.client, "/v1/cluster/backup", None, None);
             let response = sent.await.map_err(|error| anyhow!(error.reason))?;
-            if response.status() != StatusCode::OK {
-                bail!("status {}", response.status());
-            }
+            let status = response.status();
+            ensure!(status == StatusCode::OK, "status {status}");
             let body = response.collect().await?;
             Ok(std::fs::write(file, body.to_bytes())?)
         };

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, ensure};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 use serde::{Deserialize, Serialize};
@@ -71,9 +71,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>> {
     user_input::InputFile::open(&user_input::path(path)?)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content))
         .context("cannot be read")?;
-    if content.len() as u64 > MAX_FILE_BYTES {
-        bail!("is too large");
-    }
+    ensure!(content.len() as u64 <= MAX_FILE_BYTES, "is too large");
     Ok(content)
 }
 

@@ -8,7 +8,7 @@ mod names;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use hyper::Uri;
 use itertools::Itertools;
 use tokio::time::Instant;
@@ -48,9 +48,7 @@ impl Remote {
             .flat_map(|list| user_input::split_list(list))
             .map(|endpoint| read_endpoint(endpoint, is_palisade))
             .try_collect()?;
-        if endpoints.is_empty() {
-            bail!("--endpoints names no endpoint");
-        }
+        ensure!(!endpoints.is_empty(), "--endpoints names no endpoint");
         if let Some(twice) = endpoints.iter().duplicates().next() {
             bail!("--endpoints names {twice} twice");
         }
