@@ -45,7 +45,7 @@ pub(super) struct Clients {
     /// The clients that have not begun their workloads.
     idle: Vec<Client>,
     skipped_trials: usize,
-    tasks: JoinSet<()>,
+    tasks: JoinSet<Client>,
     limits: Limits,
 }
 
@@ -229,10 +229,13 @@ impl Clients {
         let of_client = |why: String| Gap::new(GapKind::ClientFailed, why);
         self.stop.send_replace(true);
         let deadline = self.limits.deadline(Phase::StopClients, Instant::now());
+        // A lock can last as long as its holder's process, so no client is killed while another may still get a response.
+        let mut stopped = Vec::new();
         let finished = timeout_at(deadline, async {
             while let Some(ended) = self.tasks.join_next().await {
-                if let Err(error) = ended {
-                    cut_short.push(of_client(format!("a client failed: {error}")));
+                match ended {
+                    Ok(client) => stopped.push(client),
+                    Err(error) => cut_short.push(of_client(format!("a client failed: {error}"))),
                 }
             }
         });
@@ -243,6 +246,8 @@ impl Clients {
             cut_short.extend(shared.hanging_clients().map(of_client).or(late));
             self.tasks.shutdown().await;
         }
+        shared.recorder.nemesis("stop-clients", "all clients", None);
+        drop(stopped);
         cut_short.extend(shared.failed_clients().map(of_client));
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
@@ -331,7 +336,10 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
 
 /// Repeats the workload until the run stops. The end of a fault ends the pause between two steps.
 /// With `hurry`, the last step ends as soon as no request is open.
-async fn run_client(mut client: Client, hurry: Option<(watch::Receiver<bool>, ClientHandle)>) {
+async fn run_client(
+    mut client: Client,
+    hurry: Option<(watch::Receiver<bool>, ClientHandle)>,
+) -> Client {
     let mut healed_nodes = client.shared.healed_nodes.subscribe();
     let repeat = async {
         // The first answer shows that the client's process has started.
@@ -363,4 +371,5 @@ async fn run_client(mut client: Client, hurry: Option<(watch::Receiver<bool>, Cl
         () = is_idle_after_stop => {}
     }
     workload::finish(&mut client).await;
+    client
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use faults::is_machine_overloaded;
 use jepsen_checker::Value;
 use nix::sys::signal::{Signal, killpg};
@@ -30,7 +30,9 @@ use crate::command::{error_text, message};
 use crate::history::{Completion, Invocation, map};
 
 use super::remote::{Access, Remote};
-use super::{RENEW_HAS_NO_KEY, System, WatchEnd, Watched, palisade, read_answer, request_line};
+use super::{
+    RENEW_HAS_NO_KEY, System, WatchEnd, Watched, palisade, read_answer, read_count, request_line,
+};
 
 const SUBCOMMAND: &str = "client";
 
@@ -123,7 +125,14 @@ impl ClientHandle {
         Ok(())
     }
 
-    /// Why the process ended although it was still needed.
+    fn set_failed(&self, why: &str, is_mistake: bool) -> io::Error {
+        let why = why.to_owned();
+        let error = io::Error::other(why.clone());
+        *self.state.lock() = State::Failed { why, is_mistake };
+        error
+    }
+
+    /// Why the process hung or exited although it was still needed.
     pub(crate) fn failure(&self) -> Option<String> {
         match &*self.state.lock() {
             State::Failed { why, .. } => Some(why.clone()),
@@ -288,8 +297,9 @@ impl ClientProcess {
             }
             Ok(completion)
         };
+        let wait = Duration::from_millis(read_count(&request.value, "wait_ms").unwrap_or(0));
         let answer = self
-            .exchange(line, timeout, read)
+            .exchange(line, timeout + wait, read)
             .await
             .unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")));
         if self.is_adapter()
@@ -346,12 +356,13 @@ impl ClientProcess {
         expected: Duration,
         read: impl FnOnce(&str) -> Result<T>,
     ) -> io::Result<T> {
+        // The caller has recorded the request, so it is pending at every point at which this can be cancelled.
+        let request = quote(&String::from_utf8_lossy(&line));
+        *self.handle.pending.lock() = Some((Instant::now(), request.clone()));
         self.refuse_unasked().await;
         if let Some(why) = self.handle.failure() {
             return Err(io::Error::other(why));
         }
-        let request = quote(&String::from_utf8_lossy(&line));
-        *self.handle.pending.lock() = Some((Instant::now(), request.clone()));
         let mut was_paused = self.handle.is_paused.subscribe();
         let mut answer = Box::pin(async {
             line.push(b'\n');
@@ -363,7 +374,7 @@ impl ClientProcess {
         let asked = Instant::now();
         let answered = loop {
             match tokio::time::timeout(limit, &mut answer).await {
-                Ok(answered) => break answered.map_err(anyhow::Error::from),
+                Ok(answered) => break answered,
                 // The client was paused, so it had less time than the limit.
                 Err(_) if *was_paused.borrow() || was_paused.has_changed().unwrap_or(false) => {
                     was_paused.mark_unchanged();
@@ -371,32 +382,30 @@ impl ClientProcess {
                 Err(_) if is_machine_overloaded() && asked.elapsed() < limit * OVERLOAD_FACTOR => {}
                 Err(_) => {
                     let seconds = asked.elapsed().as_secs();
-                    break Err(anyhow!(
-                        "it hangs: it did not respond to {request} in {seconds} s"
-                    ));
+                    // It stays alive, because a kill could free its locks while other clients still work.
+                    let why = format!("it hangs: it did not respond to {request} in {seconds} s");
+                    return Err(self.handle.set_failed(&why, false));
                 }
             }
         };
         drop(answer);
-        *self.handle.pending.lock() = None;
         self.handle
             .has_answered
             .fetch_or(answered.is_ok(), Ordering::Relaxed);
         match answered.map(|line| read(&line)) {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(answer)) => {
+                *self.handle.pending.lock() = None;
+                Ok(answer)
+            }
             Ok(Err(why)) => Err(self.fail(&error_text(why), true).await),
-            Err(why) => Err(self.fail(&error_text(why), false).await),
+            Err(why) => Err(self.fail(&why.to_string(), false).await),
         }
     }
 
     /// Marks the process as failed and kills it, so that it has no further effect.
     async fn fail(&mut self, error: &str, is_mistake: bool) -> io::Error {
-        let set = |why: &str| {
-            let why = why.to_owned();
-            *self.handle.state.lock() = State::Failed { why, is_mistake };
-        };
         // Set the state before waiting for the process: afterwards, its id may belong to another process.
-        set(error);
+        self.handle.set_failed(error, is_mistake);
         let killed = self.process.child.kill().await;
         if is_mistake {
             return io::Error::other(error);
@@ -414,8 +423,7 @@ impl ClientProcess {
             Some(Ok(Ok(Some(last)))) => format!("{last} ({why})"),
             _ => why,
         };
-        set(&why);
-        io::Error::other(why)
+        self.handle.set_failed(&why, is_mistake)
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) async fn step(client: &mut Client) {
     abandoned::crash_if_blocking(client).await;
 }
 
-/// Gives back the locks that the client keeps between steps, and ends its process.
+/// Gives back the locks that the client keeps between steps, and checks that its process has nothing more to say.
 pub(crate) async fn finish(client: &mut Client) {
     long_holds::release_all(client).await;
     client.end().await;
