@@ -24,4 +24,4 @@ pub use links::{End, Layout, NodeAddresses, Rule, Rules};
 pub use ports::Ports;
 pub use preload::{Preload, find_faketime};
 pub use process::{Process, ProcessState, is_machine_overloaded};
-pub use proxies::Proxies;
+pub use proxies::{Piece, Proxies};

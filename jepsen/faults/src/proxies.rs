@@ -17,7 +17,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -36,6 +36,23 @@ struct State {
     pids: BTreeMap<usize, u32>,
     /// How many pieces were too large for [`Rule::SmallOnly`].
     large_pieces: Arc<AtomicU64>,
+    taps: BTreeMap<End, mpsc::Sender<Piece>>,
+}
+
+/// Bytes that a [tap](Proxies::tap) has stopped. Dropping this forwards them.
+#[derive(Debug)]
+pub struct Piece {
+    pub bytes: Vec<u8>,
+    pub is_reply: bool,
+    reset: oneshot::Sender<()>,
+}
+
+impl Piece {
+    /// Discards the bytes, and resets their connection.
+    pub fn reset(self) {
+        // The connection may be closed already.
+        let _ = self.reset.send(());
+    }
 }
 
 impl State {
@@ -147,6 +164,20 @@ impl Proxies {
     pub fn set(&self, rules: &Rules) {
         let replace = |state: &mut State| state.rules.clone_from(rules);
         self.state.send_modify(replace);
+    }
+
+    pub fn set_one(&self, direction: (End, End), rule: Rule) {
+        self.state.send_if_modified(|state| {
+            state.rules.insert(direction, rule).unwrap_or_default() != rule
+        });
+    }
+
+    /// Sends all of a client's traffic through the receiver, until that is dropped.
+    pub fn tap(&self, client: usize) -> mpsc::Receiver<Piece> {
+        let (tap, pieces) = mpsc::channel(1);
+        self.state
+            .send_modify(|state| drop(state.taps.insert(End::Client(client), tap)));
+        pieces
     }
 
     /// Whether the node's process has begun to accept the connections of clients.
@@ -293,7 +324,7 @@ impl Link {
             state.resets(dialler, node) || half_open(dialler, node) || half_open(node, dialler)
         };
         let cut_as = tokio::select! {
-            _ = async { tokio::join!(there, back) } => None,
+            pumped = async { tokio::try_join!(there, back) } => pumped.is_err().then_some(true),
             cut = cut.wait_for(is_cut) => cut.ok().map(|state| state.resets(dialler, node)),
         };
         match cut_as {
@@ -352,11 +383,13 @@ impl Pump {
         }
     }
 
-    async fn run(mut self, mut input: ReadHalf<'_>, mut output: WriteHalf<'_>) {
+    /// Fails if a tap resets the connection.
+    async fn run(mut self, mut input: ReadHalf<'_>, mut output: WriteHalf<'_>) -> io::Result<()> {
         const PIECE: usize = 16 * 1024;
         // Several delayed pieces can be on their way at the same time, as on a long cable.
         let (late, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(64);
-        let (from, to) = (self.from, self.to);
+        let (from, to, is_reply) = (self.from, self.to, self.is_reply);
+        let dialler = if is_reply { to } else { from };
         let mut state = self.state.clone();
         let mut gate = Gate::new(
             self.rng.random(),
@@ -379,7 +412,7 @@ impl Pump {
                 // No piece overtakes an earlier one.
                 last = last.max(Instant::now() + delay);
                 if late.send((last, piece)).await.is_err() || length == 0 {
-                    return;
+                    return Ok(());
                 }
             }
         };
@@ -388,14 +421,30 @@ impl Pump {
                 if at > Instant::now() {
                     tokio::time::sleep_until(at).await;
                 }
+                let tap = state.borrow().taps.get(&dialler).cloned();
+                if let Some(tap) = tap.filter(|_| !piece.is_empty()) {
+                    let ((reset, is_reset), bytes) = (oneshot::channel(), piece.clone());
+                    let is_tapped = tap
+                        .send(Piece {
+                            bytes,
+                            is_reply,
+                            reset,
+                        })
+                        .await
+                        .is_ok();
+                    if is_tapped && is_reset.await.is_ok() {
+                        return Err(io::ErrorKind::ConnectionReset.into());
+                    }
+                }
                 let passed = gate.pass(piece.len(), &mut state, |state| state.rule(from, to));
                 if passed.await.is_err() || output.write_all(&piece).await.is_err() {
-                    return;
+                    return Ok(());
                 }
             }
             let _ = output.shutdown().await;
+            Ok(())
         };
-        tokio::join!(reading, writing);
+        tokio::try_join!(reading, writing).map(drop)
     }
 }
 

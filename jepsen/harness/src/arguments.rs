@@ -73,9 +73,18 @@ pub(crate) struct RunArguments {
     pub(crate) nodes: Option<usize>,
 
     /// How long to inject faults. The rest of the run usually takes 10 to 20 seconds, and at most 6 minutes plus
-    /// 10% of this duration
+    /// 10% of this duration. See also --search
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) time: Duration,
+
+    /// How long to start trials of an adapter's lock, in addition to --time. The search stops earlier if it has covered
+    /// all trials, and 0s skips it [default: 75s. With --within, at most half of the time for faults]
+    #[arg(long, value_name = "DURATION", value_parser = user_input::duration)]
+    pub(crate) search: Option<Duration>,
+
+    /// Replay only this trial, without workloads and other faults. A failed run prints the name
+    #[arg(long, value_name = "NAME", conflicts_with = "endpoints")]
+    pub(crate) trial: Option<String>,
 
     /// The timeout for the whole run: startup, faults, recovery and checking
     #[arg(long, value_name = "DURATION", conflicts_with = "time", value_parser = parse_duration)]
@@ -89,7 +98,7 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "S")]
     pub(crate) seed: Option<u64>,
 
-    /// The number of clients [default: 3 for each workload, and at least 10]
+    /// The number of clients [default: 3 for each workload, and at least 10, or 24 for a search]
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(100))]
     pub(crate) clients: Option<usize>,
 

@@ -71,6 +71,8 @@ pub(crate) struct Cluster {
     /// While a fault is injected or healed: when it stops waiting for nodes, however busy the machine is.
     pub(crate) patience_ends: Option<tokio::time::Instant>,
     pub(crate) unfinished_replacement: Option<Replacement>,
+    /// Stays set if [`Self::terminate`] is cancelled.
+    terminating: Option<usize>,
     has_taken_snapshot: Arc<AtomicBool>,
 }
 
@@ -124,6 +126,7 @@ impl Cluster {
             unreported_exits: Vec::new(),
             patience_ends: None,
             unfinished_replacement: None,
+            terminating: None,
             has_taken_snapshot: Arc::default(),
         })
     }
@@ -219,7 +222,9 @@ impl Cluster {
         self.network.set_node_process(number, None);
         let process = &mut self.nodes[number].process;
         let pid = process.pid();
+        self.terminating = Some(number);
         let ended = process.terminate(TERMINATE_LIMIT).await;
+        self.terminating = None;
         self.clean_up_after(number, pid);
         let status = ended?;
         let ended = || format!("{} exited with {status} after SIGTERM", self.name(number));
@@ -294,7 +299,7 @@ impl Cluster {
         let pid = process.pid();
         let status = process.take_exit_status()?;
         self.clean_up_after(number, pid);
-        if self.nodes[number].may_exit {
+        if self.nodes[number].may_exit || self.terminating == Some(number) {
             return None;
         }
         let disk = self.nodes[number].preload.disk();
@@ -313,6 +318,27 @@ impl Cluster {
         }
         for number in self.members.clone() {
             self.wait_until_ready(number, START_LIMIT).await?;
+        }
+        Ok(())
+    }
+
+    /// Resumes or starts the members that do not run, and waits until all serve.
+    pub(crate) async fn recover(&mut self, limit: Duration) -> Result<()> {
+        if let Some(node) = self.terminating {
+            // This fails if the node has exited by now.
+            let _ = self.terminate(node).await;
+        }
+        for node in self.members.clone() {
+            match self.state(node) {
+                ProcessState::Running => {}
+                ProcessState::Paused => self.resume(node)?,
+                ProcessState::Down => self.start(node)?,
+            }
+        }
+        let deadline = Instant::now() + limit;
+        for node in self.members.clone() {
+            self.wait_until_ready(node, deadline - Instant::now())
+                .await?;
         }
         Ok(())
     }

@@ -236,7 +236,21 @@ impl Recorder {
         History::new(inner.events.iter().cloned(), FailMeaning::Observation)
             .context("the recorded history is malformed")
     }
+
+    /// Returns the history of a trial's lock.
+    pub(crate) fn history_of_trial(&self, lock: &str) -> Result<History> {
+        let (inner, key) = (self.inner.lock(), Some(Value::text(lock)));
+        let events = inner.events.iter().rev().filter(|it| it.key == key);
+        let events = Vec::from_iter(events.take_while(|it| &*it.function != TRIAL).cloned());
+        Ok(History::new(
+            events.into_iter().rev(),
+            FailMeaning::Observation,
+        )?)
+    }
 }
+
+/// The event at the start of a trial. Its key is the trial's lock, and its value is the trial's name.
+pub(crate) const TRIAL: &str = "trial";
 
 /// Marks a `release` that no client sent. It stands for the kill of the lease's client, which may free the lock.
 pub(crate) const KILLED: &str = "killed";

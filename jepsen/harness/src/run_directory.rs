@@ -180,7 +180,15 @@ pub(crate) struct Results {
     /// How often the run reached each rare state. Empty for systems other than Palisade.
     #[serde(default)]
     pub(crate) states: std::collections::BTreeMap<String, u64>,
+    #[serde(default)]
+    pub(crate) trials: TrialCount,
     pub(crate) judged_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TrialCount {
+    pub(crate) covered: usize,
+    pub(crate) total: usize,
 }
 
 impl Results {
@@ -200,8 +208,10 @@ impl Results {
     }
 
     /// Returns the checks that affect the verdict first. Within each part, the order is invalid, unknown, valid.
+    /// Omits the inconclusive checks that do not affect it, because nobody need act on those.
     pub(crate) fn by_importance(&self) -> Vec<&CheckResult> {
         let mut checks: Vec<&CheckResult> = self.checks.iter().collect();
+        checks.retain(|it| it.counts || it.verdict != RunVerdict::Unknown);
         checks.sort_by_key(|check| {
             let by_verdict = match check.verdict {
                 RunVerdict::Invalid => 0,
@@ -290,6 +300,9 @@ pub(crate) struct FindingRecord {
     pub(crate) words: String,
     /// The numbers of the lines in `history.jsonl` that show the finding.
     pub(crate) lines: Vec<u64>,
+    /// The name of the trial in which it occurred.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) trial: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

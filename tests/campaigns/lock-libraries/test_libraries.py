@@ -51,7 +51,7 @@ LIBRARIES = {
     "simple-redis-mutex": Library(
         "simple-redis-mutex@{} redis@4.7.0 " + IOREDIS, "1.4.0", "2.1.0", "simple-redis-mutex.cjs", "expiry"
     ),
-    "etcd": Library("{}", *ETCD_VERSIONS, "etcd_mutex.go", "holder overlap"),
+    "etcd": Library("{}", *ETCD_VERSIONS, "etcd_mutex.go", "automatic renewal"),
     "redsync": Library(REDSYNC, "4.12.0", "4.12.1", "redsync.go", "early expiry"),
     "pglock": Library("cirello.io/pglock@v{}", "1.8.0", "1.9.0", "pglock.go", "confirmed overlap"),
 }
@@ -127,6 +127,15 @@ def test_buggy_version_is_invalid(name: str, seed: int, tmp_path: Path) -> None:
 def test_fixed_version_passes(name: str, seed: int, tmp_path: Path) -> None:
     library = LIBRARIES[name]
     assert set(run(library.packages.format(library.fixed), library.adapter, seed, tmp_path)) <= library.unfixed
+
+
+@pytest.mark.parametrize("kind", ["plain", "correct", "connected"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_correct_lock_is_never_invalid(kind: str, seed: int, tmp_path: Path) -> None:
+    """To overload the machine, run many seeds with a higher --numprocesses."""
+    system = new(tmp_path / "adapter", "python")
+    shutil.copy("jepsen/harness/tests/harness/lock_library.py", system)
+    assert "invalid" not in run_tester(system, {"LIBRARY": kind}, seed, tmp_path).values()
 
 
 def test_python_template_is_valid_as_written(tmp_path: Path) -> None:

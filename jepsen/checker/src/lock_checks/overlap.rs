@@ -39,22 +39,23 @@ pub fn confirmed_overlap(record: &GrantHistory<'_>) -> CheckReport {
     let promise =
         "no two holders that exclude each other say at the same time that they hold a lock";
     let report = CheckReport::new("confirmed overlap", promise);
-    // A hold is known by its fencing token, or else by its client.
-    let mut last_checks: HashMap<(&Value, Result<u64, u64>), &Operation> = HashMap::new();
+    // A hold is known by its fencing token, or else by its lease or its client.
+    let mut last_checks: HashMap<(&Value, Result<u64, Holder>), &Operation> = HashMap::new();
     for operation in record.history.operations() {
         if &*operation.function == "check"
             && operation.answer().is_some()
             && let Some(lock) = &operation.key
         {
-            let hold = token(operation).ok_or(operation.client);
+            let lease = operation.input.field("lease").cloned();
+            let hold = token(operation)
+                .ok_or(lease.map_or(Holder::Client(operation.client), Holder::Lease));
             last_checks.insert((lock, hold), operation);
         }
     }
     let last_check = |grant: &Grant| {
-        let hold = grant
-            .token
-            .ok_or(record.history.operation(grant.operation).client);
-        last_checks.get(&(&grant.lock, hold)).copied()
+        let client = Holder::Client(record.history.operation(grant.operation).client);
+        let find = |holder| last_checks.get(&(&grant.lock, grant.token.ok_or(holder)));
+        find(grant.holder.clone()).or(find(client)).copied()
     };
     let Overlaps { mut report, grants } = check_holds(report, record, |_, grant| {
         record.history.time_ns(last_check(grant)?.invocation)

@@ -6,8 +6,9 @@
 use itertools::Itertools;
 use jepsen_checker::{CheckReport, Conclusion, History, OperationId};
 
+use super::expiry::UNDECIDED;
 use crate::gap::GapKind;
-use crate::history::locks_of;
+use crate::history::{TRIAL, locks_of};
 use crate::run_directory::{CheckResult, FindingRecord, RunVerdict};
 use crate::workload::Workload;
 
@@ -42,8 +43,8 @@ checks! {
     EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had expired";
     Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
     ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock that it had lost";
-    AutomaticRenewal [] "hold" "of several TTLs" "a healthy holder lost its lock";
-    Handoff [] "release" "of a contended lock" "a client kept waiting for a free lock";
+    AutomaticRenewal [] "trial" "with a healthy holder" "a healthy holder lost its lock";
+    Handoff [] "trial" "with a contended lock" "a client kept waiting for a free lock";
     Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, duplicated, or smaller than an earlier one";
     ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
     FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";
@@ -79,6 +80,8 @@ impl Check {
             (RunVerdict::Invalid, _) => {
                 result.violation.get_or_insert(self.violation().to_owned());
             }
+            // The only abandoned lock may be the one that is stuck.
+            (RunVerdict::Unknown, _) if result.explanation.starts_with(UNDECIDED) => {}
             (_, 0) => {
                 let mut words = format!("nothing to check: no {}", self.describe_case(""));
                 let wanted = self.workloads();
@@ -147,7 +150,16 @@ pub(super) fn new_finding(
         .flat_map(|id| history.operation(*id).events())
         .map(|event| history.event(event).line)
         .collect();
-    FindingRecord { words, lines }
+    let lock = operations
+        .iter()
+        .find_map(|id| history.operation(*id).key.as_ref());
+    let mut events = history.events().iter();
+    let trial = events.find(|it| &*it.function == TRIAL && it.key.as_ref() == lock);
+    FindingRecord {
+        words,
+        lines,
+        trial: trial.map(|it| it.value.to_plain_text()),
+    }
 }
 
 #[cfg(test)]

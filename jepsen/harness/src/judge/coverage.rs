@@ -7,7 +7,9 @@ use jepsen_checker::Malformed;
 use super::{RunRecord, chosen_ids};
 use crate::gap::{Gap, GapKind};
 use crate::nemesis::BY_HAND;
-use crate::run_directory::{COVERAGE_CHECK, CheckResult, FaultOutcome, FaultRecord, RunVerdict};
+use crate::run_directory::{
+    COVERAGE_CHECK, CheckResult, FaultOutcome, FaultRecord, RunVerdict, TrialCount,
+};
 use crate::workload::Part;
 
 /// Names each kind of gap once.
@@ -48,6 +50,13 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
             .reach
             .find_gaps(&chosen_ids::fill_in(run.history)?)?,
     );
+    let TrialCount { covered, total } = recorded.trials;
+    if recorded.scope.trials.is_some() && covered == 0 {
+        let words = "no trial ran to its end, or its call had too few round trips";
+        missing.push(Gap::new(GapKind::NothingToJudge, words));
+    }
+    let trials = (100 * covered).checked_div(total);
+    let trials = trials.map(|percent| format!("{covered} of {total} trials ({percent}%) and "));
     let promise = "the run could have failed: locks or keys were used before and after the planned faults, every node \
                    served, and the nodes shared locks or keys";
     let faults = &recorded.scope.faults;
@@ -55,7 +64,11 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
     let (verdict, mut explanation) = if missing.is_empty() {
         (
             RunVerdict::Valid,
-            format!("{counted} of {} faults covered", faults.len()),
+            format!(
+                "{}{counted} of {} faults covered",
+                trials.unwrap_or_default(),
+                faults.len()
+            ),
         )
     } else {
         let words = missing.iter().map(|gap| &gap.words).join("; ");

@@ -69,7 +69,9 @@ pub(super) fn check(record: &GrantHistory<'_>, is_adapter: bool) -> Result<Check
         .iter()
         .map(|it| (node_of(it.invoked), time_ms(it.invoked)))
         .collect();
-    for (lock, uses) in locks {
+    // The earliest findings are the easiest to explain, because they come from trials.
+    let first_attempt = |uses: &LockUses| uses.attempts.first().map(|it| it.invoked);
+    for (lock, uses) in locks.into_iter().sorted_by_key(|it| first_attempt(&it.1)) {
         let of_leases = uses.leases.iter().filter_map(|lease| last_uses.get(lease));
         let Some(latest) = of_leases.clone().max_by_key(|it| (limit_ms(it), it.at_ms)) else {
             continue;

@@ -1,227 +1,365 @@
-//! The checks `handoff` and `automatic renewal`, for the scenarios that run without faults.
+//! The checks `automatic renewal` and `handoff`. They apply to trials, in which the tester knows who was healthy.
 //!
-//! Both depend on the machine's speed. So they report a violation only if it recurs at different times.
+//! Both depend on the machine's speed. So they report a violation only if it recurs when its trial is repeated.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
 
 use itertools::Itertools;
 use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, LockReader, Mode};
-use jepsen_checker::{CheckReport, EventIndex, History, Malformed, OperationId, Value};
+use jepsen_checker::{CheckReport, Conclusion, EventIndex, History, Malformed, OperationId, Value};
 
-use crate::history::{is_kill, workload_of};
-use crate::nemesis::HEALED;
-use crate::workload::scenarios::{HANDOFF_LIMIT, REPETITIONS, Scenario};
+use crate::workload::trials::{self, FAULT_BEGINS, FAULT_ENDS, HANDOFF_LIMIT, Played, REPETITIONS};
 
-struct Incident {
-    from: EventIndex,
-    until: EventIndex,
-    operations: Vec<OperationId>,
-    words: String,
+type Incident = (Vec<OperationId>, String);
+
+/// The acquires and releases of one run of a trial.
+struct Run<'r> {
+    history: &'r History,
+    played: &'r Played,
+    clients: u64,
+    operations: Vec<LockOperation>,
+    fault: Option<Range<EventIndex>>,
 }
 
-pub(super) fn check_handoffs(history: &History) -> Result<CheckReport, Malformed> {
-    let mut report = CheckReport::new(
-        "handoff",
-        "a waiting client acquires a lock soon after its release or expiry",
-    );
-    let mut incidents = Vec::new();
-    for (lock, operations) in read_trials(history, Scenario::Handoffs)? {
-        report.examined += usize::from(
-            operations
-                .iter()
-                .any(|it| it.function == LockFunction::Release),
-        );
-        incidents.extend(find_stall(history, lock, &operations));
-        incidents.extend(find_missed_expiry(history, lock, &operations));
-    }
-    // A lost wake-up is a race, which a repetition can miss.
-    Ok(conclude(report, incidents, REPETITIONS - 1))
+/// Returns the name of a check that this run of a trial has failed.
+pub(crate) fn check_trial(
+    history: &History,
+    played: &Played,
+    clients: u64,
+) -> Result<Option<&'static str>, Malformed> {
+    let runs = read_runs(history, std::slice::from_ref(played), clients)?;
+    let loss = runs[0].find_loss().map(|_| "automatic renewal");
+    Ok(loss.or(runs[0].find_long_wait().map(|_| "handoff")))
 }
 
-pub(super) fn check_renewals(history: &History) -> Result<CheckReport, Malformed> {
-    let mut report = CheckReport::new(
+pub(super) fn check(
+    history: &History,
+    played: &[Played],
+    clients: u64,
+) -> Result<[CheckReport; 2], Malformed> {
+    let runs = read_runs(history, played, clients)?;
+    let renewals = CheckReport::new(
         "automatic renewal",
         "a healthy holder keeps its lock until it releases it",
     );
-    let mut incidents = Vec::new();
-    for (lock, operations) in read_trials(history, Scenario::Renewals)? {
-        let grants = operations.iter().filter(|it| is_grant(it));
-        report.examined += grants.clone().take(1).count();
-        let is_loss = |(held, taken): &(&LockOperation, &LockOperation)| {
-            let mut releases = operations
-                .iter()
-                .filter(|it| it.function == LockFunction::Release);
-            !releases.any(|it| it.holder == held.holder && Some(it.invoked) < taken.completed)
-        };
-        if let Some((held, taken)) = grants.tuple_windows().find(is_loss)
-            && let Some((from, until)) = held.completed.zip(taken.completed)
-        {
-            let seconds = seconds_between(history, from, until);
-            let words = format!(
-                "{lock} was granted again after {seconds:.1} s, although its holder was running and connected"
-            );
-            incidents.push(Incident {
-                from,
-                until,
-                operations: vec![held.id, taken.id],
-                words,
-            });
-        }
-    }
-    Ok(conclude(report, incidents, REPETITIONS))
+    let handoffs = CheckReport::new(
+        "handoff",
+        "a waiting client acquires a lock soon after its release or expiry",
+    );
+    Ok([
+        conclude(renewals, &runs, Run::find_loss),
+        conclude(handoffs, &runs, Run::find_long_wait),
+    ])
 }
 
-fn conclude(mut report: CheckReport, mut incidents: Vec<Incident>, needed: usize) -> CheckReport {
-    incidents.sort_by_key(|it| it.until);
-    incidents.dedup_by(|later, earlier| later.from < earlier.until);
-    if incidents.len() >= needed {
-        for incident in incidents {
-            report.find(incident.operations, incident.words);
-        }
-    }
-    report.conclude("the scenario did not run")
-}
-
-fn read_trials(
-    history: &History,
-    scenario: Scenario,
-) -> Result<BTreeMap<&Value, Vec<LockOperation>>, Malformed> {
-    let mut reader = LockReader::new(history);
-    let mut trials: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    // After the faults, clients probe these locks again.
-    let healed = history.last_remark(HEALED);
-    for operation in history.operations() {
-        if healed.is_none_or(|healed| operation.invocation < healed)
-            && &*operation.function != "renew"
-            && let Some(lock) = &operation.key
-            && workload_of(operation) == Some(scenario.into_str())
-        {
-            trials
-                .entry(lock)
-                .or_default()
-                .extend(reader.read(operation)?);
-        }
-    }
-    Ok(trials)
-}
-
-/// Finds a long interval in which every waiting client could have had the lock, and none got it.
-fn find_stall(history: &History, lock: &Value, operations: &[LockOperation]) -> Option<Incident> {
-    let events = operations
+fn conclude<'r>(
+    mut report: CheckReport,
+    runs: &[Run<'r>],
+    find: fn(&Run<'r>) -> Option<Incident>,
+) -> CheckReport {
+    report.examined = runs
         .iter()
-        .flat_map(|it| history.operation(it.id).events().map(move |at| (at, it)));
-    let (mut holders, mut waiters): (Vec<&LockOperation>, Vec<&LockOperation>) = Default::default();
-    let (mut last_release, mut available_since) = (None, None);
-    for (at, operation) in events.sorted_by_key(|(at, _)| *at) {
-        let is_acquire = operation.function == LockFunction::Acquire;
-        if at == operation.invoked {
-            waiters.extend(is_acquire.then_some(operation));
-        } else if let Some(from) = available_since
-            && let seconds = seconds_between(history, from, at)
-            && is_acquire
-            && seconds > HANDOFF_LIMIT.as_secs_f64()
+        .filter(|it| it.grants().next().is_some())
+        .count();
+    let failed = runs
+        .iter()
+        .filter_map(|run| Some((run.played, find(run)?)))
+        .collect_vec();
+    let mut doubtful = None;
+    for (Played { trial, .. }, (operations, words)) in &failed {
+        let failures = failed.iter().filter(|it| it.0.trial == *trial);
+        if failures.clone().filter(|it| !it.0.was_starved).count() >= REPETITIONS {
+            report.find(operations.clone(), words.clone());
+        } else if 2 * failures.count() > runs.iter().filter(|it| it.played.trial == *trial).count()
         {
-            let operations = waiters.iter().map(|it| it.id).chain(last_release).collect();
-            let words = format!(
-                "{lock} was available for {seconds:.1} s, but no waiting client acquired it"
-            );
-            return Some(Incident {
-                from,
-                until: at,
-                operations,
-                words,
-            });
-        } else {
-            waiters.retain(|it| it.id != operation.id);
-            match (is_acquire, &operation.answer) {
-                (true, LockAnswer::Ok { .. }) => {
-                    holders.push(operation);
-                    available_since = None;
+            doubtful = Some(trial);
+        }
+    }
+    let mut report = report.conclude("no trial ran");
+    if let Some(trial) = doubtful.filter(|_| report.findings_in_all == 0) {
+        let why =
+            format!("a busy machine or a timeout left a failure unconfirmed: try --trial {trial}");
+        report.conclusion = Conclusion::Unknown(why);
+    }
+    report
+}
+
+fn read_runs<'r>(
+    history: &'r History,
+    played: &'r [Played],
+    clients: u64,
+) -> Result<Vec<Run<'r>>, Malformed> {
+    let mut reader = LockReader::new(history);
+    let by_lock = history
+        .operations()
+        .iter()
+        .into_group_map_by(|it| it.key.as_ref().and_then(Value::as_str));
+    let faults = (0..)
+        .map(EventIndex)
+        .zip(history.events())
+        .filter(|(_, it)| [FAULT_BEGINS, FAULT_ENDS].contains(&&*it.function))
+        .filter_map(|(at, it)| Some((it.key.as_ref()?.as_str()?, at)))
+        .into_group_map();
+    let read = |played: &'r Played| {
+        // After the faults, clients probe these locks again.
+        let operations = by_lock
+            .get(&Some(&played.lock))
+            .into_iter()
+            .flatten()
+            .filter(|it| history.time_ns(it.invocation) < Some(played.end_ns))
+            .filter_map(|it| reader.read(it).transpose())
+            .try_collect()?;
+        let fault = faults.get(&*played.lock).map(|it| it[0]..it[it.len() - 1]);
+        Ok(Run {
+            history,
+            played,
+            clients,
+            operations,
+            fault,
+        })
+    };
+    played.iter().map(read).collect()
+}
+
+impl Run<'_> {
+    /// Finds a grant for which the healthy holders left no room.
+    fn find_loss(&self) -> Option<Incident> {
+        let renews_itself = |it: &&LockOperation| {
+            self.history
+                .operation(it.id)
+                .input
+                .field("auto_renew")
+                .is_some()
+        };
+        self.grants().filter(renews_itself).find_map(|taken| {
+            let at = taken.completed?;
+            let holds = |it: &&LockOperation| {
+                it.completed < Some(at) && self.release_of(it).is_none_or(|it| it.invoked > at) && self.is_healthy(it, at)
+            };
+            let holders = self.grants().filter(holds).collect_vec();
+            // A disturbed client may learn of its grant only after it has expired.
+            let held = holders.last().filter(|_| !has_room(&holders, taken) && self.is_healthy(taken, at))?;
+            let (lock, seconds) = (&self.played.lock, self.time(held.completed?..at).as_secs_f64());
+            let mut words = format!("{lock:?} was granted again after {seconds:.1} s, although its holder was running and connected");
+            if self.fault_of(held).is_some_and(|it| held.invoked < it.end && it.end < at) {
+                words += ". Likely cause: its lease expired while it waited, and its acquire succeeded anyway";
+            }
+            Some((vec![held.id, taken.id], words))
+        })
+    }
+
+    /// Whether no fault hit the holder between its grant and `until`. A waiter's grant follows its predecessor's release.
+    fn is_healthy(&self, grant: &LockOperation, until: EventIndex) -> bool {
+        let is_predecessor = |it: &&LockOperation| {
+            it.completed < Some(grant.invoked)
+                && !has_room(&[it], grant)
+                && self.fault_of(it).is_none()
+        };
+        let releases = self
+            .grants()
+            .filter(is_predecessor)
+            .filter_map(|it| self.release_of(it));
+        let granted = releases.fold(grant.invoked, |at, it| at.max(it.invoked));
+        self.fault_of(grant).is_none_or(|it| {
+            until < it.start || it.end < granted && !self.played.trial.disconnects()
+        })
+    }
+
+    fn find_long_wait(&self) -> Option<Incident> {
+        let stall = self
+            .find_stall()
+            .filter(|_| self.played.trial.expects_handoff());
+        stall.or_else(|| {
+            self.operations
+                .iter()
+                .find_map(|it| self.find_missed_turn(it))
+        })
+    }
+
+    /// Finds a long interval in which every waiting client could have had the lock, and none got it.
+    fn find_stall(&self) -> Option<Incident> {
+        let events = self
+            .operations
+            .iter()
+            .flat_map(|it| self.events(it).map(move |at| (at, it)));
+        let (mut holders, mut waiters): (Vec<&LockOperation>, Vec<&LockOperation>) =
+            Default::default();
+        let (mut last_release, mut available_since) = (None, None);
+        for (at, operation) in events.sorted_by_key(|(at, _)| *at) {
+            let is_acquire = operation.function == LockFunction::Acquire;
+            if at == operation.invoked {
+                waiters.extend(is_acquire.then_some(operation));
+            } else if let Some(from) = available_since
+                && let seconds = self.time_without_fault(from..at).as_secs_f64()
+                && is_acquire
+                && seconds > HANDOFF_LIMIT.as_secs_f64()
+            {
+                let operations = waiters.iter().map(|it| it.id).chain(last_release).collect();
+                let words = format!(
+                    "{:?} was available for {seconds:.1} s, but no waiting client acquired it",
+                    self.played.lock
+                );
+                return Some((operations, words));
+            } else {
+                waiters.retain(|it| it.id != operation.id);
+                match (is_acquire, &operation.answer) {
+                    (true, LockAnswer::Ok { .. }) => {
+                        holders.push(operation);
+                        available_since = None;
+                    }
+                    (true, LockAnswer::Failed { .. }) => {}
+                    (false, LockAnswer::Ok { .. }) => {
+                        holders.retain(|it| it.holder != operation.holder);
+                        last_release = Some(operation.id);
+                    }
+                    // From here on, the holders are unknown.
+                    _ => return None,
                 }
-                (true, LockAnswer::Failed { .. }) => {}
-                (false, LockAnswer::Ok { .. }) => {
-                    holders.retain(|it| it.holder != operation.holder);
-                    last_release = Some(operation.id);
-                }
-                // From here on, the holders are unknown.
-                _ => return None,
+            }
+            // In a fair queue, one blocked waiter blocks those behind it.
+            if !waiters.iter().all(|it| has_room(&holders, it)) {
+                available_since = None;
+            } else if !waiters.is_empty() && last_release.is_some() {
+                available_since.get_or_insert(at);
             }
         }
-        // In a fair queue, one blocked waiter blocks those behind it.
-        if !waiters.iter().all(|it| has_room(&holders, it)) {
-            available_since = None;
-        } else if !waiters.is_empty() && last_release.is_some() {
-            available_since.get_or_insert(at);
-        }
+        None
     }
-    None
-}
 
-/// Finds a waiter that gave up long after the holder's death, although the next request then got the lock.
-fn find_missed_expiry(
-    history: &History,
-    lock: &Value,
-    operations: &[LockOperation],
-) -> Option<Incident> {
-    let acquires = operations
-        .iter()
-        .filter(|it| it.function == LockFunction::Acquire);
-    let (held, waiter, next) = acquires.collect_tuple()?;
-    let kill = operations
-        .iter()
-        .find(|it| it.holder == held.holder && is_kill(history.operation(it.id)))?;
-    let (from, until) = (kill.invoked, history.operation(waiter.id).completion?);
-    let seconds = seconds_between(history, from, until);
-    // A waiter may look only once per TTL.
-    let limit = 2.0 * held.ttl_ms? as f64 / 1e3 + HANDOFF_LIMIT.as_secs_f64();
-    (!is_grant(waiter) && is_grant(next) && seconds > limit).then(|| Incident {
-        from,
-        until,
-        operations: vec![held.id, kill.id, waiter.id, next.id],
-        words: format!("{lock} had expired, but its waiter had not noticed {seconds:.1} s after the holder was killed"),
-    })
+    /// Finds out whether a waiter gave up long after anything had happened, although the next request then got the lock.
+    fn find_missed_turn(&self, waiter: &LockOperation) -> Option<Incident> {
+        let until = self.history.operation(waiter.id).completion?;
+        // A waiter whose session has expired may never get the lock.
+        let trial = self.played.trial;
+        let is_excused =
+            (trial.is_long() || trial.hits_server()) && self.fault_of(waiter).is_some();
+        if waiter.function != LockFunction::Acquire || is_grant(waiter) || is_excused {
+            return None;
+        }
+        let others = self
+            .operations
+            .iter()
+            .filter(|it| it.holder != waiter.holder);
+        let next = others
+            .clone()
+            .find(|it| it.invoked > until)
+            .filter(|it| is_grant(it))?;
+        let events = others.flat_map(|it| self.events(it).map(|at| (at, it.id)));
+        let (from, last) = events.filter(|(at, _)| *at < until).max()?;
+        let time = self.time_without_fault(from.max(waiter.invoked)..until);
+        // A waiter may look only once per TTL.
+        let limit = 2 * Duration::from_millis(next.ttl_ms?) + HANDOFF_LIMIT;
+        let (lock, seconds) = (&self.played.lock, time.as_secs_f64());
+        let words = format!(
+            "{lock:?} had expired or been released, but its waiter had not noticed after {seconds:.1} s"
+        );
+        let held = self.grants().filter(|it| it.completed < Some(until)).last();
+        (time > limit).then(|| {
+            (
+                vec![held.map_or(last, |it| it.id), waiter.id, next.id],
+                words,
+            )
+        })
+    }
+
+    fn grants(&self) -> impl Iterator<Item = &LockOperation> {
+        self.operations.iter().filter(|it| is_grant(it))
+    }
+
+    fn release_of(&self, grant: &LockOperation) -> Option<&LockOperation> {
+        self.operations
+            .iter()
+            .find(|it| it.function == LockFunction::Release && it.holder == grant.holder)
+    }
+
+    fn fault_of(&self, operation: &LockOperation) -> Option<&Range<EventIndex>> {
+        let is_disturbed = self.played.disturbed_client == Some(operation.client % self.clients);
+        self.fault
+            .as_ref()
+            .filter(|_| is_disturbed || self.played.trial.hits_server())
+    }
+
+    fn events(&self, operation: &LockOperation) -> impl Iterator<Item = EventIndex> {
+        self.history.operation(operation.id).events()
+    }
+
+    fn time(&self, period: Range<EventIndex>) -> Duration {
+        let [from, until] =
+            [period.start, period.end].map(|it| self.history.time_ns(it).unwrap_or(0));
+        Duration::from_nanos(until.saturating_sub(from))
+    }
+
+    fn time_without_fault(&self, period: Range<EventIndex>) -> Duration {
+        let fault = self.fault.iter().filter(|it| it.start < period.end);
+        self.time(fault.fold(period.start, |at, it| at.max(it.end))..period.end)
+    }
 }
 
 fn has_room(holders: &[&LockOperation], waiter: &LockOperation) -> bool {
-    let mode = |operation: &LockOperation| operation.locks.first().and_then(|lock| lock.mode);
-    match mode(waiter) {
-        Some(Mode::Shared) => holders.iter().all(|it| mode(it) == Some(Mode::Shared)),
-        Some(Mode::Permits { limit, .. }) => Some(holders.len() as u64) < limit,
-        Some(Mode::Exclusive) | None => holders.is_empty(),
-    }
+    let mode = |it: &&LockOperation| it.locks[0].mode.unwrap_or(Mode::Exclusive);
+    trials::has_room(&holders.iter().map(mode).collect_vec(), mode(&waiter))
 }
 
 fn is_grant(operation: &LockOperation) -> bool {
     operation.function == LockFunction::Acquire && matches!(operation.answer, LockAnswer::Ok { .. })
 }
 
-fn seconds_between(history: &History, from: EventIndex, until: EventIndex) -> f64 {
-    let [from_ns, until_ns] = [from, until].map(|event| history.time_ns(event).unwrap_or(0));
-    until_ns.saturating_sub(from_ns) as f64 / 1e9
-}
-
 #[cfg(test)]
 mod tests {
-    use jepsen_checker::Conclusion;
     use serde_json::json;
+    use strum::VariantArray;
 
     use super::super::test_histories::history;
     use super::*;
+    use crate::system::Feature;
+    use trials::{FaultKind, Trial};
 
-    /// Repeats a trial at each of these seconds. An operation is `FROM UNTIL LEASE MODE-OR-RELEASE OUTCOME`.
-    fn trials(scenario: &str, starts: &[u64], trial: &str) -> History {
-        let operations = itertools::iproduct!(starts, trial.split(", ")).map(|(start, operation)| {
-            let (from, until, lease, what, outcome) = operation.split(' ').collect_tuple().unwrap();
-            let key = format!("{scenario}/{start}");
-            let f = if matches!(what, "release" | "kill") { "release" } else { "acquire" };
-            let mut request = json!({"f": f, "key": key, "value": {"lease": lease, "mode": what, "limit": 2, "ttl_ms": 2000}});
-            if what == "kill" {
-                request["value"]["killed"] = json!(true);
+    /// Checks runs of a trial. An operation is `FROM UNTIL LEASE MODE-OR-EVENT OUTCOME`, and the second one is disturbed.
+    fn conclusions(name: &str, runs: &[&str], was_starved: bool) -> [Conclusion; 2] {
+        let trials = Trial::all(&[Feature::Wait], FaultKind::VARIANTS);
+        let trial = *trials
+            .iter()
+            .find(|it| it.to_string() == format!("holder,waiter/{name}"))
+            .unwrap();
+        let (mut operations, mut played) = (Vec::new(), Vec::new());
+        for (number, run) in runs.iter().enumerate() {
+            let (key, disturbed_client) = (number.to_string(), Some(operations.len() as u64 + 1));
+            for operation in format!("0 0 a write ok, {run}").split(", ") {
+                let (from, until, lease, what, outcome) =
+                    operation.split(' ').collect_tuple().unwrap();
+                let f = if matches!(what, "release" | "kill") {
+                    "release"
+                } else {
+                    "acquire"
+                };
+                let value = json!({"lease": lease, "mode": what, "limit": 2, "ttl_ms": 2000, "auto_renew": true});
+                let [request, response] = match what {
+                    "fault" => [FAULT_BEGINS, FAULT_ENDS]
+                        .map(|f| json!({"process": "nemesis", "type": "info", "f": f, "key": key})),
+                    _ => [
+                        json!({"f": f, "key": key, "value": value}),
+                        json!({"key": key, "type": outcome}),
+                    ],
+                };
+                operations.push((
+                    from.parse().unwrap(),
+                    until.parse().unwrap(),
+                    request,
+                    response,
+                ));
             }
-            let [from, until] = [from, until].map(|it| start + it.parse::<u64>().unwrap());
-            (from, until, request, json!({"key": key, "type": outcome}))
-        });
-        history(&operations.collect_vec())
+            played.push(Played {
+                trial,
+                lock: key,
+                disturbed_client,
+                end_ns: u64::MAX,
+                was_starved,
+            });
+        }
+        check(&history(&operations), &played, 100)
+            .unwrap()
+            .map(|it| it.conclusion)
     }
 
     #[test]
@@ -253,29 +391,42 @@ mod tests {
             ("1 1 a kill info, 1 3 b write fail, 4 4 c write ok", false),
             ("2 2 a release info, 1 6 b write ok", false),
         ] {
-            let has_failed = |starts| {
-                let history = trials("handoffs", starts, &format!("0 0 a write ok, {rest}"));
-                check_handoffs(&history).unwrap().conclusion != Conclusion::Pass
-            };
-            assert_eq!(has_failed(&[0, 20]), fails, "{rest}");
-            assert!(!has_failed(&[0, 1]), "one freeze of the machine: {rest}");
+            let [_, handoff] = conclusions("healthy-short", &[rest; 3], false);
+            assert_eq!(handoff != Conclusion::Pass, fails, "{rest}");
+        }
+    }
+
+    #[test]
+    fn a_fault_excuses_only_what_it_can_have_caused() {
+        let (late_grant, no_grant) = (
+            "1 6 b write ok, 7 7 c write ok",
+            "1 15 b write fail, 16 16 c write ok",
+        );
+        for (fault, rest, release, expected) in [
+            ("pause-long", late_grant, 5, [true, false]),
+            ("pause-long", late_grant, 3, [false, false]),
+            ("disconnect-long", late_grant, 5, [false, false]),
+            ("disconnect-short", no_grant, 3, [false, true]),
+            ("pause-long", no_grant, 3, [false, false]),
+        ] {
+            let run = format!("{rest}, 2 4 - fault -, {release} {release} a release ok");
+            let found = conclusions(&format!("2.wait.1/{fault}"), &[&*run; 3], false);
+            assert_eq!(found.map(|it| it != Conclusion::Pass), expected, "{run}");
         }
     }
 
     #[test]
     fn automatic_renewal_fails_only_after_repeated_losses() {
-        for (starts, outcome, expected) in [
-            (&[0, 10, 20], "ok", Conclusion::Fail),
-            (&[0, 10, 20], "ok, 3 5 a release ok", Conclusion::Pass),
-            (&[0, 1, 20], "ok", Conclusion::Pass),
-            (&[0, 10, 20], "fail", Conclusion::Pass),
+        let (lost, kept) = ("4 4 b write ok", "4 4 b write fail");
+        for (runs, was_starved, expected) in [
+            (&[lost, kept, lost, lost][..], false, "Fail"),
+            (&[lost, lost, kept, kept, kept], false, "Pass"),
+            (&["4 4 b write ok, 3 5 a release ok"; 3], false, "Pass"),
+            (&[lost; 2], false, "Unknown"),
+            (&[lost; 3], true, "Unknown"),
         ] {
-            let history = trials(
-                "renewals",
-                starts,
-                &format!("0 0 a write ok, 4 4 b write {outcome}"),
-            );
-            assert_eq!(check_renewals(&history).unwrap().conclusion, expected);
+            let [renewal, _] = conclusions("healthy-short", runs, was_starved);
+            assert!(format!("{renewal:?}").starts_with(expected), "{runs:?}");
         }
     }
 }

@@ -39,12 +39,13 @@ use crate::history::{Recorder, count_operations, workload_of};
 use crate::nemesis::Fault;
 use crate::run_directory::{
     ADAPTER_CHECK, COVERAGE_CHECK, CheckResult, ClusterSample, FaultCount, FaultOutcome,
-    FaultRecord, NODES_CHECK, Results, RunVerdict,
+    FaultRecord, NODES_CHECK, Results, RunVerdict, TrialCount,
 };
 use crate::system::{Feature, LockEvent};
-use crate::workload::scenarios::Scenario;
+use crate::workload::trials::{HANDOFFS, TRIALS};
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
 use catalog::Check;
+pub(crate) use liveness::check_trial;
 pub(crate) use quick::Scope;
 pub(crate) use reach::Reach;
 use search::Searches;
@@ -55,8 +56,7 @@ pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
     pub(crate) scope: Scope,
-    /// How many trials of the scenarios did not run to their end.
-    pub(crate) skipped_trials: usize,
+    pub(crate) trials: TrialCount,
     pub(crate) uncovered: Uncovered,
     /// Set if clients ran the workload `long-holds`.
     pub(crate) long_holds: Option<LongHoldsOutcome>,
@@ -163,7 +163,11 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         });
     }
     client_names::name_clients(history, scope.reach.clients, &mut checks);
-    let survived = describe_faults(faults, |fault| recorded.is_counted(fault));
+    let survived = if scope.is_replay {
+        " in this trial".to_owned()
+    } else {
+        describe_faults(faults, |fault| recorded.is_counted(fault))
+    };
     let (verdict, why) = combine_verdicts(&checks, &survived);
     let results = Results {
         verdict,
@@ -172,6 +176,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         operations: count_operations(history),
         faults: count_faults(recorded),
         states,
+        trials: recorded.trials,
         judged_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
     };
     Ok(Judged {
@@ -246,8 +251,8 @@ fn search_locks(
         let may_queue = it.input.field("mode").is_some()
             || [
                 Some(Workload::ReadWrite.into_str()),
-                Some(Scenario::Handoffs.into_str()),
-                Some(Scenario::Races.into_str()),
+                Some(HANDOFFS),
+                Some(TRIALS),
             ]
             .contains(&workload_of(it));
         !(scope.is_adapter

@@ -1,6 +1,8 @@
 //! The checks that need only the history, and no search. They also run while the clients still work, to see whether each
 //! has had something to judge.
 
+use std::collections::HashSet;
+
 use itertools::Itertools;
 use jepsen_checker::lock_checks::{
     GrantHistory, Overlaps, TokenScope, confirmed_overlap, fencing, guarded_resource,
@@ -8,23 +10,28 @@ use jepsen_checker::lock_checks::{
 };
 use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::transactions::Isolation;
-use jepsen_checker::{CheckReport, History, Malformed, Operation};
+use jepsen_checker::{CheckReport, History, Malformed, Operation, Value};
 
 use super::catalog::Check;
 use super::{
     Reach, chosen_ids, client_names, contention, data, expiry, fence, holders, keep_operations,
-    keep_workloads, liveness, once, one_of,
+    liveness, once, one_of,
 };
-use crate::nemesis::Fault;
+use crate::gap::GapKind;
+use crate::history::workload_of;
+use crate::nemesis::{Fault, HEALED};
 use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, RunVerdict};
 use crate::system::Feature;
 use crate::workload::Workload;
-use crate::workload::scenarios::Scenario;
+use crate::workload::trials::{HANDOFFS, Played, TRIALS};
 
 /// What decides which checks apply to a run.
 pub(crate) struct Scope {
     pub(crate) reach: Reach,
-    pub(crate) scenarios: Vec<Scenario>,
+    /// `None` if the run has no search.
+    pub(crate) trials: Option<Vec<Played>>,
+    /// Whether the run is a single trial, which cannot have cases for every check.
+    pub(crate) is_replay: bool,
     pub(crate) faults: Vec<FaultRecord>,
     pub(crate) features: Vec<Feature>,
     pub(crate) isolation: Isolation,
@@ -65,7 +72,8 @@ impl Scope {
             Some(locks) => self.check_locks(&locks)?,
             None => Vec::new(),
         };
-        checks.extend(self.check_scenarios(history)?);
+        checks.extend(self.check_trials(history)?);
+        checks.retain(|it| !self.is_replay || it.gap != Some(GapKind::NothingToJudge));
         for workload in self.workloads_on_data() {
             checks.extend(data::check_quickly(self, history, workload)?);
         }
@@ -106,18 +114,35 @@ impl Scope {
         // Like `long-holds`, `handoffs` requests a longer TTL than usual.
         let keeps_long_ttls =
             workloads.contains(&Workload::LongHolds) || self.features.contains(&Feature::AutoRenew);
-        let scenarios = self
-            .scenarios
-            .iter()
-            .filter(|it| keeps_long_ttls || **it != Scenario::Handoffs);
         let names = workloads
             .iter()
             .map(|it| it.into_str())
-            .chain(scenarios.map(|it| it.into_str()))
+            .chain([TRIALS])
+            .chain((keeps_long_ttls || self.is_replay).then_some(HANDOFFS))
             .collect_vec();
-        let is_kept = |name: &str| name.is_empty() || names.contains(&name);
-        (!workloads.is_empty())
-            .then(|| keep_workloads(history, is_kept, history.fail_meaning()))
+        // Such a library may give up a disturbed hold before its TTL is over, if it tells the holder.
+        let may_give_up = [Feature::AutoRenew, Feature::Check]
+            .iter()
+            .all(|it| self.features.contains(it));
+        let disturbed: HashSet<_> = self
+            .trials
+            .iter()
+            .flatten()
+            .filter(|it| may_give_up && it.trial.hits_holder())
+            .map(|it| (Some(&*it.lock), it.disturbed_client))
+            .collect();
+        let healed = history.last_remark(HEALED);
+        let is_kept = |it: &Operation| {
+            let user = (
+                it.key.as_ref().and_then(Value::as_str),
+                Some(it.client % self.reach.clients),
+            );
+            let is_probe = healed.is_some_and(|healed| it.invocation > healed);
+            workload_of(it).is_none_or(|name| names.contains(&name))
+                && (is_probe || !disturbed.contains(&user))
+        };
+        (!workloads.is_empty() || self.is_replay)
+            .then(|| keep_operations(history, is_kept, history.fail_meaning()))
             .transpose()
     }
 
@@ -197,24 +222,21 @@ impl Scope {
         Ok(checks)
     }
 
-    fn check_scenarios(&self, history: &History) -> Result<Vec<CheckResult>, Malformed> {
-        let has = |feature| self.features.contains(&feature);
-        let mut checks = Vec::new();
-        for scenario in &self.scenarios {
-            let (check, report) = match scenario {
-                Scenario::Renewals if has(Feature::AutoRenew) => {
-                    (Check::AutomaticRenewal, liveness::check_renewals(history)?)
-                }
-                Scenario::LostLocks if has(Feature::Check) => (
-                    Check::ConfirmedOverlap,
-                    confirmed_overlap(&GrantHistory::read(history)?),
-                ),
-                Scenario::Handoffs => (Check::Handoff, liveness::check_handoffs(history)?),
-                _ => continue,
-            };
-            checks.push(check.record(history, &report, &[]));
-        }
-        Ok(checks)
+    fn check_trials(&self, history: &History) -> Result<Vec<CheckResult>, Malformed> {
+        let Some(played) = &self.trials else {
+            return Ok(Vec::new());
+        };
+        let [renewals, handoffs] = liveness::check(history, played, self.reach.clients)?;
+        let beliefs = confirmed_overlap(&GrantHistory::read(history)?);
+        let checks = [
+            (Feature::AutoRenew, Check::AutomaticRenewal, renewals),
+            (Feature::Check, Check::ConfirmedOverlap, beliefs),
+            (Feature::Lock, Check::Handoff, handoffs),
+        ];
+        let checks = checks.iter().filter(|it| self.features.contains(&it.0));
+        Ok(checks
+            .map(|(_, check, report)| check.record(history, report, &[]))
+            .collect())
     }
 
     fn check_overlaps(&self, grants: &GrantHistory<'_>) -> Vec<CheckResult> {

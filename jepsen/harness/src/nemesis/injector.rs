@@ -201,17 +201,9 @@ impl Injector<'_> {
         self.cluster.network.set(&Rules::new());
         for node in self.cluster.members.clone() {
             self.cluster.nodes[node].preload.clock_rate = None;
-            match self.cluster.state(node) {
-                ProcessState::Running => {}
-                ProcessState::Paused => self.cluster.resume(node)?,
-                ProcessState::Down => self.cluster.start(node)?,
-            }
         }
         let deadline = Instant::now() + limit;
-        for node in self.cluster.members.clone() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            self.cluster.wait_until_ready(node, left).await?;
-        }
+        self.cluster.recover(limit).await?;
         self.issue_access_tokens_until(deadline).await
     }
 

@@ -49,14 +49,14 @@ impl Injector<'_> {
 
     pub(super) async fn pause_clients(&mut self) -> Result<Injected> {
         let (shortest_ms, _) = Fault::PauseClients.duration_ms();
-        let needed = RESOURCE_USER_LIMIT + Duration::from_millis(shortest_ms);
+        let needed = Duration::from_millis(shortest_ms);
         if self.deadline < Instant::now() + needed {
             bail!("the run ends too soon");
         }
         let mut clients: Vec<usize> = (0..self.shared.processes.len()).collect();
         clients.shuffle(&mut self.rng);
         // Clients that use an unguarded resource come first: they show what a pause can break.
-        let wait_until = Instant::now() + RESOURCE_USER_LIMIT;
+        let wait_until = (Instant::now() + RESOURCE_USER_LIMIT).min(self.deadline - needed);
         let mut users = self.shared.resource_users();
         while users.is_empty() && Instant::now() < wait_until {
             tokio::time::sleep(Duration::from_millis(2)).await;

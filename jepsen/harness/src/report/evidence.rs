@@ -67,7 +67,7 @@ impl<'r> Evidence<'r> {
         let own_locks: BTreeSet<Value> = own_events().flat_map(locks).collect();
         let is_related = |index: &usize| {
             let event = &events[*index];
-            event.client().is_none()
+            event.client().is_none() && event.key.is_none()
                 || processes.contains(&event.process)
                 || locks(event).iter().any(|lock| own_locks.contains(lock))
         };
@@ -146,7 +146,7 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
         .collect();
     let last = begun.iter().max_by_key(|fault| fault.end_ns);
     let faults = match (&active[..], last) {
-        ([], None) => "No fault had been injected yet.".to_owned(),
+        ([], None) => "No random fault had been injected yet.".to_owned(),
         ([], Some(last)) => format!(
             "No fault was active. The last one, {}, was healed {} earlier.",
             name(last),

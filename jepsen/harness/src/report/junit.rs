@@ -113,6 +113,7 @@ mod tests {
             ..CheckResult::new(name, "", verdict, "1 < 2 & \u{1b}[1m".to_owned())
         };
         let results = Results {
+            trials: Default::default(),
             states: Default::default(),
             verdict: RunVerdict::Invalid,
             why: String::new(),

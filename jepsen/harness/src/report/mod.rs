@@ -103,12 +103,16 @@ impl Sources {
     fn story(&self) -> Option<Story> {
         let mut checks = self.results.as_ref()?.checks.iter();
         let check = checks.find(|check| check.invalidates_run())?;
-        Story::new(
+        let mut story = Story::new(
             check,
             self.history.as_ref()?,
             &self.faults,
             self.run.clients,
-        )
+        )?;
+        let command = self.run.command.split(" --trial ").next()?;
+        let trial = check.findings.first()?.trial.as_ref();
+        story.replay = trial.map(|trial| format!("{command} --trial {trial}"));
+        Some(story)
     }
 
     /// Returns the time of the last event or sample, but at least 1.

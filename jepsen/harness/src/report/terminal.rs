@@ -91,7 +91,11 @@ fn print_story(out: &mut dyn Write, story: &Story) -> io::Result<()> {
         writeln!(out, "{}", printable(&line))?;
     }
     let conclusion = shorten(&story.conclusion, MAX_FINDING_CHARS);
-    writeln!(out, "  {}\n", printable(&conclusion))
+    writeln!(out, "  {}", printable(&conclusion))?;
+    if let Some(command) = &story.replay {
+        writeln!(out, "  To replay this trial: {}", printable(command))?;
+    }
+    writeln!(out)
 }
 
 fn print_check(
@@ -113,7 +117,8 @@ fn print_check(
     writeln!(out, "{line}")?;
     match check.findings.first() {
         Some(first) if check.verdict == RunVerdict::Invalid && !is_told => {
-            let words = shorten(&first.words, MAX_FINDING_CHARS);
+            let mut words = shorten(&first.words, MAX_FINDING_CHARS);
+            words.extend(first.trial.iter().map(|it| format!(" (--trial {it})")));
             writeln!(out, "           {}", printable(&words))
         }
         _ => Ok(()),

@@ -35,9 +35,13 @@ pub(super) fn choose_faults(
     }
     let mut faults = select(asked)?;
     if asked.is_empty() {
-        // Nobody has asked for a fault that the system lacks, so only the main ones get a note.
-        let is_wanted =
-            |fault: &Fault| offered(*fault).is_ok() || MAIN_GROUPS.contains(&fault.group());
+        // Nobody has asked for a fault that the system lacks. A main one gets a note if the adapter could list it.
+        let is_wanted = |fault: &Fault| {
+            let may_be_listed =
+                MAIN_GROUPS.contains(&fault.group()) && check_offered(*fault, system, None).is_ok();
+            let has_nodes = system.nodes.is_none_or(|it| it >= fault.least_nodes());
+            has_nodes && (offered(*fault).is_ok() || may_be_listed)
+        };
         faults = Fault::ALL.iter().copied().filter(is_wanted).collect();
     }
     let mut impossible: BTreeMap<String, Vec<&str>> = BTreeMap::new();

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use faults::Proxies;
 use jepsen_checker::{EventKind, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -15,18 +14,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::limits::{Limits, Phase, RECOVERY};
 use super::{Plan, limit_start};
+use crate::cluster::Cluster;
 use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
-use crate::judge::Recorded;
-use crate::nemesis::Fault;
+use crate::judge::{Recorded, check_trial};
 use crate::run_directory::{FaultRecord, HISTORY, RunDirectory};
-use crate::system::client_process::{ClientHandle, ClientProcess};
-use crate::workload::{self, Client, Shared, Workload, scenarios};
+use crate::system::Feature;
+use crate::system::client_process::{ClientHandle, ClientProcess, HANGS};
+use crate::workload::trials::{self, Agenda};
+use crate::workload::{self, Client, Shared, Workload};
 
-/// Fewer clients may not finish all scenarios in time.
-const CLIENTS_FOR_ALL_TRIALS: usize = 3 * scenarios::TEAM_SIZE;
-/// A longer start may leave too little time for all scenarios.
-const SLOW_START: Duration = Duration::from_secs(30);
 /// How long clients request a lock after its TTL, before the run looks for stuck locks.
 const PROBE_TIME: Duration = Duration::from_secs(5);
 /// How long the first fault waits for successful operations.
@@ -44,7 +41,7 @@ pub(super) struct Clients {
     stop: watch::Sender<bool>,
     /// The clients that have not begun their workloads.
     idle: Vec<Client>,
-    skipped_trials: usize,
+    agenda: Agenda,
     tasks: JoinSet<Client>,
     limits: Limits,
 }
@@ -104,55 +101,35 @@ impl Clients {
             shared,
             stop,
             idle,
-            skipped_trials: 0,
+            agenda: Agenda::new(&plan.trials),
             tasks: JoinSet::new(),
             limits: plan.limits,
         })
     }
 
-    /// If this fails or is cancelled, the clients are killed, because they may be paused or in the middle of a request.
-    pub(super) async fn play_scenarios(
-        &mut self,
-        plan: &Plan,
-        network: &Proxies,
-    ) -> Result<(), Gap> {
-        if plan.scenarios.is_empty() {
-            return Ok(());
+    /// If this is cancelled, the clients are killed, because they may be paused or in the middle of a request.
+    pub(super) async fn search(&mut self, plan: &Plan, cluster: &mut Cluster) {
+        if plan.trials.is_empty() {
+            return;
         }
-        let mut clients = std::mem::take(&mut self.idle);
-        let began = Instant::now();
-        let deadline = self.limits.deadline(Phase::Start, self.limits.began);
-        // Only the user's limits or a slow start may shorten the time. Otherwise a slow machine could hide a bug.
-        let is_limited = self.limits.within.is_some()
-            || plan.clients < CLIENTS_FOR_ALL_TRIALS
-            || began > self.limits.began + SLOW_START;
-        let last_trial = if is_limited {
-            began + (deadline - began) / 2
-        } else {
-            deadline
+        let (clients, limits) = (std::mem::take(&mut self.idle), &self.limits);
+        let time = (limits.search, limits.deadline(Phase::Trials, limits.began));
+        let check = |played: &trials::Played| {
+            // If the history is unusable, the checks say so at the end.
+            let history = self.shared.recorder.history_of_trial(&played.lock).ok()?;
+            check_trial(&history, played, plan.clients as u64).ok()?
         };
-        let may_disconnect = plan.faults.contains(&Fault::LinksReset);
-        let playing = scenarios::play(
-            &plan.scenarios,
-            &mut clients,
-            network,
-            may_disconnect,
-            last_trial.into_std(),
-        );
-        let played = timeout_at(deadline, playing).await;
-        self.skipped_trials = played.map_err(|_| Gap::out_of_time("during the lock scenarios"))?;
-        self.idle = clients;
-        Ok(())
+        self.idle = trials::search(&mut self.agenda, clients, cluster, time, check).await;
     }
 
-    pub(super) fn begin_workloads(&mut self) {
+    pub(super) fn begin_workloads(&mut self, plan: &Plan) {
         for (client, handle) in self.idle.drain(..).zip(&self.shared.processes) {
             // With `--within`, there may be no time to finish a step.
             let hurry = self
                 .limits
                 .within
                 .map(|_| (self.stop.subscribe(), handle.clone()));
-            self.tasks.spawn(run_client(client, hurry));
+            self.tasks.spawn(run_client(client, plan.is_replay, hurry));
         }
     }
 
@@ -168,11 +145,11 @@ impl Clients {
     }
 
     /// Waits until each client has started, and each workload has been granted a lock or has changed data.
-    pub(super) async fn wait_until_ready(&self) {
+    pub(super) async fn wait_until_ready(&self, plan: &Plan) {
         let deadline = self.limits.deadline(Phase::Start, self.limits.began);
         let have_started = || self.shared.processes.iter().all(ClientHandle::has_answered);
         self.wait_until(have_started, deadline).await;
-        let is_ready = || self.shared.coverage.lock().is_ready_for_faults();
+        let is_ready = || plan.is_replay || self.shared.coverage.lock().is_ready_for_faults();
         self.wait_until(is_ready, deadline.min(Instant::now() + SERVE_LIMIT))
             .await;
     }
@@ -200,7 +177,7 @@ impl Clients {
         // If the history is unusable, the judge says so.
         let needs_more = async || {
             let (scope, recorder) = (
-                plan.scope(&self.shared, faults),
+                plan.scope(&self.shared, faults, &self.agenda),
                 self.shared.recorder.clone(),
             );
             let judge = move || anyhow::Ok(scope.needs_more_requests(&recorder.history()?)?);
@@ -249,20 +226,26 @@ impl Clients {
         shared.recorder.nemesis("stop-clients", "all clients", None);
         drop(stopped);
         cut_short.extend(shared.failed_clients().map(of_client));
+        // A client's exit can free its locks at a time that the history does not show.
+        let may_free_locks =
+            plan.system.adapter().is_some() && shared.features.contains(&Feature::Lock);
+        let exit = shared
+            .failed_clients()
+            .filter(|it| may_free_locks && !it.contains(HANGS));
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
-            skipped_trials: self.skipped_trials,
+            trials: self.agenda.count(),
             uncovered: shared.coverage.lock().uncovered(),
             long_holds: has_long_holds.then(|| shared.long_holds.conclude()),
             recorder: shared.recorder.clone(),
-            scope: plan.scope(shared, faults),
+            scope: plan.scope(shared, faults, &self.agenda),
             streams: shared.event_streams(),
             failures: Vec::new(),
             exit_statuses: Vec::new(),
             cut_short,
             was_too_busy: None,
             mistake: shared.mistake(),
-            doubt: shared.doubt(),
+            doubt: shared.doubt().or(exit),
         }
     }
 
@@ -338,6 +321,7 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
 /// With `hurry`, the last step ends as soon as no request is open.
 async fn run_client(
     mut client: Client,
+    is_replay: bool,
     hurry: Option<(watch::Receiver<bool>, ClientHandle)>,
 ) -> Client {
     let mut healed_nodes = client.shared.healed_nodes.subscribe();
@@ -351,7 +335,11 @@ async fn run_client(
                 let nodes = healed_nodes.borrow_and_update().clone();
                 client.visit_healed_node(&nodes).await;
             }
-            workload::step(&mut client).await;
+            if is_replay {
+                workload::probe_only(&mut client).await;
+            } else {
+                workload::step(&mut client).await;
+            }
             // One step of a workload makes about four requests.
             pause = client.pace.mul_f64(4.0 * client.rng.random_range(0.0..2.0));
         }

@@ -62,13 +62,12 @@ async fn use_cluster(
     let (mut failures, mut cut_short) = (Vec::new(), Vec::new());
     let mut interrupt = Interrupt::listen()?;
     let begin = async {
-        clients.play_scenarios(plan, &cluster.network).await?;
-        clients.begin_workloads();
-        clients.wait_until_ready().await;
-        Ok(())
+        clients.search(plan, cluster).await;
+        clients.begin_workloads(plan);
+        clients.wait_until_ready(plan).await;
     };
     tokio::select! {
-        begun = begin => cut_short.extend(begun.err()),
+        () = begin => {}
         why = interrupt.wait() => cut_short.push(why),
     }
 
@@ -78,6 +77,9 @@ async fn use_cluster(
     // Only a jump shows leases in wall-clock time. It always gets its turn, but need not count: Go's clocks cannot jump.
     let mut wanted = plan.expected_faults.clone();
     wanted.push(Fault::ClockJump.into_str().to_owned());
+    if !plan.trials.is_empty() {
+        wanted.push(Fault::PauseClients.into_str().to_owned());
+    }
     let mut nemesis = Nemesis::new(
         cluster,
         &shared,

@@ -18,6 +18,7 @@ const ALL_PHASES: Duration = Duration::from_secs(360);
 const SHORTEST_WITHIN: Duration = Duration::from_secs(25);
 /// The part of `--within` that is planned for the start. A slower start shortens the faults.
 const USUAL_START: Duration = Duration::from_secs(2);
+const DEFAULT_SEARCH: Duration = Duration::from_secs(75);
 /// How long the process needs to exit.
 const EXIT: Duration = Duration::from_millis(250);
 /// A longer run would overflow the clock.
@@ -27,6 +28,8 @@ const LONGEST: Duration = Duration::from_secs(365 * 86_400);
 pub(super) enum Phase {
     /// From the start of the program until the first fault can begin.
     Start,
+    /// The part of the start until the last trial is over, including repetitions.
+    Trials,
     Faults,
     /// The last fault waits for nodes, after the time of the faults is over.
     LastFault,
@@ -42,6 +45,8 @@ pub(super) enum Phase {
 pub(super) struct Limits {
     /// The planned time of the faults.
     pub(super) time: Duration,
+    /// How long trials may start. Zero for a run without them.
+    pub(super) search: Duration,
     pub(super) began: Instant,
     pub(super) within: Option<Duration>,
     /// With `--within`, the phases after the faults get [`RECOVERY`] and nine such shares.
@@ -60,6 +65,7 @@ impl Limits {
         let durations = [
             ("--time", arguments.time),
             ("--within", arguments.within.unwrap_or_default()),
+            ("--search", arguments.search.unwrap_or_default()),
             ("--fault-time", remote.fault_time),
             ("--command-timeout", remote.command_timeout),
         ];
@@ -68,6 +74,7 @@ impl Limits {
         }
         let mut limits = Limits {
             time: arguments.time,
+            search: Duration::ZERO,
             began: Instant::now(),
             within: arguments.within,
             share: Duration::ZERO,
@@ -91,12 +98,18 @@ impl Limits {
         Ok(limits)
     }
 
+    pub(super) fn add_search(&mut self, wanted: Option<Duration>) {
+        let longest = self.within.map_or(LONGEST, |_| self.time / 2);
+        self.search = wanted.unwrap_or(DEFAULT_SEARCH).min(longest);
+    }
+
     /// When a phase that begins at `from` must be over.
     pub(super) fn deadline(&self, phase: Phase, from: Instant) -> Instant {
         let (seconds, share) = (Duration::from_secs, self.share);
         let after_faults = self.heal_command + RECOVERY + 9 * share;
         let (limit, left_for_later) = match phase {
-            Phase::Start => (seconds(120), after_faults + seconds(1)),
+            Phase::Start => (seconds(120) + self.search, after_faults + seconds(1)),
+            Phase::Trials => (seconds(100) + self.search, after_faults + self.time / 4),
             Phase::Faults => (self.time, after_faults),
             Phase::LastFault => (seconds(5), after_faults - share),
             Phase::Healing => (seconds(60) + self.heal_command, RECOVERY + 5 * share),
@@ -118,7 +131,7 @@ impl Limits {
 
     /// The longest time that the whole run can take.
     fn total(&self) -> Duration {
-        let all = self.time + self.time / 10 + ALL_PHASES + self.heal_command;
+        let all = self.time + self.time / 10 + self.search + ALL_PHASES + self.heal_command;
         self.within.unwrap_or(all)
     }
 

@@ -5,7 +5,7 @@
 //! [`report`] writes the page. Everything is written to a [`RunDirectory`], and `limits` bounds how long it all takes.
 
 mod chosen_faults;
-mod chosen_scenarios;
+mod chosen_trials;
 mod clients;
 mod clock_jump;
 mod drive;
@@ -23,6 +23,9 @@ use anyhow::{Context, Result, anyhow, bail};
 use itertools::Itertools;
 use jepsen_checker::format::{write_edn, write_json_lines};
 use jepsen_checker::transactions::Isolation;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -39,10 +42,10 @@ use crate::run_directory::{
 use crate::system::palisade::applied_log;
 use crate::system::remote::Remote;
 use crate::system::{self, Feature, LockEvent, System};
-use crate::workload::scenarios::Scenario;
+use crate::workload::trials::{Agenda, Trial};
 use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
 use chosen_faults::choose_faults;
-use chosen_scenarios::{IN_FEATURES, choose_scenarios, describe_skipped_workloads};
+use chosen_trials::choose_trials;
 use limits::{Limits, Phase, RECOVERY};
 
 /// The environment variable that selects the bug in `palisaded-planted`.
@@ -53,9 +56,12 @@ pub(crate) async fn run(arguments: &RunArguments) -> Result<u8> {
         report::check_junit(file)?;
     }
     let limits = Limits::new(arguments)?;
-    let _watchdog = limits.start_watchdog();
+    let watchdog = limits.start_watchdog();
     let planning = Plan::new(arguments, limits);
     let plan = limit_start(&limits, "asking the system what it offers", planning).await?;
+    // A search extends the limits.
+    drop(watchdog);
+    let _watchdog = plan.limits.start_watchdog();
     let (began, began_unix_ms) = (Instant::now(), unix_ms());
     let results = run_and_judge(arguments, &plan).await;
     if let Some(warning) = clock_jump::describe(began_unix_ms, unix_ms(), began.elapsed()) {
@@ -88,6 +94,8 @@ async fn limit_start<T>(
 const DEFAULT_NODES: usize = 3;
 /// So many clients of a workload are enough to cause conflicts.
 const CLIENTS_OF_WORKLOAD: usize = 3;
+/// Trials mostly wait, so about seven run concurrently.
+const CLIENTS_OF_SEARCH: usize = 24;
 
 /// Returns the workloads that `name` selects, as far as the system supports them.
 fn choose_workloads(name: &str, system: &System) -> Result<Vec<Workload>> {
@@ -112,7 +120,9 @@ struct Plan {
     /// The value of `--nemesis`, or the groups that are used without it.
     nemesis: Vec<String>,
     workloads: Vec<Workload>,
-    scenarios: Vec<Scenario>,
+    trials: Vec<Trial>,
+    /// Whether the run is only the trial that `--trial` names.
+    is_replay: bool,
     faults: Vec<Fault>,
     /// Faults, or groups of faults, that must count.
     expected_faults: Vec<String>,
@@ -164,7 +174,7 @@ fn workloads_with_client(workloads: &[Workload], clients: usize) -> &[Workload] 
 }
 
 impl Plan {
-    async fn new(arguments: &RunArguments, limits: Limits) -> Result<Self> {
+    async fn new(arguments: &RunArguments, mut limits: Limits) -> Result<Self> {
         let (system, remote) = find_system(arguments).await?;
         let (name, features) = (&system.name, &system.features);
         let mut left_out = Vec::new();
@@ -212,23 +222,29 @@ impl Plan {
             sends_setup = arguments.remote.setup;
         }
         // A restore waits only for short leases, and forgets the others.
-        let against_long_holds = if faults.contains(&Fault::Restore) {
-            Some("long-holds: the fault `restore` discards its leases")
-        } else {
-            features
-                .contains(&Feature::AutoRenew)
-                .then_some("long-holds: with `auto-renew`, the scenario `renewals` replaces it")
-        };
-        if let Some(why) = against_long_holds
+        let is_restored = faults.contains(&Fault::Restore);
+        if (is_restored || features.contains(&Feature::AutoRenew))
             && workloads.contains(&Workload::LongHolds)
         {
+            let why = if is_restored {
+                "the fault `restore` discards its leases"
+            } else {
+                "with `auto-renew`, trials replace it"
+            };
             workloads.retain(|workload| *workload != Workload::LongHolds);
             if workloads.is_empty() {
-                bail!(why);
+                bail!("long-holds: {why}");
             }
-            left_out.push(why.to_owned());
+            left_out.extend(is_restored.then(|| format!("long-holds: {why}")));
         }
-        let clients = (workloads.len() * CLIENTS_OF_WORKLOAD).max(10);
+        let seed = arguments.seed.unwrap_or_else(random_seed);
+        let mut trials = choose_trials(arguments, &system, &faults, &mut left_out)?;
+        trials.shuffle(&mut StdRng::seed_from_u64(seed));
+        let mut clients = (workloads.len() * CLIENTS_OF_WORKLOAD).max(10);
+        if !trials.is_empty() {
+            limits.add_search(arguments.search.filter(|_| arguments.trial.is_none()));
+            clients = clients.max(CLIENTS_OF_SEARCH);
+        }
         let clients = arguments.clients.unwrap_or(clients);
         let wanted_workloads = workloads.clone();
         if asked_workload.is_none() {
@@ -254,18 +270,16 @@ impl Plan {
                 "other workloads of {name} ({names}): without --workload, all run"
             ));
         }
-        if system.adapter().is_some() && asked_workload.is_none_or(|it| it == workload::MIXED) {
-            left_out.extend(describe_skipped_workloads(features));
-        }
-        Ok(Plan {
-            scenarios: choose_scenarios(arguments, &system, clients, &limits, &mut left_out),
+        let plan = Plan {
+            trials,
+            is_replay: false,
             workload: match &workloads[..] {
                 [only] => only.into_str(),
                 _ => workload::MIXED,
             },
             nemesis,
             clients,
-            seed: arguments.seed.unwrap_or_else(random_seed),
+            seed,
             rate: arguments.rate,
             limits,
             workloads_left_out,
@@ -277,7 +291,24 @@ impl Plan {
             expected_faults,
             left_out,
             nodes,
+        };
+        Ok(match arguments.trial {
+            Some(_) => plan.into_replay(),
+            None => plan,
         })
+    }
+
+    fn into_replay(mut self) -> Self {
+        self.limits.time = Duration::ZERO;
+        Plan {
+            is_replay: true,
+            clients: self.trials[0].clients(),
+            workloads: vec![Workload::Lock],
+            faults: Vec::new(),
+            expected_faults: Vec::new(),
+            left_out: Vec::new(),
+            ..self
+        }
     }
 
     /// The workloads that have a client.
@@ -303,19 +334,17 @@ impl Plan {
             (!kinds.is_empty()).then(|| format!("{kinds}: these faults need a longer --time"));
         let long_holds = recorded.long_holds.and_then(LongHoldsOutcome::describe);
         let long_holds = long_holds.map(|why| format!("long-holds: {why}"));
-        let trials = recorded.skipped_trials;
-        let trials = (trials > 0).then(|| {
-            format!(
-                "{trials} trials of the lock scenarios: time ran out (try more --clients or a longer --within), a client did not acquire its lock, or an earlier trial was repeatedly slow"
-            )
-        });
+        let left = recorded.trials.total - recorded.trials.covered;
+        let trials = (left > 0 && !self.is_replay)
+            .then(|| format!("{left} trials: they need a longer --search, or other seeds"));
         faults.into_iter().chain(long_holds).chain(trials).collect()
     }
 
-    fn scope(&self, shared: &Shared, faults: &[FaultRecord]) -> Scope {
+    fn scope(&self, shared: &Shared, faults: &[FaultRecord], agenda: &Agenda) -> Scope {
         Scope {
             reach: self.reach(shared),
-            scenarios: self.scenarios.clone(),
+            trials: (!self.trials.is_empty()).then(|| agenda.played.clone()),
+            is_replay: self.is_replay,
             faults: faults.to_vec(),
             features: self.system.features.clone(),
             isolation: self
@@ -342,7 +371,11 @@ impl Plan {
             (name, shown)
         };
         Reach {
-            workloads: self.workloads.clone(),
+            workloads: if self.is_replay {
+                Vec::new()
+            } else {
+                self.workloads.clone()
+            },
             nodes: shared.members().into_iter().map(names).collect(),
             clients: self.clients as u64,
             some_nodes_refuse: self.system.some_nodes_refuse,
@@ -356,7 +389,11 @@ impl Plan {
     }
 
     fn command(&self, arguments: &RunArguments) -> String {
-        let time = humantime::format_duration(self.limits.time).to_string();
+        let text = |time| {
+            humantime::format_duration(time)
+                .to_string()
+                .replace(' ', "")
+        };
         let mut words = vec!["palisade-jepsen".to_owned(), "run".to_owned()];
         for (option, value) in [
             ("--system", arguments.system.clone()),
@@ -364,15 +401,20 @@ impl Plan {
             ("--nemesis", self.nemesis.join(",")),
             ("--nodes", self.nodes.to_string()),
             ("--clients", self.clients.to_string()),
-            ("--time", time.replace(' ', "")),
+            ("--time", text(self.limits.time)),
+            ("--search", text(self.limits.search)),
             ("--rate", self.rate.to_string()),
             ("--seed", self.seed.to_string()),
+            ("--trial", arguments.trial.clone().unwrap_or_default()),
         ] {
             // The defaults differ from the same choice in words: they need fewer faults, and fit the clients.
             let is_needed = match option {
                 "--workload" => arguments.workload.is_some(),
                 "--nemesis" => !arguments.nemesis.is_empty(),
                 "--nodes" => self.remote.is_none(),
+                "--time" => !self.is_replay,
+                "--search" => self.trials.len() > 1 || arguments.search.is_some(),
+                "--trial" => self.is_replay,
                 _ => true,
             };
             if is_needed {
@@ -503,11 +545,16 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
     let folder = directory.root().display();
     message(&format!("seed {}, in {folder}", plan.seed));
     message(&format!("to repeat: {}", description.command));
-    // The results list the many missing features. Here they would push the verdict off the screen.
-    for what in plan.left_out.iter().filter(|it| !it.ends_with(IN_FEATURES)) {
+    for what in &plan.left_out {
         message(&format!("left out: {what}"));
     }
 
+    if plan.trials.len() > 1 {
+        message(&format!(
+            "running trials for {} s",
+            plan.limits.search.as_secs()
+        ));
+    }
     if !description.keys.is_empty() {
         message(&format!("keys: {}", description.keys.join(", ")));
     }

@@ -38,14 +38,14 @@ pub(super) async fn drive(
     let addresses = vec![remote.endpoints.clone(); plan.clients];
     let members = (0..remote.endpoints.len()).collect();
     let mut clients = Clients::start(plan, directory, &addresses, members).await?;
-    clients.begin_workloads();
+    clients.begin_workloads(plan);
     let shared = clients.shared.clone();
     let mut interrupt = Interrupt::listen()?;
     let mut faults = UserFaults::new(arguments, remote, &shared, directory).with_context(folder)?;
 
     // Nothing is broken unless the cluster works at first.
     let serving = async {
-        clients.wait_until_ready().await;
+        clients.wait_until_ready(plan).await;
         shared.recorder.counts().0 > 0
     };
     let served = tokio::select! {

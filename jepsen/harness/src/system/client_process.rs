@@ -35,6 +35,7 @@ use super::{
 };
 
 const SUBCOMMAND: &str = "client";
+pub(crate) const HANGS: &str = "it hangs";
 
 /// How long a client may take to answer, in addition to its timeout and to the time for which it is paused.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -169,7 +170,7 @@ impl ClientHandle {
         let waited = since.elapsed();
         (waited > UNANSWERED_LIMIT).then(|| {
             let seconds = waited.as_secs();
-            format!("it hangs: for {seconds} s it has not responded to {request}")
+            format!("{HANGS}: for {seconds} s it has not responded to {request}")
         })
     }
 }
@@ -383,7 +384,7 @@ impl ClientProcess {
                 Err(_) => {
                     let seconds = asked.elapsed().as_secs();
                     // It stays alive, because a kill could free its locks while other clients still work.
-                    let why = format!("it hangs: it did not respond to {request} in {seconds} s");
+                    let why = format!("{HANGS}: it did not respond to {request} in {seconds} s");
                     return Err(self.handle.set_failed(&why, false));
                 }
             }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::client::{Acquired, Client};
 use super::grant::{Abandoned, Grant, TTL_MS};
+use super::trials::TRIALS;
 use super::{Workload, long_holds};
 use crate::system::Feature;
 
@@ -64,6 +65,13 @@ pub(super) async fn probe_locks(client: &mut Client) {
             _ => return client.switch_node(),
         }
     }
+}
+
+/// Replaces the workload after a single trial. A grant of another lock shows that the system serves.
+pub(crate) async fn probe_only(client: &mut Client) {
+    probe_locks(client).await;
+    client.try_lock(&client.shared.new_lock(TRIALS)).await;
+    crash_if_blocking(client).await;
 }
 
 pub(super) fn remember(client: &mut Client, lock: String, grant: Option<Grant>) {

@@ -22,6 +22,8 @@ use crate::system::{Feature, Lease, LockRequest, WatchEnd, Watched, read_count};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client uses a node before it goes on to the next.
 const STAY: Duration = Duration::from_secs(1);
+/// The timeout of a new process, such as a JVM. An unknown outcome would get it killed again, which slows down the others.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(15);
 const WAS_KILLED: &str = "the client was killed";
 
 #[derive(Clone, Debug)]
@@ -48,8 +50,9 @@ pub(crate) struct Client {
     turn_ends: Instant,
     connection: ClientProcess,
     pub(super) timeout: Duration,
-    /// If set, the client is killed when its next request has taken this long.
-    pub(super) crash_after: Option<Duration>,
+    is_new_process: bool,
+    /// The recorded request that has no response yet. After a cancelled call, only [`Self::crash`] is safe.
+    pending: Option<Invocation>,
     /// The TTL that the client asks for in this step.
     pub(super) ttl_ms: u64,
     pub(super) abandoned: VecDeque<Abandoned>,
@@ -84,7 +87,8 @@ impl Client {
             turn_ends: Instant::now(),
             connection,
             timeout: TIMEOUT,
-            crash_after: None,
+            is_new_process: false,
+            pending: None,
             ttl_ms: TTL_MS,
             abandoned: VecDeque::new(),
             rng,
@@ -186,6 +190,10 @@ impl Client {
         self.connection.is_adapter()
     }
 
+    pub(super) fn is_waiting(&self) -> bool {
+        self.shared.processes[self.number].is_waiting()
+    }
+
     fn node_name(&self) -> String {
         format!("n{}", self.node + 1)
     }
@@ -220,13 +228,14 @@ impl Client {
         let request = &self.with_access_token(request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), request);
-        let call = self.connection.call(self.node, request, self.timeout);
-        let answer = match self.crash_after.take() {
-            Some(limit) => tokio::time::timeout(limit, call).await.ok(),
-            None => Some(call.await),
+        self.pending = Some(request.clone());
+        let timeout = if std::mem::take(&mut self.is_new_process) {
+            START_TIMEOUT
+        } else {
+            self.timeout
         };
-        let must_crash = answer.is_none();
-        let mut answer = answer.unwrap_or_else(|| Completion::unknown(WAS_KILLED));
+        let mut answer = self.connection.call(self.node, request, timeout).await;
+        self.pending = None;
         if self.is_adapter() {
             let mut leases = self.shared.open_leases.lock();
             leases.note(self.number, request, &answer, self.shared.is_healed());
@@ -237,7 +246,7 @@ impl Client {
         }
         let answer = amend(answer);
         recorder.complete(self.process, request, answer.clone());
-        // Scenarios and probes use locks outside of the client's workload.
+        // Trials and probes use locks outside of the client's workload.
         let prefix = request.key.as_ref().and_then(|key| key.split('/').next());
         if !self.is_adapter() || prefix.is_none_or(|it| it == self.workload.into_str()) {
             let (client, coverage) = ((self.number, self.workload), &self.shared.coverage);
@@ -255,26 +264,33 @@ impl Client {
             (_, Some("no_leader" | "connection_refused" | "overloaded")) => self.switch_node(),
             _ => {}
         }
-        if must_crash {
-            self.crash().await;
-        }
         answer
     }
 
     /// Kills an adapter's client and starts a new one. This may free its locks, like releases with unknown outcomes.
     pub(super) async fn crash(&mut self) {
         self.connection.wait_while_paused().await;
+        let (recorder, unknown) = (&self.shared.recorder, Completion::unknown(WAS_KILLED));
+        recorder.nemesis("kill-client", &format!("client {}", self.number), None);
+        if let Some(request) = self.pending.take() {
+            self.shared
+                .open_leases
+                .lock()
+                .note(self.number, &request, &unknown, false);
+            recorder.complete(self.process, &request, unknown.clone());
+            self.process += self.shared.processes.len() as u64;
+        }
         let leases = self.shared.open_leases.lock().take(self.number);
         for (lease, lock) in leases {
             let value = map([("lease", lease), (KILLED, Value::Bool(true))]);
             let release = Invocation::new("release", Some(&lock), value);
-            let recorder = &self.shared.recorder;
             recorder.invoke(self.process, None, &release);
-            recorder.complete(self.process, &release, Completion::unknown(WAS_KILLED));
+            recorder.complete(self.process, &release, unknown.clone());
             self.process += self.shared.processes.len() as u64;
         }
         // The new process does not know the old leases.
         self.abandoned.iter_mut().for_each(|it| it.grant = None);
+        self.is_new_process = true;
         self.connection.restart().await;
     }
 
@@ -338,7 +354,11 @@ impl Client {
     ) -> Acquired {
         // The faults begin when each client has had an answer.
         let may_wait = self.has(Feature::Wait) && self.shared.processes[self.number].has_answered();
-        let wait_ms = if may_wait { wait_ms } else { 0 };
+        let mut wait_ms = if may_wait { wait_ms } else { 0 };
+        if may_wait && self.shared.is_healed() && !self.should_stop() {
+            let for_takeover = self.shared.open_leases.lock().take_wait_ms(&locks[0].lock);
+            wait_ms = for_takeover.unwrap_or(wait_ms);
+        }
         more.push(("wait_ms", number(wait_ms)));
         if more.iter().all(|(name, _)| *name != "ttl_ms") {
             more.push(("ttl_ms", number(self.ttl_ms)));

@@ -2,7 +2,7 @@
 //!
 //! Each of these layers uses only those below it:
 //!
-//! 1. The workloads, which [`step`] calls. Each is a function of a client. [`scenarios`] are functions of three.
+//! 1. The workloads, which [`step`] calls. Each is a function of a client. [`trials`] use several.
 //! 2. [`Client`] sends requests, records them and makes random choices.
 //! 3. [`Shared`] has what all clients of a run know together, such as the history and the protected [`Resources`].
 //! 4. Its parts remember and decide, but send nothing: `access_tokens`, `fault_coverage`, `long_hold_table`,
@@ -27,15 +27,16 @@ mod one_of;
 pub(crate) mod open_leases;
 mod renewals;
 mod resources;
-pub(crate) mod scenarios;
 mod shared;
 mod slots;
 mod solo;
 mod solo_gate;
+pub(crate) mod trials;
 mod waiters;
 
 use jepsen_checker::lock_operation::Mode;
 
+pub(crate) use abandoned::probe_only;
 pub(crate) use access_tokens::{AccessToken, TEAMS};
 pub(crate) use catalog::{DataCheck, MIXED, Workload, by_name};
 pub(crate) use client::Client;

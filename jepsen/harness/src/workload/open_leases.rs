@@ -15,6 +15,8 @@ use crate::system::{LockRequest, NOT_SERVED, read_count};
 /// How long a lease may block its lock beyond its TTL before its client is killed.
 const GRACE: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Further waits for a stuck lock would only keep the clients from proving that it is stuck.
+const MAX_WAITERS: usize = 2;
 /// A run does not wait for longer leases to expire.
 pub(crate) const LONGEST_PROBED_TTL: Duration = Duration::from_secs(10);
 
@@ -42,6 +44,10 @@ struct WantedLock {
     last_holder: Option<Value>,
     requested: Instant,
     longest_ttl: Duration,
+    granted: Instant,
+    /// Whether a request failed although the last grant should have expired, and how many have waited because of that.
+    needs_waiter: bool,
+    waiters: usize,
 }
 
 impl OpenLeases {
@@ -102,11 +108,16 @@ impl OpenLeases {
             last_holder: None,
             requested: now,
             longest_ttl: ttl,
+            granted: now,
+            needs_waiter: false,
+            waiters: 0,
         });
         wanted.requested = now;
         wanted.longest_ttl = wanted.longest_ttl.max(ttl);
         let is_granted = response.kind == EventKind::Ok;
+        wanted.needs_waiter = !is_granted && now > wanted.granted + wanted.longest_ttl;
         if is_granted {
+            (wanted.granted, wanted.waiters) = (now, 0);
             wanted.last_holder = Some(id.clone());
             if request.field("mode").is_none() {
                 // An acquire with an unknown outcome may still be waiting.
@@ -125,6 +136,17 @@ impl OpenLeases {
             };
             self.leases.insert(id.clone(), lease);
         }
+    }
+
+    /// Returns how long the next acquire must wait. In some libraries, only a waiter takes over an expired lock.
+    pub(super) fn take_wait_ms(&mut self, lock: &str) -> Option<u64> {
+        let wanted = self.locks.get_mut(lock)?;
+        if !std::mem::take(&mut wanted.needs_waiter) || wanted.waiters >= MAX_WAITERS {
+            return None;
+        }
+        let wait = 2 * wanted.longest_ttl.min(LONGEST_PROBED_TTL) + GRACE;
+        (wanted.waiters, wanted.requested) = (wanted.waiters + 1, Instant::now() + wait);
+        Some(wait.as_millis() as u64)
     }
 
     pub(super) fn has_any(&self, client: usize) -> bool {

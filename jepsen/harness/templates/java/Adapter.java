@@ -16,7 +16,7 @@ final class Adapter {
         // "shared": a read lock if request.shared(). "permits": a semaphore if request.limit() is not 0.
         adapter.features = List.of("wait");
         adapter.connect = (host, port) -> {
-            // A dozen clients run at once, so each gets few threads and connections.
+            // Two dozen clients run at once, so each gets few threads and connections.
             var config = new Config().setThreads(1).setNettyThreads(1).setCodec(StringCodec.INSTANCE);
             config.useSingleServer().setAddress("redis://" + host + ":" + port)
                     .setConnectionMinimumIdleSize(1).setRetryAttempts(0);
@@ -32,6 +32,7 @@ final class Adapter {
         adapter.isHeld = lock -> lock.isHeldByCurrentThread();
         // Optional: extends the lock. Returns false, or throws, if it could not.
         // adapter.renew = (lock, ttlMs) -> lock.extend(ttlMs);
+        // LockAdapter.java also has `server`, `faults` and `fixedTtlMs`.
         adapter.serve(arguments);
     }
 }

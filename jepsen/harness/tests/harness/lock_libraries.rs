@@ -2,15 +2,18 @@
 
 use super::*;
 
-const SCENARIO_CHECKS: [&str; 3] = ["automatic renewal", "confirmed overlap", "handoff"];
-
 fn run_library(library: &str, arguments: &str) -> Run {
     let (project, folder) = (temporary_folder(), temporary_folder());
     let adapter = project.path().join("adapter");
     let created = jepsen().args(["new", "--lock"]).arg(adapter).output();
     assert!(created.unwrap().status.success());
+    let nemesis = if arguments.contains("--trial") {
+        "all"
+    } else {
+        "none"
+    };
     let arguments =
-        format!("--system tests/harness/lock_library.py --nemesis none --seed 1 {arguments}");
+        format!("--system tests/harness/lock_library.py --nemesis {nemesis} --seed 1 {arguments}");
     let mut command = run_command(&arguments, folder.path());
     command.env("PYTHONPATH", project.path());
     let output = command.env("LIBRARY", library).output().unwrap();
@@ -18,25 +21,63 @@ fn run_library(library: &str, arguments: &str) -> Run {
 }
 
 #[test]
-fn a_correct_library_passes_the_scenarios_and_is_told_what_was_skipped() {
-    let run = run_library("correct", "--time 1s --clients 15");
+fn a_correct_library_passes_a_sample_of_the_trials_and_is_told_its_share() {
+    let run = run_library("correct", "--time 1s --search 10s --clients 15");
     let words = run.words();
     assert_ne!(run.status(), 1, "{words}");
-    for check in SCENARIO_CHECKS {
+    for check in ["automatic renewal", "confirmed overlap", "handoff"] {
         assert_eq!(run.check(check)["verdict"], "valid", "{words}");
     }
-    assert!(words.contains("read-write: needs `shared`"), "{words}");
+    let trials = &run.json("results.json")["trials"];
+    assert!(trials["covered"].as_u64() > Some(0), "{words}");
+    assert!(words.contains("trials: they need a longer --search"));
+    assert_eq!(words.matches("left out").count(), 1, "{words}");
     let log = std::fs::read_to_string(run.folder.path().join("clients/0.log")).unwrap();
     assert!(log.contains("this line belongs") && !words.contains("this line belongs"));
 }
 
 #[test]
-fn a_careless_library_fails_each_scenario_check() {
-    let run = run_library("careless", "--time 1s --clients 15");
-    for check in SCENARIO_CHECKS {
-        assert_eq!(run.check(check)["verdict"], "invalid", "{}", run.words());
+fn a_careless_library_fails_each_check_of_the_trials() {
+    for (trial, check) in [
+        ("holder,rival/healthy-long", "automatic renewal"),
+        ("holder,rival/1.hold.1/disconnect-long", "confirmed overlap"),
+        ("holder,waiter/healthy-short", "handoff"),
+    ] {
+        let run = run_library("careless", &format!("--trial {trial}"));
+        let finding = &run.check(check)["findings"][0];
+        assert_eq!(finding["trial"], trial, "{}", run.words());
     }
-    run.must_end(1, "although its holder was running and connected");
+}
+
+#[test]
+fn a_trial_hits_its_round_trip_and_tells_the_story() {
+    let trial = "--trial holder,rival/1.release.2/delay-long";
+    let run = run_library("two-steps", trial);
+    run.must_end(1, "delayed in round trip 2 of its release");
+    run.must_end(1, "cause: a late release by client 0");
+    run.must_end(1, "To replay this trial: LIBRARY=two-steps palisade-jepsen");
+    run_library("two-steps", &trial.replace('2', "1")).must_end(0, "1 of 1 trials");
+    run_library("plain", trial).must_end(2, "too few round trips");
+    run_library("plain", "--trial holder").must_end(3, "there is no trial");
+}
+
+#[test]
+fn a_library_may_give_up_a_lock_if_it_tells_the_holder() {
+    run_library("correct", "--trial holder,rival/1.renew.1/reset-short")
+        .must_end(0, "1 of 1 trials");
+}
+
+#[test]
+fn a_correct_library_passes_a_reset_and_a_crash_of_its_server() {
+    for fault in ["reset-short", "kill-server-short"] {
+        let run = run_library(
+            "plain",
+            &format!("--trial holder,rival/1.release.1/{fault}"),
+        );
+        run.must_end(0, "1 of 1 trials");
+        let history = std::fs::read_to_string(run.folder.path().join("history.jsonl")).unwrap();
+        assert!(history.contains("ConnectionResetError"), "{history}");
+    }
 }
 
 #[test]
@@ -48,13 +89,13 @@ fn a_lock_that_lasts_as_long_as_its_process_is_freed_by_killing_the_client() {
 
 #[test]
 fn a_stuck_lock_is_invalid_whatever_its_rejections_are_called() {
-    let run = run_library("stuck", "--time 1s");
+    let run = run_library("stuck", "--trial holder,rival/1.hold.1/kill-short");
     assert_eq!(run.check("expiry")["verdict"], "invalid", "{}", run.words());
 }
 
 #[test]
 fn a_stuck_lock_with_a_long_ttl_is_invalid() {
-    let run = run_library("stuck-long", "--time 1s --clients 21");
+    let run = run_library("stuck-long", "--time 1s --search 1s --clients 4");
     assert_eq!(run.check("expiry")["verdict"], "invalid", "{}", run.words());
 }
 

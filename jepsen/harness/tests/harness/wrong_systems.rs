@@ -64,7 +64,7 @@ fn run_waits_for_a_node_that_opens_other_ports_first() {
 
 #[test]
 fn run_judges_data_beside_renewals() {
-    let arguments = "--workload mixed --nemesis none --time 1h --nodes 1 --clients 14";
+    let arguments = "--workload mixed --search 1s --nemesis none --time 1h --nodes 1 --clients 14";
     let run = begin("nothing", arguments);
     run.until_recorded("history.jsonl", 1, |event| event["f"] == "renew");
     run.until_recorded("history.jsonl", 2, |event| event["key"] == "register/0");
@@ -175,7 +175,11 @@ mod real_time {
     #[test]
     #[ignore = "real time: `make campaigns` runs it"]
     fn run_does_not_blame_a_system_whose_adapter_ignores_the_ttl() {
-        let run = begin("ignores-ttl", "--nodes 1 --clients 6 --time 20s").finish();
+        let run = begin(
+            "ignores-ttl",
+            "--nodes 1 --clients 6 --search 10s --time 20s",
+        )
+        .finish();
         run.must_end(
             0,
             "left out: long-holds: a lease expired long before its `ttl_ms`",

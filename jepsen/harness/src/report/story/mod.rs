@@ -17,7 +17,7 @@ use jepsen_checker::lock_operation::{Holder, LockFunction};
 use jepsen_checker::{EventIndex, History, Operation, OperationId, Value, operation_name};
 
 use super::{duration_text, shorten};
-use crate::history::locks_of;
+use crate::history::{TRIAL, locks_of};
 use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, FindingRecord};
 use crate::system::read_count;
 use leases::Leases;
@@ -39,6 +39,8 @@ pub(super) struct Story {
     pub(super) steps: Vec<Step>,
     /// The cause, if the history supports one. Otherwise, why the steps are a violation.
     pub(super) conclusion: String,
+    /// The command that replays the violation's trial.
+    pub(super) replay: Option<String>,
 }
 
 #[derive(Default)]
@@ -93,28 +95,38 @@ impl Story {
             .map(|it| last_event(it))
             .chain(blamed_at)
             .max()?;
+        let keys = named
+            .iter()
+            .flat_map(|it| locks_of(it.key.as_ref(), &it.input));
+        let keys = keys.unique().collect_vec();
+        let mut trial_steps = client_fault_steps(history, &keys);
+        trial_steps.retain(|it| it.time_ns <= leases.time_ns(end));
+        // The call that the trial's fault hit belongs to the story, whatever the check has named.
+        if let Some(fault) = trial_steps.first() {
+            let earlier = leases
+                .operations()
+                .take_while(|it| leases.time_ns(it.invoked) < fault.time_ns);
+            let calls =
+                earlier.filter(|it| client_name(history.operation(it.id), clients) == fault.actor);
+            shown.extend(calls.last().map(|it| it.id));
+        }
         let narrator = Narrator::new(&leases, shown, end, clients);
         let mut steps = narrator.steps(blamed);
-        if check.check == "handoff" {
+        if finding.trial.is_some() || check.check == "handoff" {
             steps.extend(named.iter().filter_map(|it| narrator.start_of_wait(it)));
         }
         let (from_ns, until_ns) = steps.iter().map(|it| it.time_ns).minmax().into_option()?;
         // A fault before the first of two overlapping grants cannot have ended it.
         let faults_from_ns = overlap.map_or(from_ns, |it| leases.time_ns(it.first.invoked));
         steps.extend(fault_steps(faults, faults_from_ns, until_ns));
-        let keys = named
-            .iter()
-            .flat_map(|it| locks_of(it.key.as_ref(), &it.input));
-        let keys = keys.unique().collect_vec();
-        let client_faults = client_fault_steps(history, &keys).into_iter();
-        let period = from_ns.min(faults_from_ns)..=until_ns;
-        steps.extend(client_faults.filter(|it| period.contains(&it.time_ns)));
+        steps.extend(trial_steps);
         steps.sort_by_key(|step| step.time_ns);
         Some(Story {
             check: check.check.clone(),
             subject: keys.iter().join(", "),
             conclusion: refer_to_steps(conclusion, &steps, history),
             steps,
+            replay: None,
         })
     }
 }
@@ -263,19 +275,22 @@ fn client_fault_steps(history: &History, keys: &[&Value]) -> Vec<Step> {
         .filter(|it| {
             it.client().is_none() && it.key.as_ref().is_some_and(|key| keys.contains(&key))
         })
+        .filter(|it| &*it.function != TRIAL)
         .filter_map(|event| {
-            let (label, text) = match &*event.function {
-                "pause-client" => ("paused", "is paused"),
-                "heal-pause-client" => ("resumes", "resumes"),
-                "disconnect-client" => ("disconnected", "is disconnected"),
-                "heal-disconnect-client" => ("reconnects", "can connect again"),
-                "delay-client" => ("delayed", "gets its responses with a delay"),
-                "delay-requests" => ("delayed", "has its requests delayed in the network"),
-                _ => return None,
+            let label = if event.function.starts_with("heal-") {
+                "healed"
+            } else {
+                "fault"
             };
+            // In the histories of 0.6.0, no sentence follows the client's name.
+            let mut words = event.value.as_str()?.splitn(3, ' ');
+            let (actor, text) = (
+                words.by_ref().take(2).join(" "),
+                words.next().unwrap_or(&event.function),
+            );
             Some(Step {
                 time_ns: event.time_ns.unwrap_or(0),
-                actor: event.value.to_plain_text(),
+                actor,
                 text: text.to_owned(),
                 label: label.to_owned(),
                 ..Step::default()

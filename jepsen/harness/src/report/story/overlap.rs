@@ -4,7 +4,7 @@
 use itertools::Itertools;
 use jepsen_checker::lock_checks::Grant;
 use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, Mode};
-use jepsen_checker::{EventIndex, OperationId};
+use jepsen_checker::{EventIndex, OperationId, OperationOutcome};
 
 use super::leases::{Leases, names_lock};
 use super::{client_name, faults_during, last_event, operations_of};
@@ -104,10 +104,9 @@ impl<'l> Overlap<'l> {
             format!("a late release by {by} freed the lock while {holder} held it")
         };
         let was_held = Some(true);
-        if let Some(release) = releases
-            .iter()
-            .find(|it| it.answer == LockAnswer::Ok { was_held })
-            && !self.has_fault(faults)
+        if let Some(release) = releases.iter().find(|it| {
+            it.answer == LockAnswer::Ok { was_held } && it.invoked > self.first.completed
+        }) && !self.has_fault(faults)
         {
             return explanation(release.id, format!("Cause: {}.", freed(release.id)));
         }
@@ -126,6 +125,18 @@ impl<'l> Overlap<'l> {
                 conclusion += &format!(" A late release by {by} could also have freed it.");
             }
             return explanation(release.id, conclusion);
+        }
+        if let Some(renewal) = self
+            .find_failed_renewal()
+            .filter(|_| !self.has_fault(faults))
+        {
+            let by = name(renewal.id);
+            return explanation(
+                renewal.id,
+                format!(
+                    "Likely cause: an unsuccessful renewal by {by} freed the lock before its TTL had expired."
+                ),
+            );
         }
         let id = self.second.operation;
         let what = self.describe(&other(self.first, id), &name(id));
@@ -209,6 +220,18 @@ impl<'l> Overlap<'l> {
             .filter(|it| it.invoked > new.completed)
     }
 
+    /// Finds an unsuccessful renewal of the first grant that ran between the last sign of its hold and the second grant.
+    fn find_failed_renewal(&self) -> Option<&'l LockOperation> {
+        let still_held = self.find_last_sign_of_hold();
+        self.leases.operations().find(|it| {
+            let operation = self.leases.history().operation(it.id);
+            (it.function, &it.holder) == (LockFunction::Renew, &self.first.holder)
+                && operation.outcome == OperationOutcome::Info
+                && last_event(operation) > still_held
+                && it.invoked < self.second.completed
+        })
+    }
+
     /// Finds the releases by earlier holders that can have freed the lock between the two grants.
     fn find_late_releases(&self) -> Vec<&'l LockOperation> {
         let (leases, first) = (self.leases, self.first);
@@ -231,6 +254,7 @@ impl<'l> Overlap<'l> {
                     last_event(leases.history().operation(release.id)) > first.completed;
                 is_earlier
                     && (release.invoked > first.completed
+                        || release.invoked < first.invoked && ends_later
                         || release.answer == LockAnswer::Unknown && (ends_later || had_expired()))
             })
         };

@@ -120,5 +120,8 @@ fn describe_outcome(history: &History, operation: &Operation) -> String {
 }
 
 fn brief(value: &Value) -> String {
-    shorten(&value.to_plain_text(), MAX_VALUE_CHARS)
+    shorten(
+        &value.to_plain_text().lines().map(str::trim).join(" "),
+        MAX_VALUE_CHARS,
+    )
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::run_directory::RunVerdict;
 
-/// Reads operations of the form `MILLISECOND CLIENT FUNCTION OUTCOME`, separated by commas. Each takes 2 ms, and each
+/// Reads operations of the form `MILLISECOND CLIENT FUNCTION OUTCOME`, separated by commas. Each takes 2 ms, or 1 s if `slow`, and each
 /// client has one lease with a TTL of 2 s.
 fn history(operations: &str) -> History {
     let mut events = Vec::new();
@@ -18,12 +18,14 @@ fn history(operations: &str) -> History {
         let (kind, value, error) = match outcome {
             "ok" | "renewing" => ("ok", json!(null), None),
             "true" | "false" => ("ok", json!({"was_held": outcome == "true"}), None),
+            "slow" => ("ok", json!({"was_held": true}), None),
             "bare" => ("info", json!(null), Some("no `was_held`")),
             "timeout" | "killed" => ("info", json!(null), Some(outcome)),
             error => ("fail", json!(null), Some(error)),
         };
+        let end_ms = ms + if outcome == "slow" { 1_000 } else { 2 };
         for (ms, kind, value, error) in
-            [(ms, "invoke", request, None), (ms + 2, kind, value, error)]
+            [(ms, "invoke", request, None), (end_ms, kind, value, error)]
         {
             let event = json!({"process": client, "type": kind, "f": f, "key": "a", "value": value, "error": error,
                 "time": ms * 1_000_000});
@@ -48,6 +50,7 @@ fn tell(
             .iter()
             .flat_map(|id| history.operation(*id).events());
         check.findings.push(FindingRecord {
+            trial: None,
             words: format!("{} is wrong", operation_name(history, operations[0])),
             lines: events.map(|event| history.event(event).line).collect(),
         });
@@ -123,6 +126,8 @@ fn cause_is_named_only_if_the_history_supports_it() {
             "2000 1 release bare, 2200 3 acquire ok",
             "changed hands after this release had started",
         ),
+        ("1500 1 release slow, 2600 3 acquire ok", "a late release"),
+        ("2100 2 renew timeout, 2200 3 acquire ok", "renewal by"),
         // The lock was still held after the release.
         (
             "2100 1 release bare, 2150 4 acquire busy, 2200 3 acquire ok",
@@ -172,7 +177,12 @@ fn client_fault_is_a_step_only_in_the_story_of_its_lock() {
     for (key, expected) in [("a", true), ("b", false)] {
         let mut events = history(TAKEOVER).events().to_vec();
         let nemesis = Process::Named("nemesis".into());
-        let mut pause = Event::new(nemesis, EventKind::Info, "pause-client", "client 1".into());
+        let mut pause = Event::new(
+            nemesis,
+            EventKind::Info,
+            "trial-fault",
+            "client 1 is paused".into(),
+        );
         (pause.key, pause.time_ns) = (Some(key.into()), Some(9_000_000));
         events.insert(2, pause);
         let history = History::new(events, FailMeaning::Observation).unwrap();
