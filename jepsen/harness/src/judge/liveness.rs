@@ -274,10 +274,9 @@ impl Run<'_> {
     }
 
     fn fault_of(&self, operation: &LockOperation) -> Option<&Range<EventIndex>> {
-        let is_disturbed = self.played.disturbed_client == Some(operation.client % self.clients);
         self.fault
             .as_ref()
-            .filter(|_| is_disturbed || self.played.trial.hits_server())
+            .filter(|_| self.played.disturbs(operation.client % self.clients))
     }
 
     fn events(&self, operation: &LockOperation) -> impl Iterator<Item = EventIndex> {

@@ -1,7 +1,7 @@
 //! The checks that need only the history, and no search. They also run while the clients still work, to see whether each
 //! has had something to judge.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use itertools::Itertools;
 use jepsen_checker::lock_checks::{
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::gap::GapKind;
 use crate::history::workload_of;
-use crate::nemesis::{Fault, HEALED};
+use crate::nemesis::Fault;
 use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, RunVerdict};
 use crate::system::Feature;
 use crate::workload::Workload;
@@ -120,30 +120,37 @@ impl Scope {
             .chain([TRIALS])
             .chain((keeps_long_ttls || self.is_replay).then_some(HANDOFFS))
             .collect_vec();
-        // Such a library may give up a disturbed hold before its TTL is over, if it tells the holder.
-        let may_give_up = [Feature::AutoRenew, Feature::Check]
-            .iter()
-            .all(|it| self.features.contains(it));
-        let disturbed: HashSet<_> = self
-            .trials
-            .iter()
-            .flatten()
-            .filter(|it| may_give_up && it.trial.hits_holder())
-            .map(|it| (Some(&*it.lock), it.disturbed_client))
-            .collect();
-        let healed = history.last_remark(HEALED);
+        let excused = self.find_excused_leases(history);
         let is_kept = |it: &Operation| {
-            let user = (
-                it.key.as_ref().and_then(Value::as_str),
-                Some(it.client % self.reach.clients),
-            );
-            let is_probe = healed.is_some_and(|healed| it.invocation > healed);
             workload_of(it).is_none_or(|name| names.contains(&name))
-                && (is_probe || !disturbed.contains(&user))
+                && it
+                    .input
+                    .field("lease")
+                    .is_none_or(|lease| !excused.contains(lease))
         };
         (!workloads.is_empty() || self.is_replay)
             .then(|| keep_operations(history, is_kept, history.fail_meaning()))
             .transpose()
+    }
+
+    /// A library that renews by itself may give up a disturbed hold before its TTL is over, if it tells the holder.
+    fn find_excused_leases<'h>(&self, history: &'h History) -> HashSet<&'h Value> {
+        let may_give_up =
+            self.features.contains(&Feature::AutoRenew) && self.features.contains(&Feature::Check);
+        let trials: HashMap<_, _> = self
+            .trials
+            .iter()
+            .flatten()
+            .filter(|it| may_give_up && (it.trial.hits_holder() || it.trial.hits_server()))
+            .map(|it| (&*it.lock, it))
+            .collect();
+        let find_lease = |it: &'h Operation| {
+            let played = trials.get(it.key.as_ref()?.as_str()?)?;
+            let is_disturbed = played.disturbs(it.client % self.reach.clients)
+                && history.time_ns(it.invocation)? < played.end_ns;
+            it.input.field("lease").filter(|_| is_disturbed)
+        };
+        history.operations().iter().filter_map(find_lease).collect()
     }
 
     pub(super) fn may_have_had(&self, kind: Fault) -> bool {

@@ -170,7 +170,9 @@ impl Clients {
         healed_by: Instant,
     ) {
         // A stuck lock looks like a held one until its TTL has passed.
-        let for_long_ttl = (self.shared.longest_probed_ttl() + PROBE_TIME).saturating_sub(RECOVERY);
+        let (leases, healed) = (&self.shared.open_leases, Instant::now().into_std());
+        let for_long_ttl =
+            (leases.lock().longest_probed_ttl() + PROBE_TIME).saturating_sub(RECOVERY);
         let until = healed_by.min(Instant::now() + for_long_ttl + EXTENSION_LIMIT) + RECOVERY;
         tokio::time::sleep(RECOVERY).await;
         tokio::time::sleep_until(until.min(Instant::now() + for_long_ttl)).await;
@@ -184,7 +186,9 @@ impl Clients {
             let judged = timeout_at(until - EXTENSION_STEP, tokio::task::spawn_blocking(judge));
             matches!(judged.await, Ok(Ok(Ok(true))))
         };
-        let is_waiting = || self.shared.coverage.lock().is_waiting();
+        // While a probe waits, the history does not show that its lock may be stuck.
+        let is_waiting =
+            || self.shared.coverage.lock().is_waiting() || leases.lock().awaits_takeover(healed);
         while Instant::now() + EXTENSION_STEP < until
             && self.are_all_running()
             && (is_waiting() || needs_more().await)

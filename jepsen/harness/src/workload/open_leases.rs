@@ -21,7 +21,7 @@ const MAX_WAITERS: usize = 2;
 pub(crate) const LONGEST_PROBED_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub(super) struct OpenLeases {
+pub(crate) struct OpenLeases {
     leases: BTreeMap<Value, OpenLease>,
     /// The locks that were requested since their last holder released them.
     locks: BTreeMap<String, WantedLock>,
@@ -149,6 +149,13 @@ impl OpenLeases {
         Some(wait.as_millis() as u64)
     }
 
+    /// Whether a lock has needed a waiter, and has not been granted since this time.
+    pub(crate) fn awaits_takeover(&self, since: Instant) -> bool {
+        self.locks
+            .values()
+            .any(|it| it.waiters > 0 && it.granted < since)
+    }
+
     pub(super) fn has_any(&self, client: usize) -> bool {
         self.leases.values().any(|it| it.client == client)
     }
@@ -169,7 +176,7 @@ impl OpenLeases {
             .collect()
     }
 
-    pub(super) fn longest_probed_ttl(&self) -> Duration {
+    pub(crate) fn longest_probed_ttl(&self) -> Duration {
         let ttls = self.locks.values().map(|it| it.longest_ttl);
         ttls.filter(|it| *it <= LONGEST_PROBED_TTL)
             .max()

@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     pub(crate) solo: SoloGate,
     /// The lease to which each lock of `late-holders` was granted last.
     pub(super) last_holders: Mutex<BTreeMap<String, Lease>>,
-    pub(super) open_leases: Mutex<OpenLeases>,
+    pub(crate) open_leases: Mutex<OpenLeases>,
     pub(super) renewals: Renewals,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
@@ -207,11 +207,6 @@ impl Shared {
 
     pub(super) fn is_healed(&self) -> bool {
         self.is_healed.load(Ordering::SeqCst)
-    }
-
-    /// The longest TTL of the locks that clients request again after the faults.
-    pub(crate) fn longest_probed_ttl(&self) -> std::time::Duration {
-        self.open_leases.lock().longest_probed_ttl()
     }
 
     pub(super) fn outages(&self) -> usize {

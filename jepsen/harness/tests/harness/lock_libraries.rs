@@ -69,7 +69,7 @@ fn a_library_may_give_up_a_lock_if_it_tells_the_holder() {
 
 #[test]
 fn a_correct_library_passes_a_reset_and_a_crash_of_its_server() {
-    for fault in ["reset-short", "kill-server-short"] {
+    for fault in ["reset-short", "kill-server-long"] {
         let run = run_library(
             "plain",
             &format!("--trial holder,rival/1.release.1/{fault}"),

@@ -82,7 +82,7 @@ async def acquire_misspelled(address: Any, request: Request) -> Any:
 
 
 serve(
-    features=["wait", "auto-renew"] if LIBRARY in ("correct", "careless") else [],
+    features=["wait", "auto-renew"] if LIBRARY in ("correct", "careless") else ["wait"] if LIBRARY == "stuck" else [],
     connect=lambda host, port: (host, port),
     acquire=acquire_misspelled if LIBRARY == "misspelled" else acquire_connected if LIBRARY == "connected" else acquire,
     release=lambda lock: lock.close() if LIBRARY == "connected" else lock.release(),

@@ -86,6 +86,9 @@ impl Search<'_> {
                         _ => drop(cluster.terminate(node).await?),
                     }
                 }
+                if stage.trial.is_long() {
+                    last(stage).await;
+                }
             }
             // For a kill, the member's own task does the rest.
             (_, _held) => last(stage).await,

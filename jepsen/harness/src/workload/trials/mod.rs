@@ -59,6 +59,12 @@ pub(crate) struct Played {
     pub(crate) was_starved: bool,
 }
 
+impl Played {
+    pub(crate) fn disturbs(&self, client: u64) -> bool {
+        self.disturbed_client == Some(client) || self.trial.hits_server()
+    }
+}
+
 pub(crate) fn has_room(held: &[Mode], wanted: Mode) -> bool {
     match wanted {
         Mode::Shared => held.iter().all(|it| *it == Mode::Shared),

@@ -204,6 +204,7 @@ impl Trial {
                         false
                     }
                     _ if length == Length::Short => true,
+                    Some(it) if it.kind.hits_server() => length == Length::Long,
                     Some(it) => matches!(it.kind, Pause | Delay | Disconnect),
                     None => length == Length::Long && renews && cast.is_duel(),
                 };

@@ -167,7 +167,7 @@ impl Stage<'_> {
             let is_hit = || self.progress.get() == Progress::Active;
             self.call(member, Call::Renew, within(self.ttl, is_hit))
                 .await;
-        } else if !(renews_itself && was_disturbed) {
+        } else {
             self.call(member, Call::Renew, renew(client)).await;
         }
         self.idle(member, Call::Hold).await;
