@@ -244,8 +244,10 @@ mod real_time {
         let run = servers.run("--time 3s --token-file token", &commands);
         run.must_end(1, "invalid  linearizability");
         assert!(!run.words().contains(secret), "{}", run.words());
-        for file in std::fs::read_dir(run.folder.path()).unwrap() {
-            let path = file.unwrap().path();
+        let clients = run.folder.path().join("clients");
+        let files = [run.folder.path(), &clients].map(|it| std::fs::read_dir(it).unwrap());
+        let paths = files.into_iter().flatten().map(|it| it.unwrap().path());
+        for path in paths.filter(|it| *it != clients) {
             assert!(!read_to_string(&path).unwrap().contains(secret), "{path:?}");
         }
         for name in ["history.jsonl", "commands.log", "run.json"] {
