@@ -11,6 +11,13 @@ use crate::support::{Running, assert_ends, children, is_alive, send};
 
 /// Starts `palisade`, and returns its process id as this test sees it. `None` if the test must be skipped.
 fn start(server: &FakeServer, words: &[&str]) -> Option<(Running, u32)> {
+    let running = spawn(server, words)?;
+    let first = eventually(|| children(running.id()).pop().ok_or("no process".to_owned()));
+    Some((running, first))
+}
+
+/// For a command that may exit before the test has seen its process.
+fn spawn(server: &FakeServer, words: &[&str]) -> Option<Running> {
     let container = || {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
@@ -35,9 +42,7 @@ fn start(server: &FakeServer, words: &[&str]) -> Option<(Running, u32)> {
         .args(words)
         .stdin(Stdio::piped())
         .stderr(Stdio::piped());
-    let running = Running::new(command.spawn().unwrap());
-    let first = eventually(|| children(running.id()).pop().ok_or("no process".to_owned()));
-    Some((running, first))
+    Some(Running::new(command.spawn().unwrap()))
 }
 
 #[test]
@@ -78,7 +83,7 @@ fn signal_ends_a_command_that_waits_for_input() {
 fn lock_still_passes_a_signal_on_and_releases() {
     let server = healthy();
     let script = "trap 'exit 5' TERM; kill 1; while :; do sleep 0.01; done";
-    let Some((running, _)) = start(&server, &["lock", "a", "--", "sh", "-c", script]) else {
+    let Some(running) = spawn(&server, &["lock", "a", "--", "sh", "-c", script]) else {
         return;
     };
     assert_ends(&running.wait_with_output(), 5, &[]);
