@@ -115,15 +115,7 @@ impl Proxies {
                 advertised_peer,
             });
         }
-        for client in 0..clients {
-            let mut links = Vec::new();
-            for (number, node) in layout.nodes.iter().enumerate() {
-                let listen = proxies.ports.add(1)?;
-                proxies.link(Some(End::Client(client)), number, listen, node.client);
-                links.push(listen);
-            }
-            layout.clients.push(links);
-        }
+        layout.clients = proxies.link_clients(clients, &proxies.nodes.clone())?;
         Ok((proxies, layout))
     }
 
@@ -133,32 +125,38 @@ impl Proxies {
         &mut self,
         clients: usize,
     ) -> io::Result<(Vec<SocketAddr>, Vec<Vec<SocketAddr>>)> {
-        let (mut targets, mut links) = (Vec::new(), vec![Vec::new(); clients]);
-        for node in 0..self.nodes.len() {
-            let target = self.ports.add(1)?;
-            targets.push(target);
-            for (client, links) in links.iter_mut().enumerate() {
-                let listen = self.ports.add(1)?;
-                self.link(Some(End::Client(client)), node, listen, target);
-                links.push(listen);
-            }
-        }
+        let targets = self.nodes.iter().map(|_| self.ports.add(1));
+        let targets = targets.collect::<io::Result<Vec<_>>>()?;
+        let links = self.link_clients(clients, &targets)?;
         Ok((targets, links))
     }
 
     /// Links client 0 to nodes that already run. Returns the address that the client dials for each node.
     pub fn connect_to_running_nodes(nodes: Vec<SocketAddr>) -> io::Result<(Self, Vec<SocketAddr>)> {
-        let (mut proxies, mut listens) = (Proxies::new(0), Vec::new());
-        for (number, node) in nodes.into_iter().enumerate() {
-            let listen = proxies.ports.add(1)?;
-            listens.push(listen);
-            proxies.link(Some(End::Client(0)), number, listen, node);
-            proxies.state.send_modify(|state| {
-                state.up.insert(number);
-                state.listening.insert(number);
-            });
-        }
+        let mut proxies = Proxies::new(0);
+        let listens = proxies.link_clients(1, &nodes)?.remove(0);
+        proxies.state.send_modify(|state| {
+            state.up.extend(0..nodes.len());
+            state.listening.extend(0..nodes.len());
+        });
         Ok((proxies, listens))
+    }
+
+    /// Links each client to each node's address. Returns for each client the addresses that it dials.
+    fn link_clients(
+        &mut self,
+        clients: usize,
+        nodes: &[SocketAddr],
+    ) -> io::Result<Vec<Vec<SocketAddr>>> {
+        let mut links = vec![Vec::new(); clients];
+        for (client, links) in links.iter_mut().enumerate() {
+            for (node, target) in nodes.iter().enumerate() {
+                let listen = self.ports.add(1)?;
+                self.link(Some(End::Client(client)), node, listen, *target);
+                links.push(listen);
+            }
+        }
+        Ok(links)
     }
 
     pub fn set(&self, rules: &Rules) {
@@ -312,12 +310,8 @@ impl Link {
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let seed = self.seed ^ number;
         let ((near_input, near_output), (far_input, far_output)) = (near.split(), far.split());
-        let there = Pump::new(&self.state, dialler, node, seed).run(near_input, far_output);
-        let pump = Pump {
-            is_reply: true,
-            ..Pump::new(&self.state, node, dialler, !seed)
-        };
-        let back = pump.run(far_input, near_output);
+        let there = self.pump(dialler, false, seed, near_input, far_output);
+        let back = self.pump(dialler, true, !seed, far_input, near_output);
         let mut cut = self.state.subscribe();
         let is_cut = |state: &State| {
             let half_open = |from, to| state.rule(from, to) == Rule::HalfOpen;
@@ -348,54 +342,34 @@ impl Link {
         if self.dialler.is_some() {
             return self.dialler;
         }
-        let (nodes, to) = (
-            Vec::from_iter(self.state.borrow().pids.clone()),
-            self.listen,
-        );
+        let nodes = Vec::from_iter(self.state.borrow().pids.clone());
+        let to = self.listen;
         let found = tokio::task::spawn_blocking(move || find_node(from, to, &nodes));
         found.await.ok()?.map(End::Node)
     }
-}
 
-/// Makes the next close of this stream send RST instead of FIN.
-fn reset_connection(stream: &TcpStream) {
-    // If the socket is closed already, there is nothing to reset.
-    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
-}
-
-/// Forwards the bytes of one direction of a connection, and applies the rule of this direction.
-struct Pump {
-    state: watch::Receiver<State>,
-    from: End,
-    to: End,
-    is_reply: bool,
-    rng: StdRng,
-}
-
-impl Pump {
-    fn new(state: &watch::Sender<State>, from: End, to: End, seed: u64) -> Self {
-        Pump {
-            state: state.subscribe(),
-            from,
-            to,
-            is_reply: false,
-            rng: StdRng::seed_from_u64(seed),
-        }
-    }
-
-    /// Fails if a tap resets the connection.
-    async fn run(mut self, mut input: ReadHalf<'_>, mut output: WriteHalf<'_>) -> io::Result<()> {
+    /// Forwards the bytes of one direction of a connection, and applies the rule of this direction. Fails if a tap
+    /// resets the connection.
+    async fn pump(
+        &self,
+        dialler: End,
+        is_reply: bool,
+        seed: u64,
+        mut input: ReadHalf<'_>,
+        mut output: WriteHalf<'_>,
+    ) -> io::Result<()> {
         const PIECE: usize = 16 * 1024;
         // Several delayed pieces can be on their way at the same time, as on a long cable.
         let (late, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(64);
-        let (from, to, is_reply) = (self.from, self.to, self.is_reply);
-        let dialler = if is_reply { to } else { from };
-        let mut state = self.state.clone();
-        let mut gate = Gate::new(
-            self.rng.random(),
-            self.is_reply,
-            state.borrow().large_pieces.clone(),
-        );
+        let node = End::Node(self.node);
+        let (from, to) = if is_reply {
+            (node, dialler)
+        } else {
+            (dialler, node)
+        };
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut state = self.state.subscribe();
+        let mut gate = Gate::new(rng.random(), is_reply, state.borrow().large_pieces.clone());
         let reading = async move {
             let mut last = Instant::now();
             loop {
@@ -405,7 +379,7 @@ impl Pump {
                 piece.truncate(length);
                 let delay = match self.state.borrow().rule(from, to) {
                     Rule::Delay { least, jitter } => {
-                        least + jitter.mul_f64(self.rng.random_range(0.0..=1.0))
+                        least + jitter.mul_f64(rng.random_range(0.0..=1.0))
                     }
                     _ => Duration::ZERO,
                 };
@@ -424,15 +398,12 @@ impl Pump {
                 let tap = state.borrow().taps.get(&dialler).cloned();
                 if let Some(tap) = tap.filter(|_| !piece.is_empty()) {
                     let ((reset, is_reset), bytes) = (oneshot::channel(), piece.clone());
-                    let is_tapped = tap
-                        .send(Piece {
-                            bytes,
-                            is_reply,
-                            reset,
-                        })
-                        .await
-                        .is_ok();
-                    if is_tapped && is_reset.await.is_ok() {
+                    let tapped = Piece {
+                        bytes,
+                        is_reply,
+                        reset,
+                    };
+                    if tap.send(tapped).await.is_ok() && is_reset.await.is_ok() {
                         return Err(io::ErrorKind::ConnectionReset.into());
                     }
                 }
@@ -446,6 +417,12 @@ impl Pump {
         };
         tokio::try_join!(reading, writing).map(drop)
     }
+}
+
+/// Makes the next close of this stream send RST instead of FIN.
+fn reset_connection(stream: &TcpStream) {
+    // If the socket is closed already, there is nothing to reset.
+    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }
 
 #[cfg(test)]
