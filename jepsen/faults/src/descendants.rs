@@ -54,10 +54,10 @@ impl Descendant {
 pub(crate) fn visit_descendants(root: u32, visit: impl Fn(&Descendant)) -> Vec<Descendant> {
     let (mut found, mut parents) = (Vec::new(), vec![root]);
     while let Some(parent) = parents.pop() {
-        for child in list_children(parent)
-            .into_iter()
-            .filter_map(Descendant::read)
-        {
+        // The kernel lists a child under the thread that has started it.
+        let listed = Vec::from_iter(read_thread_files(parent, "children")).join(" ");
+        let children = listed.split_whitespace().flat_map(str::parse);
+        for child in children.filter_map(Descendant::read) {
             visit(&child);
             parents.push(child.pid);
             found.push(child);
@@ -66,16 +66,11 @@ pub(crate) fn visit_descendants(root: u32, visit: impl Fn(&Descendant)) -> Vec<D
     found
 }
 
-/// The kernel lists a child under the thread that has started it.
-fn list_children(pid: u32) -> Vec<u32> {
+/// Reads `/proc/PID/task/TID/<file>` for each thread. Skips threads that have ended.
+pub(crate) fn read_thread_files(pid: u32, file: &str) -> impl Iterator<Item = String> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
-    let mut children = Vec::new();
-    for thread in threads.flatten().flatten() {
-        // The thread may have ended.
-        let listed = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-        children.extend(listed.split_whitespace().flat_map(str::parse::<u32>));
-    }
-    children
+    let threads = threads.flatten().flatten();
+    threads.filter_map(move |thread| fs::read_to_string(thread.path().join(file)).ok())
 }
 
 /// Sends SIGKILL and waits for the end, because a survivor would keep its ports, files and shared memory.

@@ -73,20 +73,18 @@ fn sockets_of(pid: u32) -> impl Iterator<Item = u64> {
 }
 
 /// Reads the kernel's tables of TCP sockets. Both are needed, because Java dials IPv4 addresses with IPv6 sockets.
-fn tables() -> [String; 2] {
+fn read_sockets(is_wanted: impl Fn(&&str) -> bool) -> Vec<(Ports, u64)> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
-    tables.map(|table| std::fs::read_to_string(table).unwrap_or_default())
+    let tables = tables.map(|table| std::fs::read_to_string(table).unwrap_or_default());
+    let rows = tables.iter().flat_map(|table| table.lines().skip(1));
+    rows.filter(is_wanted).filter_map(socket).collect()
 }
 
 /// Returns the TCP ports on which these processes listen.
 pub(crate) fn listening_ports(pids: &[u32]) -> BTreeSet<u16> {
     let own: HashSet<u64> = pids.iter().flat_map(|pid| sockets_of(*pid)).collect();
-    let tables = tables();
-    tables
-        .iter()
-        .flat_map(|table| table.lines().skip(1))
-        .filter(|row| row.contains(" 0A 00000000:"))
-        .filter_map(socket)
+    read_sockets(|row| row.contains(" 0A 00000000:"))
+        .into_iter()
         .filter(|(_, inode)| own.contains(inode))
         .map(|((port, _), _)| port)
         .collect()
@@ -115,11 +113,8 @@ fn read_owners(nodes: &[(usize, u32)]) -> HashMap<Ports, usize> {
         by_inode.extend(sockets_of(*pid).map(|inode| (inode, *node)));
     }
     // Closed connections, in TIME_WAIT, have no owner. On a busy machine they are most of the table.
-    tables()
-        .iter()
-        .flat_map(|table| table.lines().skip(1))
-        .filter(|line| !line.contains(" 06 00000000:"))
-        .filter_map(socket)
+    read_sockets(|row| !row.contains(" 06 00000000:"))
+        .into_iter()
         .filter_map(|(ends, inode)| Some((ends, *by_inode.get(&inode)?)))
         .collect()
 }

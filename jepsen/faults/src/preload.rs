@@ -198,14 +198,8 @@ mod tests {
             preload.prepare(&mut command);
             let output = command.output().unwrap();
             let text = String::from_utf8(output.stdout).unwrap();
-            let rate = text
-                .split("runs at ")
-                .nth(1)
-                .expect(&text)
-                .split_whitespace()
-                .next()
-                .unwrap();
-            rate.parse::<f64>().unwrap()
+            let (_, rate) = text.split_once("runs at ").expect(&text);
+            rate.lines().next().unwrap().parse::<f64>().unwrap()
         };
         // Allow an error of 10%: the uptime counts in steps of 0.01 s, and the measurement takes only 0.5 s.
         let ran_at = |rate: f64, wanted: f64| assert!((rate / wanted - 1.0).abs() < 0.1, "{rate}");

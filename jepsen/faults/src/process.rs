@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use crate::descendants::{Descendant, kill_all, visit_descendants};
+use crate::descendants::{Descendant, kill_all, read_thread_files, visit_descendants};
 use crate::dialers::listening_ports;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -148,15 +148,9 @@ impl Process {
         Ok(())
     }
 
-    /// Reads `/proc/PID/task/TID/<file>` for each thread. Skips threads that have ended.
     fn read_thread_files(&self, file: &str) -> impl Iterator<Item = String> {
-        self.pid()
-            .map(|pid| format!("/proc/{pid}/task"))
-            .and_then(|folder| std::fs::read_dir(folder).ok())
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(move |thread| std::fs::read_to_string(thread.path().join(file)).ok())
+        let read = move |pid| read_thread_files(pid, file);
+        self.pid().into_iter().flat_map(read)
     }
 
     /// Whether SIGSTOP has stopped every thread of the process.
