@@ -165,7 +165,15 @@ impl Cut {
                 report.lost_bytes += length_bytes;
             }
         }
-        let reverted = self.restore_files(&durable, &mut tear, &mut report)?;
+        // The inodes of the files whose synced bytes had been overwritten.
+        let mut reverted = BTreeSet::new();
+        for (&file, known) in &durable.files {
+            let path = self.disk.hard_links.path(file);
+            let restored = restore_file(&path, known, &mut tear, &mut report);
+            if restored.map_err(Error::io("restoring", &path))? {
+                reverted.insert(file.0);
+            }
+        }
         self.restore_names(&durable)?;
         report.changes = compare(&before, &survey(directory)?, &reverted);
         let kept = &self.disk.hard_links.folder;
@@ -174,24 +182,6 @@ impl Cut {
         self.set_full(false);
         self.set_fsync(self.fsync);
         Ok(report)
-    }
-
-    /// Restores every file to what was synced. Returns the inodes of the files whose synced bytes had been overwritten.
-    fn restore_files(
-        &self,
-        durable: &Durable,
-        tear: &mut dyn FnMut(u64) -> Tear,
-        report: &mut Report,
-    ) -> Result<BTreeSet<u64>> {
-        let mut reverted = BTreeSet::new();
-        for (&file, known) in &durable.files {
-            let path = self.disk.hard_links.path(file);
-            let restored = restore_file(&path, known, tear, report);
-            if restored.map_err(Error::io("restoring", &path))? {
-                reverted.insert(file.0);
-            }
-        }
-        Ok(reverted)
     }
 
     /// Builds the durable tree from the hard links, and moves it into the emptied directory.

@@ -172,32 +172,27 @@ fn serve(listener: &Arc<Listener>, disk: &Arc<Disk>, program: &Arc<()>) {
 
 fn decide(disk: &Disk, held: &HeldCall) -> Answer {
     let call = Call { disk, held };
-    let [first, second, third, fourth, ..] = held.arguments;
+    let [first, second, third, fourth, fifth, sixth] = held.arguments;
     match held.number {
-        libc::SYS_write => call.change(first, |_| Ok(Span::Here(third))),
-        libc::SYS_pwrite64 => call.change(first, |_| Ok(span_at(fourth, third))),
-        libc::SYS_writev => call.change(first, |call| Ok(Span::Here(call.total(second, third)?))),
-        libc::SYS_pwritev => call.change(first, |call| {
-            Ok(span_at(fourth, call.total(second, third)?))
-        }),
-        libc::SYS_pwritev2 => {
-            let is_synchronous = held.arguments[5] as i32 & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0;
-            let span = |call: &Call<'_>| Ok(span_at(fourth, call.total(second, third)?));
+        libc::SYS_write => call.change(first, || Ok(Span::Here(third))),
+        libc::SYS_pwrite64 => call.change(first, || Ok(span_at(fourth, third))),
+        libc::SYS_writev => call.change(first, || Ok(Span::Here(call.total(second, third)?))),
+        libc::SYS_pwritev | libc::SYS_pwritev2 => {
+            let is_synchronous = held.number == libc::SYS_pwritev2
+                && sixth as i32 & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0;
+            let span = || Ok(span_at(fourth, call.total(second, third)?));
             call.write(first, is_synchronous, span)
         }
-        libc::SYS_sendfile => call.change(first, |_| Ok(Span::Here(fourth))),
-        libc::SYS_copy_file_range => call.change(third, |call| {
-            let count = held.arguments[4];
-            match fourth {
-                0 => Ok(Span::Here(count)),
-                offset => Ok(span_at(call.read_u64(offset)?, count)),
-            }
+        libc::SYS_sendfile => call.change(first, || Ok(Span::Here(fourth))),
+        libc::SYS_copy_file_range => call.change(third, || match fourth {
+            0 => Ok(Span::Here(fifth)),
+            offset => Ok(span_at(call.read_u64(offset)?, fifth)),
         }),
-        libc::SYS_ftruncate => call.change(first, |_| Ok(Span::From(second))),
+        libc::SYS_ftruncate => call.change(first, || Ok(Span::From(second))),
         libc::SYS_fallocate => call.allocate(first, second as i32, third, fourth),
         libc::SYS_fsync => call.sync(first, false),
         libc::SYS_fdatasync => call.sync(first, true),
-        libc::SYS_mmap => call.map(held.arguments[4]),
+        libc::SYS_mmap => call.map(fifth),
         // Without `MS_SYNC`, `msync` only promises to write at some later time.
         libc::SYS_msync if third as i32 & libc::MS_SYNC == 0 => Answer::Proceed,
         libc::SYS_msync => call.sync_mapping(first),
@@ -253,7 +248,7 @@ impl Call<'_> {
     }
 
     /// Notes a change of an open file, or refuses it if the disk is full.
-    fn change(&self, file: u64, span: impl FnOnce(&Self) -> io::Result<Span>) -> Answer {
+    fn change(&self, file: u64, span: impl FnOnce() -> io::Result<Span>) -> Answer {
         self.write(file, false, span)
     }
 
@@ -262,14 +257,14 @@ impl Call<'_> {
         &self,
         file: u64,
         is_synchronous: bool,
-        span: impl FnOnce(&Self) -> io::Result<Span>,
+        span: impl FnOnce() -> io::Result<Span>,
     ) -> Answer {
         let descriptor = self.descriptor(file);
         // Most writes go to sockets, pipes and logs.
         if !self.disk.may_matter(&descriptor) {
             return Answer::Proceed;
         }
-        let Some(span) = self.or_give_up("what the program writes", span(self)) else {
+        let Some(span) = self.or_give_up("what the program writes", span()) else {
             return Answer::Proceed;
         };
         if self.disk.refuses_write(&descriptor, span) {
@@ -306,7 +301,7 @@ impl Call<'_> {
 
     fn allocate(&self, file: u64, mode: i32, offset: u64, length: u64) -> Answer {
         if mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0 {
-            return self.change(file, |_| Ok(span_at(offset, length)));
+            return self.change(file, || Ok(span_at(offset, length)));
         }
         let descriptor = self.descriptor(file);
         if !self.disk.may_matter(&descriptor) {

@@ -354,6 +354,15 @@ mod tests {
             ByHand { folder, cut }
         }
 
+        /// Begins with a file `log` whose name is durable, and whose content `AAAA` is not.
+        fn with_log() -> (ByHand, File) {
+            let by_hand = ByHand::begin();
+            let file = by_hand.create("log");
+            by_hand.write_at(&file, 0, "AAAA");
+            by_hand.sync(&File::open(by_hand.cut.directory()).unwrap());
+            (by_hand, file)
+        }
+
         fn create(&self, name: &str) -> File {
             File::create(self.folder.path().join("data").join(name)).unwrap()
         }
@@ -380,10 +389,6 @@ mod tests {
             file.write_all_at(text.as_bytes(), offset).unwrap();
         }
 
-        fn sync_folder(&self) {
-            self.sync(&File::open(self.folder.path().join("data")).unwrap());
-        }
-
         fn content_after_cut(&self, name: &str) -> String {
             self.cut.apply().unwrap();
             fs::read_to_string(self.folder.path().join("data").join(name)).unwrap()
@@ -392,10 +397,7 @@ mod tests {
 
     #[test]
     fn cut_restores_writes_during_the_first_sync() {
-        let by_hand = ByHand::begin();
-        let file = by_hand.create("log");
-        by_hand.write_at(&file, 0, "AAAA");
-        by_hand.sync_folder();
+        let (by_hand, file) = ByHand::with_log();
         let begun = by_hand.begin_sync(&file);
         by_hand.write_at(&file, 1, "BB");
         by_hand.write_at(&file, 4, "CC");
@@ -406,10 +408,7 @@ mod tests {
     #[test]
     fn sync_that_began_later_counts() {
         for first_ends_first in [true, false] {
-            let by_hand = ByHand::begin();
-            let file = by_hand.create("log");
-            by_hand.write_at(&file, 0, "AAAA");
-            by_hand.sync_folder();
+            let (by_hand, file) = ByHand::with_log();
             let first = by_hand.begin_sync(&file);
             by_hand.write_at(&file, 4, "BBBB");
             let second = by_hand.begin_sync(&file);
@@ -428,11 +427,8 @@ mod tests {
 
     #[test]
     fn failed_sync_makes_nothing_durable() {
-        let by_hand = ByHand::begin();
-        let file = by_hand.create("log");
-        by_hand.write_at(&file, 0, "AAAA");
+        let (by_hand, file) = ByHand::with_log();
         by_hand.sync(&file);
-        by_hand.sync_folder();
         by_hand.write_at(&file, 4, "BBBB");
         let begun = by_hand.begin_sync(&file);
         let failed = Err(io::Error::from_raw_os_error(libc::EIO));
