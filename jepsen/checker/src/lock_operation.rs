@@ -201,21 +201,17 @@ impl<'h> LockReader<'h> {
         };
         let answer = self.answer(operation).map_err(in_answer)?;
         let holder = self.holder(operation, function, &answer);
-        let ttl_ms = match ttl_ms {
-            Some(ttl_ms) => {
-                self.ttl_ms_of_holder.insert(holder.clone(), ttl_ms);
-                Some(ttl_ms)
-            }
-            None => self.ttl_ms_of_holder.get(&holder).copied(),
-        };
+        if let Some(ttl_ms) = ttl_ms {
+            self.ttl_ms_of_holder.insert(holder.clone(), ttl_ms);
+        }
         Ok(Some(LockOperation {
             id: operation.id,
             client: operation.client,
             function,
+            ttl_ms: self.ttl_ms_of_holder.get(&holder).copied(),
             holder,
             request,
             locks,
-            ttl_ms,
             invoked: operation.invocation,
             completed: operation
                 .completion
@@ -287,7 +283,7 @@ pub(crate) const LOCK_NAMES: [&str; 10] = [
 ];
 
 /// Pairs of a field name and an alias that other programs use for it.
-pub(crate) const OTHER_NAMES: [(&str, &str); 12] = [
+const OTHER_NAMES: [(&str, &str); 12] = [
     ("lease", "lease_id"),
     ("lease", "session"),
     ("lease", "session_id"),
@@ -302,11 +298,15 @@ pub(crate) const OTHER_NAMES: [(&str, &str); 12] = [
     ("token", "fence"),
 ];
 
+/// The name of a field, followed by its aliases.
+pub(crate) fn with_aliases(name: &str) -> impl Iterator<Item = &str> {
+    let others = OTHER_NAMES.iter().filter(move |(field, _)| *field == name);
+    std::iter::once(name).chain(others.map(|(_, other)| *other))
+}
+
 /// Finds a non-nil field by its name or an alias, in any spelling: `was_held` also finds `was-held` and `wasHeld`.
 pub(crate) fn find_field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
-    let others = OTHER_NAMES.iter().filter(|(field, _)| *field == name);
-    let mut names = std::iter::once(name).chain(others.map(|(_, other)| *other));
-    names.find_map(|name| {
+    with_aliases(name).find_map(|name| {
         let field = value.field_in_any_spelling(name);
         field.filter(|field| !field.is_nil())
     })

@@ -8,7 +8,7 @@ use super::cell_words::{
     NIL, NIL_MARKS, NIL_WORDS, count_digits_of_short_form, is_error, may_be_nil, read_truth,
 };
 use super::{json_value, lock_events, names};
-use crate::lock_operation::{LOCK_NAMES, LockFunction, OTHER_NAMES, find_no};
+use crate::lock_operation::{LOCK_NAMES, LockFunction, find_no, with_aliases};
 use crate::value::is_same_name;
 use crate::{Malformed, Value};
 
@@ -121,13 +121,8 @@ pub(super) struct Column {
 impl Column {
     pub(super) fn new(name: &str) -> Self {
         let is_one_of = |fields: &[&str]| {
-            let aliases = OTHER_NAMES
-                .iter()
-                .filter(|(field, _)| fields.contains(field));
-            fields
-                .iter()
-                .chain(aliases.map(|(_, alias)| alias))
-                .any(|field| is_same_name(field, name))
+            let mut names = fields.iter().copied().flat_map(with_aliases);
+            names.any(|field| is_same_name(field, name))
         };
         let kind = if is_one_of(&["request", "position"]) {
             Kind::Text

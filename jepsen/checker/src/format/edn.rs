@@ -104,11 +104,7 @@ impl<'t> Reader<'t> {
                 Some(character) if character.is_whitespace() || character == ',' => {
                     self.bump();
                 }
-                Some(';') => {
-                    while self.peek().is_some_and(|character| character != '\n') {
-                        self.bump();
-                    }
-                }
+                Some(';') => self.rest = self.rest.trim_start_matches(|it| it != '\n'),
                 Some('#') if self.rest.starts_with("#_") => {
                     self.rest = &self.rest[2..];
                     discarded += 1;

@@ -108,17 +108,10 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
             None => format!("the `{function}` has no `{name}`: {fields}"),
         }));
     }
-    let number = |name: &str| {
-        let number = |value: &Value| {
-            let wanted = || {
-                malformed(format!(
-                    "`{name}` must be a non-negative integer, not {value}"
-                ))
-            };
-            value.as_count().ok_or_else(wanted)
-        };
-        optional(name).map(number).transpose()
-    };
+    let index = optional("index").map(|index| {
+        let wanted = || format!("`index` must be a non-negative integer, not {index}");
+        index.as_count().ok_or_else(|| malformed(wanted()))
+    });
     let words = |name: &str| {
         let words = |value: &Value| match value.as_str() {
             Some(words) => Ok(Arc::<str>::from(words)),
@@ -147,14 +140,12 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         if kind == EventKind::Ok {
             (kind, refusal) = (event.kind, event.refusal);
         }
-    } else if is_on_object {
-        let other = names::OTHER_KEYS
-            .into_iter()
-            .find(|name| key.is_none() && optional(name).is_some());
-        if let Some(name) = other {
-            key = optional(name).cloned();
-            unread.retain(|(unread, _)| !is_same_name(unread, name));
-        }
+    } else if is_on_object
+        && key.is_none()
+        && let Some(name) = names::OTHER_KEYS.iter().find(|it| optional(it).is_some())
+    {
+        key = optional(name).cloned();
+        unread.retain(|(unread, _)| !is_same_name(unread, name));
     }
     let event = Event {
         process,
@@ -170,7 +161,7 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         position: position
             .transpose()
             .map_err(|error| malformed(error.to_string()))?,
-        recorded_index: number("index")?,
+        recorded_index: index.transpose()?,
         line,
         refusal,
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{json_value, names};
 use crate::lock_operation::{
-    LOCK_NAMES, LockFunction, OTHER_NAMES, find_field, find_no, read_flag,
+    LOCK_NAMES, LockFunction, find_field, find_no, read_flag, with_aliases,
 };
 use crate::value::is_same_name;
 use crate::{EventKind, Value};
@@ -35,14 +35,13 @@ const REMARKS: [&str; 2] = ["message", "msg"];
 
 /// Whether `name` is a known field of lock operations.
 pub(super) fn is_known(name: &str) -> bool {
-    let others = OTHER_NAMES.iter().map(|(_, other)| other);
     let mut known = FIELDS
-        .iter()
-        .chain(SUCCESS.iter().map(|(field, _)| field))
-        .chain(others)
-        .chain(&REMARKS)
-        .chain(&ERRORS)
-        .chain(&LOCK_NAMES);
+        .into_iter()
+        .flat_map(with_aliases)
+        .chain(SUCCESS.map(|(field, _)| field))
+        .chain(REMARKS)
+        .chain(ERRORS)
+        .chain(LOCK_NAMES);
     known.any(|known| is_same_name(known, name))
 }
 
@@ -62,14 +61,10 @@ pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
         if name == "value" || REMARKS.iter().any(|remark| is_same_name(remark, name)) {
             return Some((name, value));
         }
-        let others = OTHER_NAMES
-            .iter()
-            .filter(|(field, _)| ["token", "lease"].contains(field))
-            .map(|(_, other)| other);
         let is_result = ["token", "lease", "granted"]
-            .iter()
-            .chain(others)
-            .chain(SUCCESS.iter().map(|(field, _)| field))
+            .into_iter()
+            .flat_map(with_aliases)
+            .chain(SUCCESS.map(|(field, _)| field))
             .any(|result| is_same_name(result, name));
         let value = if value.is_nil() {
             value
