@@ -152,10 +152,15 @@ impl Model for Locks {
             let Some(has_failed) = has_failed(history, operation) else {
                 continue;
             };
+            let mut modes = read.locks.iter().filter_map(|lock| lock.mode);
+            if read.function == LockFunction::Acquire
+                && let Some(mode) = modes.find(|mode| !self.allows(*mode))
+            {
+                let problem = format!("a {} has no mode `{}`", self.name(), mode.into_str());
+                return Err(history.bad_request(operation, problem));
+            }
             let holder = translator.intern_holder(&read);
-            let action = translator
-                .translate_action(&read, has_failed, deadline_ns)
-                .map_err(|problem| history.bad_request(operation, problem.to_string()))?;
+            let action = translator.translate_action(&read, has_failed, deadline_ns);
             if *self == Locks::FencedMutex
                 && read.function == LockFunction::Acquire
                 && read.locks.iter().all(|lock| lock.token.is_none())
@@ -204,13 +209,6 @@ fn find_single_use_leases(calls: &[TimedLockCall]) -> FxHashSet<u32> {
     counts.into_keys().collect()
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("a {model} has no mode `{mode}`")]
-struct UnsupportedMode {
-    model: &'static str,
-    mode: &'static str,
-}
-
 struct Translator {
     model: Locks,
     specification: LockSpecification,
@@ -225,19 +223,15 @@ impl Translator {
         operation: &LockOperation,
         has_failed: bool,
         deadline_ns: u64,
-    ) -> Result<Option<Action>, UnsupportedMode> {
+    ) -> Option<Action> {
         let (code, reason) = match &operation.answer {
             LockAnswer::Failed { code, reason } => (&**code, reason.as_deref()),
             _ => ("", None),
         };
-        Ok(Some(match operation.function {
+        Some(match operation.function {
             LockFunction::Acquire => {
-                let mut grants = operation
-                    .locks
-                    .iter()
-                    .map(|lock| self.translate_grant(lock))
-                    .collect::<Result<Vec<_>, _>>()?;
-                grants.sort_by_key(|grant| grant.lock);
+                let grants = operation.locks.iter().map(|it| self.translate_grant(it));
+                let grants = grants.sorted_by_key(|grant| grant.lock).collect();
                 match (code, reason) {
                     _ if !has_failed => Action::Acquire {
                         grants,
@@ -245,7 +239,7 @@ impl Translator {
                     },
                     ("lock_held", None | Some("held")) => Action::FindHeld(grants),
                     ("already_held", _) => Action::FindOwn(grants),
-                    _ => return Ok(None),
+                    _ => return None,
                 }
             }
             _ if has_failed
@@ -261,15 +255,15 @@ impl Translator {
                 if is_repeat || matches!(code, "token_stale" | "not_held") {
                     Action::FindNotHeld(returned)
                 } else if has_failed {
-                    return Ok(None);
+                    return None;
                 } else {
                     Action::Release(returned)
                 }
             }
             LockFunction::Renew if !has_failed => Action::Renew { deadline_ns },
             LockFunction::Revoke if !has_failed => Action::Revoke,
-            _ => return Ok(None),
-        }))
+            _ => return None,
+        })
     }
 
     fn intern_holder(&mut self, operation: &LockOperation) -> u32 {
@@ -279,50 +273,33 @@ impl Translator {
             holder if !is_leased || matches!(holder, Holder::Lease(_)) => {
                 LockHolder::Named(holder.clone())
             }
-            _ => {
-                let is_acquire = operation.function == LockFunction::Acquire;
-                let has_failed = matches!(operation.answer, LockAnswer::Failed { .. });
-                if is_acquire && !has_failed {
-                    let holder = operation.holder.clone();
-                    self.last_acquire.insert(holder, operation.id);
+            holder if operation.function == LockFunction::Acquire => {
+                if !matches!(operation.answer, LockAnswer::Failed { .. }) {
+                    self.last_acquire.insert(holder.clone(), operation.id);
                 }
-                let last = self
-                    .last_acquire
-                    .get(&operation.holder)
-                    .copied()
-                    .filter(|_| !is_acquire);
-                LockHolder::LeaseOf(last.unwrap_or(operation.id))
+                LockHolder::LeaseOf(operation.id)
             }
+            holder => LockHolder::LeaseOf(*self.last_acquire.get(holder).unwrap_or(&operation.id)),
         };
         self.specification.holders.intern(&holder)
     }
 
-    fn translate_grant(&mut self, lock: &NamedLock) -> Result<Grant, UnsupportedMode> {
-        let (default, most) = match self.model {
-            Locks::Semaphore(limit) => {
-                let (permits, limit) = (1, Some(limit));
-                (Mode::Permits { permits, limit }, limit)
-            }
-            _ => (Mode::Exclusive, None),
+    fn translate_grant(&mut self, lock: &NamedLock) -> Grant {
+        let (default_permits, default_limit) = match self.model {
+            Locks::Semaphore(limit) => (Some(1), limit),
+            _ => (None, 1),
         };
-        let mode = lock.mode.unwrap_or(default);
-        if !self.model.allows(mode) {
-            return Err(UnsupportedMode {
-                model: self.model.name(),
-                mode: mode.into_str(),
-            });
-        }
-        let limit = match mode {
-            Mode::Permits { limit, .. } => limit,
-            Mode::Exclusive | Mode::Shared => None,
+        let (permits, limit) = match lock.mode {
+            Some(Mode::Permits { permits, limit }) => (Some(permits), limit),
+            _ => (default_permits, None),
         };
-        Ok(Grant {
+        Grant {
             lock: self.specification.locks.intern(&lock.name),
-            permits: mode.permits(),
-            limit: limit.or(most).unwrap_or(1),
-            shared: mode == Mode::Shared,
+            permits,
+            limit: limit.unwrap_or(default_limit),
+            shared: lock.mode == Some(Mode::Shared),
             token: lock.token,
-        })
+        }
     }
 
     fn translate_release(&mut self, operation: &LockOperation) -> Returned {
