@@ -201,12 +201,8 @@ struct Transfer {
 
 impl Transfer {
     fn read(operation: &Operation) -> Option<Self> {
-        let certain_from = match operation.outcome {
-            OperationOutcome::Ok(_) => operation.completion,
-            OperationOutcome::Info => None,
-            OperationOutcome::Fail(_) => return None,
-        };
-        if &*operation.function != "transfer" {
+        let has_failed = matches!(operation.outcome, OperationOutcome::Fail(_));
+        if has_failed || &*operation.function != "transfer" {
             return None;
         }
         let field = |name| operation.input.field(name);
@@ -215,7 +211,7 @@ impl Transfer {
             to: field("to")?.as_count()?,
             amount: field("amount")?.as_integer()?,
             begun: operation.invocation,
-            certain_from,
+            certain_from: operation.acknowledgement(),
         })
     }
 

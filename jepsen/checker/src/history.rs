@@ -167,6 +167,11 @@ impl Operation {
         }
     }
 
+    /// The event that reported the success of the operation.
+    pub(crate) fn acknowledgement(&self) -> Option<EventIndex> {
+        self.answer().and(self.completion)
+    }
+
     /// The invocation, followed by the completion if there is one.
     pub fn events(&self) -> impl Iterator<Item = EventIndex> + Clone + use<> {
         std::iter::once(self.invocation).chain(self.completion)

@@ -3,6 +3,8 @@
 
 use std::collections::HashMap;
 
+use itertools::Itertools;
+
 use super::grants::{Grant, GrantHistory};
 use crate::Value;
 use crate::check_report::{CheckReport, name};
@@ -22,20 +24,21 @@ pub fn fencing(record: &GrantHistory<'_>, scope: TokenScope) -> CheckReport {
     let promise =
         "a token belongs to one hold, and later grants have larger tokens than earlier ones";
     let mut report = CheckReport::new("fencing", promise);
-    let tokened: Vec<(&Grant, u64)> = record
-        .grants
-        .iter()
-        .filter_map(|grant| Some((grant, grant.token?)))
-        .collect();
-    report.examined = tokened.len();
+    report.examined = with_tokens(record).count();
     for grant in record.grants.iter().filter(|grant| grant.token.is_none()) {
         let (operation, lock) = (name(record.history, grant.operation), &grant.lock);
         let words = format!("{operation} was granted {lock} without a token");
         report.find([grant.operation], words);
     }
-    check_tokens_are_unique(record, scope, &tokened, &mut report);
-    check_tokens_rise(record, scope, &tokened, &mut report);
+    check_tokens_are_unique(record, scope, &mut report);
+    check_tokens_rise(record, scope, &mut report);
     report.conclude("the history grants no lock")
+}
+
+/// The grants that have a fencing token, sorted by completion.
+fn with_tokens<'r>(record: &'r GrantHistory<'_>) -> impl Iterator<Item = (&'r Grant, u64)> {
+    let grants = record.grants.iter();
+    grants.filter_map(|grant| Some((grant, grant.token?)))
 }
 
 fn scope_key(scope: TokenScope, grant: &Grant) -> Option<&Value> {
@@ -45,20 +48,15 @@ fn scope_key(scope: TokenScope, grant: &Grant) -> Option<&Value> {
     }
 }
 
-fn check_tokens_are_unique(
-    record: &GrantHistory<'_>,
-    scope: TokenScope,
-    tokened: &[(&Grant, u64)],
-    report: &mut CheckReport,
-) {
+fn check_tokens_are_unique(record: &GrantHistory<'_>, scope: TokenScope, report: &mut CheckReport) {
     let mut first: HashMap<(Option<&Value>, u64), &Grant> = HashMap::new();
-    for (grant, token) in tokened {
+    for (grant, token) in with_tokens(record) {
         let before = *first
-            .entry((scope_key(scope, grant), *token))
+            .entry((scope_key(scope, grant), token))
             .or_insert(grant);
         let sharers =
             before.mode == Mode::Shared && grant.mode == Mode::Shared && before.lock == grant.lock;
-        if !std::ptr::eq(before, *grant) && !sharers {
+        if !std::ptr::eq(before, grant) && !sharers {
             let operations = [before.operation, grant.operation];
             let [one, other] = operations.map(|id| name(record.history, id));
             let words = format!(
@@ -70,29 +68,21 @@ fn check_tokens_are_unique(
     }
 }
 
-fn check_tokens_rise(
-    record: &GrantHistory<'_>,
-    scope: TokenScope,
-    tokened: &[(&Grant, u64)],
-    report: &mut CheckReport,
-) {
+fn check_tokens_rise(record: &GrantHistory<'_>, scope: TokenScope, report: &mut CheckReport) {
     // The largest fencing token so far. The key is a lock, or `None` for the whole cluster.
     let mut largest: HashMap<Option<&Value>, (u64, &Grant)> = HashMap::new();
-    let mut by_invocation: Vec<&(&Grant, u64)> = tokened.iter().collect();
-    by_invocation.sort_by_key(|(grant, _)| grant.invoked);
-    // `tokened` is sorted by completion.
-    let mut completed = tokened.iter().peekable();
-    for (grant, token) in by_invocation {
+    let mut completed = with_tokens(record).peekable();
+    for (grant, token) in with_tokens(record).sorted_by_key(|(grant, _)| grant.invoked) {
         while let Some((done, its)) = completed.next_if(|(done, _)| done.completed < grant.invoked)
         {
             for place in [scope_key(scope, done), Some(&done.lock)] {
-                let entry = largest.entry(place).or_insert((*its, done));
-                *entry = std::cmp::max_by_key(*entry, (*its, done), |(token, _)| *token);
+                let entry = largest.entry(place).or_insert((its, done));
+                *entry = std::cmp::max_by_key(*entry, (its, done), |(token, _)| *token);
             }
         }
         let may_join = grant.mode == Mode::Shared;
         let place = scope_key(scope, grant).or(Some(&grant.lock).filter(|_| may_join));
-        let Some((largest, before)) = largest.get(&place) else {
+        let Some(&(largest, before)) = largest.get(&place) else {
             continue;
         };
         if token < largest || token == largest && !may_join {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::check_report::{CheckReport, Conclusion, name};
-use crate::{EventIndex, History, Malformed, Operation, OperationId, OperationOutcome, Value};
+use crate::{History, Malformed, Operation, OperationId, OperationOutcome, Value};
 
 /// Checks that a resource that rejects stale fencing tokens loses no update. Every accepted write must have seen the
 /// previous write, fencing tokens must never fall, and the last value must follow from every acknowledged write.
@@ -43,13 +43,6 @@ struct Access<'h> {
     /// The value that a read returned, or the value that the writer had read before it wrote.
     saw: &'h Value,
     wrote: Option<&'h Value>,
-}
-
-impl Access<'_> {
-    /// The event that answered the access; `None` if the outcome is unknown.
-    fn completed(&self) -> Option<EventIndex> {
-        self.operation.answer().and(self.operation.completion)
-    }
 }
 
 /// The accesses of each resource, sorted by invocation.
@@ -96,7 +89,7 @@ fn find_lost_updates(
         .filter_map(|access| Some((access, access.wrote?)));
     let acknowledged = writes
         .clone()
-        .filter(|(write, _)| write.completed().is_some());
+        .filter(|(write, _)| write.operation.answer().is_some());
     let mut over: HashMap<&Value, OperationId> = HashMap::new();
     let mut lost: HashSet<OperationId> = HashSet::new();
     for (write, _) in acknowledged.clone() {
@@ -121,7 +114,7 @@ fn find_lost_updates(
         value = write.saw;
     }
     for (write, wrote) in acknowledged {
-        let is_before = write.completed() < Some(last.operation.invocation);
+        let is_before = write.operation.acknowledgement() < Some(last.operation.invocation);
         if is_before && !behind.contains(wrote) && lost.insert(write.operation.id) {
             let operations = [write.operation.id, last.operation.id];
             let ([by, read], seen) = (operations.map(|id| name(history, id)), last.saw);
@@ -144,7 +137,7 @@ fn find_stale_tokens(
         .iter()
         .filter_map(|access| {
             let operation = access.operation;
-            let (completed, token) = (access.completed()?, token(operation)?);
+            let (completed, token) = (operation.acknowledgement()?, token(operation)?);
             Some((operation.invocation, completed, token, operation.id))
         })
         .collect();

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use itertools::Itertools;
+
 use super::grants::{Grant, GrantHistory};
 use super::guarded_resource::token;
 use crate::check_report::{CheckReport, name};
 use crate::lock_operation::{Holder, Mode, shortest_life_ns};
-use crate::{EventIndex, Operation, Value};
+use crate::{Operation, Value};
 
 /// A holder stops believing in its lock this long before its lease may expire.
 const MARGIN_NS: u64 = 250_000_000;
@@ -116,32 +118,21 @@ struct Extension {
 }
 
 /// The extensions of each holder's lease, sorted by the time of the answer.
-fn extensions(record: &GrantHistory<'_>) -> HashMap<Holder, Vec<Extension>> {
-    let mut extensions: HashMap<Holder, Vec<Extension>> = HashMap::new();
-    let mut add = |holder: &Holder, invoked: EventIndex, completed: EventIndex, is_grant| {
-        let times = [invoked, completed].map(|event| record.history.time_ns(event));
-        if let [Some(sent_ns), Some(answered_ns)] = times {
-            let of_lease = extensions.entry(holder.clone()).or_default();
-            of_lease.push(Extension {
-                sent_ns,
-                answered_ns,
-                is_grant,
-            });
-        }
+fn extensions<'r>(record: &'r GrantHistory<'_>) -> HashMap<&'r Holder, Vec<Extension>> {
+    let extension = |holder, invoked, completed, is_grant| {
+        let extension = Extension {
+            sent_ns: record.history.time_ns(invoked)?,
+            answered_ns: record.history.time_ns(completed)?,
+            is_grant,
+        };
+        Some((holder, extension))
     };
-    for grant in &record.grants {
-        add(&grant.holder, grant.invoked, grant.completed, true);
-    }
-    for renewal in &record.renewals {
-        if let Some(completed) = renewal.completed {
-            add(&renewal.holder, renewal.invoked, completed, false);
-        }
-    }
-    #[expect(clippy::iter_over_hash_type, reason = "each list is sorted by itself")]
-    for of_lease in extensions.values_mut() {
-        of_lease.sort_by_key(|extension| extension.answered_ns);
-    }
-    extensions
+    let (grants, renewals) = (record.grants.iter(), record.renewals.iter());
+    grants
+        .filter_map(|it| extension(&it.holder, it.invoked, it.completed, true))
+        .chain(renewals.filter_map(|it| extension(&it.holder, it.invoked, it.completed?, false)))
+        .sorted_by_key(|(_, extension)| extension.answered_ns)
+        .into_group_map()
 }
 
 /// Selects the extensions that apply to `grant` from all extensions of its holder.

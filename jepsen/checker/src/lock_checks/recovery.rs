@@ -154,7 +154,7 @@ fn describe_last_success(history: &History, function: &str) -> String {
         .operations()
         .iter()
         .filter(same)
-        .filter_map(|operation| operation.answer().and(operation.completion))
+        .filter_map(Operation::acknowledgement)
         .max()
     else {
         return format!("; no `{function}` ever succeeded");

@@ -69,13 +69,12 @@ impl<'h> Lists<'h> {
         let mut numbers: FxHashMap<&Value, usize> = FxHashMap::default();
         for operation in history.operations() {
             let transaction = all.transactions.len();
-            let succeeded = matches!(operation.outcome, OperationOutcome::Ok(_));
             all.transactions.push(Transaction {
                 id: operation.id,
-                took_effect: succeeded,
+                took_effect: operation.answer().is_some(),
                 client: operation.client,
                 invoked: history.earliest_invocation(operation),
-                acknowledged: operation.completion.filter(|_| succeeded),
+                acknowledged: operation.acknowledgement(),
                 failed: matches!(operation.outcome, OperationOutcome::Fail(_)),
             });
             let mut own: FxHashMap<usize, Vec<&Value>> = FxHashMap::default();

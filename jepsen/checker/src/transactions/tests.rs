@@ -268,8 +268,7 @@ fn script(lines: &str) -> Vec<Event> {
 
 #[test]
 fn check_transactions_explains_a_cycle() {
-    let skew = script("a ok [[:append 7 1] [:append 9 2]] / b ok [[:r 7 [1]] [:r 9 []]]");
-    let skew = check_transactions(&History::new(skew, FailMeaning::DidNotHappen).unwrap()).unwrap();
+    let skew = report_of("a ok [[:append 7 1] [:append 9 2]] / b ok [[:r 7 [1]] [:r 9 []]]");
     assert_eq!(skew.summary(), "1 × read skew (G-single)");
     assert_eq!(skew.transactions, 2);
     let words = &skew.anomalies[0].words;
