@@ -46,16 +46,12 @@ pub trait Specification: Send {
 
     /// Whether a call never changes the state: a read, or an observed failure. The search applies such a
     /// call as soon as it is legal. `false` is always safe.
-    fn is_read_only(&self, _call: &Self::Call) -> bool {
-        false
-    }
+    fn is_read_only(&self, call: &Self::Call) -> bool;
 
     /// Whether a call that is illegal in this state can become legal after other calls, not counting calls that [ignore
     /// the previous state](Specification::ignores_previous_state). The search backtracks as soon as a pending call
     /// cannot become legal. `true` is always safe.
-    fn can_become_legal(&mut self, _state: &Self::State, _call: &Self::Call) -> bool {
-        true
-    }
+    fn can_become_legal(&mut self, state: &Self::State, call: &Self::Call) -> bool;
 
     /// Whether the state after this call does not depend on the state before it.
     fn ignores_previous_state(&self, _call: &Self::Call) -> bool {
@@ -69,9 +65,7 @@ pub trait Specification: Send {
     }
 
     /// The size of a state in bytes, including what it owns.
-    fn state_bytes(&self, _state: &Self::State) -> usize {
-        size_of::<Self::State>()
-    }
+    fn state_bytes(&self, state: &Self::State) -> usize;
 
     /// Describes a state for people, abbreviated if it is long.
     fn describe_state(&self, state: &Self::State) -> String;

@@ -146,9 +146,6 @@ pub fn transactions_text(
     report: &TransactionReport,
     isolation: Isolation,
 ) -> String {
-    let is_forbidden = |anomaly: &&Anomaly| anomaly.kind.forbidden_by() <= isolation;
-    let (forbidden, allowed): (Vec<&Anomaly>, Vec<&Anomaly>) =
-        report.anomalies.iter().partition(is_forbidden);
     let (count, conclusion) = (report.transactions, report.conclusion(isolation));
     let verdict = match &conclusion {
         Conclusion::Unknown(why) => format!("unknown: {why}"),
@@ -161,7 +158,7 @@ pub fn transactions_text(
             "Not seen: whether the last appends to {lists} of the lists were kept, because nobody read them."
         ));
     }
-    let texts = forbidden.iter().chain(&allowed);
+    let texts = report.anomalies.iter();
     lines.extend(texts.map(|anomaly| anomaly_text(history, anomaly)));
     lines.join("\n")
 }

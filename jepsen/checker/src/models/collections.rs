@@ -253,14 +253,6 @@ impl Collections {
             Elements::Unordered(elements) => Box::new(elements.iter().copied()),
         }
     }
-
-    /// The elements that the content `of` has and the content `other` lacks.
-    pub(super) fn find_missing(&self, of: u32, other: u32) -> Vec<Element> {
-        let other: FxHashSet<Element> = self.elements(other).collect();
-        self.elements(of)
-            .filter(|element| !other.contains(element))
-            .collect()
-    }
 }
 
 #[cfg(test)]

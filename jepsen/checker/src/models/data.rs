@@ -55,13 +55,11 @@ impl DataType {
 
     /// Checks an answer, or the argument of a change. The error says what the value must be.
     fn check(self, value: &Value) -> Result<(), &'static str> {
-        match (self, value) {
-            (DataType::Counter, Value::Integer(number)) if number.unsigned_abs() < LARGEST_SUM => {
-                Ok(())
-            }
-            (DataType::Counter, _) => Err("an integer below 2^62"),
-            _ => Ok(()),
+        let is_small = |number: i64| number.unsigned_abs() < LARGEST_SUM;
+        if self == DataType::Counter && !value.as_integer().is_some_and(is_small) {
+            return Err("an integer below 2^62");
         }
+        Ok(())
     }
 }
 
@@ -327,17 +325,13 @@ impl Model for Data {
     fn groups(&self, history: &History, operations: &[OperationId]) -> Vec<Vec<OperationId>> {
         const NEIGHBOURS: usize = 4;
         let mut by_element: IndexMap<&Value, Vec<OperationId>> = IndexMap::new();
-        let mut enqueued: FxHashSet<&Value> = FxHashSet::default();
-        let mut repeated: FxHashSet<&Value> = FxHashSet::default();
         let mut open = Vec::new();
-        for operation in operations.iter().map(|id| history.operation(*id)) {
+        let operations = operations.iter().map(|id| history.operation(*id));
+        let enqueues = operations.clone().filter(|it| &*it.function == "enqueue");
+        let repeated: FxHashSet<&Value> = enqueues.map(|it| &it.input).duplicates().collect();
+        for operation in operations {
             let element = match (&*operation.function, &operation.outcome) {
-                ("enqueue", _) => {
-                    if !enqueued.insert(&operation.input) {
-                        repeated.insert(&operation.input);
-                    }
-                    &operation.input
-                }
+                ("enqueue", _) => &operation.input,
                 ("dequeue", OperationOutcome::Ok(answer)) if !answer.is_nil() => answer,
                 ("dequeue", OperationOutcome::Info) => {
                     open.push(operation.id);
@@ -349,18 +343,11 @@ impl Model for Data {
         }
         by_element.retain(|element, _| !repeated.contains(element));
         let elements: Vec<Vec<OperationId>> = by_element.into_values().collect();
-        let groups = elements
+        elements
             .windows(NEIGHBOURS.min(elements.len().max(1)))
-            .map(|group| {
-                group
-                    .iter()
-                    .flatten()
-                    .chain(&open)
-                    .copied()
-                    .sorted_unstable()
-                    .collect()
-            });
-        groups.collect()
+            .map(|group| group.iter().flatten().chain(&open))
+            .map(|group| group.copied().sorted_unstable().collect())
+            .collect()
     }
 }
 
@@ -390,11 +377,10 @@ impl Known {
 
     /// The smallest element that the content `of` has and the content `other` lacks.
     fn first_missing(&self, of: u32, other: u32) -> Option<&Value> {
-        self.collections
-            .find_missing(of, other)
-            .into_iter()
-            .map(|element| self.values.value(element))
-            .min()
+        let other: FxHashSet<u32> = self.collections.elements(other).collect();
+        let elements = self.collections.elements(of);
+        let missing = elements.filter(|element| !other.contains(element));
+        missing.map(|element| self.values.value(element)).min()
     }
 
     fn describe_value(&self, number: u32) -> String {

@@ -1,6 +1,7 @@
 //! Runs one depth-first search through the configurations. The parent module explains the algorithm.
 
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 
 use rustc_hash::FxHashMap;
 
@@ -31,10 +32,9 @@ struct Frame<const R: usize, const O: usize> {
     under_way: Bits<R>,
     open_used: Bits<O>,
     taken: usize,
-    /// The frame owns `choices[first_choice..last_choice]`, and tries `next_choice` next.
-    next_choice: usize,
+    /// The frame owns `choices[first_choice..untried.end]`.
     first_choice: usize,
-    last_choice: usize,
+    untried: Range<usize>,
 }
 
 /// A call that may take effect next, and the state after it.
@@ -139,8 +139,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
                     dead_ends: dead_ends.into_iter().map(|(_, order)| order).collect(),
                 });
             };
-            let next = (frame.next_choice < frame.last_choice).then_some(frame.next_choice);
-            frame.next_choice += 1;
+            let next = frame.untried.next();
             self.return_to_last_frame();
             match next {
                 Some(choice) => {
@@ -226,9 +225,8 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
             under_way: self.under_way,
             open_used: self.open_used,
             taken: self.taken.len(),
-            next_choice: first_choice,
             first_choice,
-            last_choice: self.choices.len(),
+            untried: first_choice..self.choices.len(),
         });
         Ok(false)
     }

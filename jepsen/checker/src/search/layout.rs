@@ -1,7 +1,6 @@
 //! The data structures of the search: the sorted calls, a linked list of calls, and a bit set.
 
 use std::collections::HashMap;
-use std::hash::{Hash, Hasher};
 
 use rustc_hash::FxBuildHasher;
 
@@ -162,12 +161,8 @@ impl List {
         }
     }
 
-    fn end(&self) -> u32 {
-        self.next.len() as u32 - 1
-    }
-
     pub(super) fn first(&self) -> u32 {
-        self.after(self.end())
+        self.next[self.next.len() - 1]
     }
 
     pub(super) fn after(&self, rank: u32) -> u32 {
@@ -187,7 +182,7 @@ impl List {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Bits<const WORDS: usize>([u64; WORDS]);
 
 impl<const WORDS: usize> Bits<WORDS> {
@@ -210,13 +205,5 @@ impl<const WORDS: usize> Bits<WORDS> {
             .iter()
             .zip(&other.0)
             .all(|(mine, its)| mine & !its == 0)
-    }
-}
-
-impl<const WORDS: usize> Hash for Bits<WORDS> {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        for word in self.0 {
-            hasher.write_u64(word);
-        }
     }
 }

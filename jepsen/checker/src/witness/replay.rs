@@ -42,9 +42,10 @@ fn replay_part<S: Specification>(
         calls,
     } = problem;
     let mut derived = Derived::default();
+    let mut derived_from: HashMap<OperationId, Vec<u32>> = HashMap::new();
     for (index, timed) in (0..).zip(&calls) {
         if let Origin::Derived(id) = timed.origin {
-            derived.of_operation.entry(id).or_default().push(index);
+            derived_from.entry(id).or_default().push(index);
         }
     }
     let mut states = vec![specification.initial()];
@@ -83,7 +84,8 @@ fn replay_part<S: Specification>(
             WitnessVerdict::Unknown(words)
         } else {
             states = after;
-            derived.enable_calls_of(place.operation);
+            let enabled = derived_from.remove(&place.operation);
+            derived.possible.extend(enabled.unwrap_or_default());
             continue;
         };
         return Err((position, verdict));
@@ -93,16 +95,10 @@ fn replay_part<S: Specification>(
 
 /// For each place: the earliest return among this call and all calls after it.
 fn first_returns(places: &[&Place]) -> Vec<Option<Moment>> {
-    let mut first = None;
-    let mut returns: Vec<_> = places
-        .iter()
-        .rev()
-        .map(|place| {
-            first = first.into_iter().chain(place.returned).min();
-            first
-        })
-        .collect();
-    returns.reverse();
+    let mut returns: Vec<_> = places.iter().map(|place| place.returned).collect();
+    for at in (1..returns.len()).rev() {
+        returns[at - 1] = returns[at - 1].into_iter().chain(returns[at]).min();
+    }
     returns
 }
 
@@ -114,7 +110,6 @@ fn first_returns(places: &[&Place]) -> Vec<Option<Moment>> {
 /// refusal text of the illegal call changes, because that text names the holders.
 #[derive(Default)]
 struct Derived {
-    of_operation: HashMap<OperationId, Vec<u32>>,
     /// The derived calls whose operations have taken effect, and that have not become illegal yet.
     possible: Vec<u32>,
     /// Whether the limit on sets of expiries was reached. If so, an illegal call does not refute the order.
@@ -122,11 +117,6 @@ struct Derived {
 }
 
 impl Derived {
-    fn enable_calls_of(&mut self, operation: OperationId) {
-        self.possible
-            .extend(self.of_operation.remove(&operation).unwrap_or_default());
-    }
-
     /// Removes the derived calls that are illegal in all possible states.
     fn forget_illegal<S: Specification>(
         &mut self,
