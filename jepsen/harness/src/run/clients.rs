@@ -8,7 +8,6 @@ use anyhow::{Context, Result, bail};
 use jepsen_checker::{EventKind, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -38,7 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Clients {
     pub(super) shared: Arc<Shared>,
-    stop: watch::Sender<bool>,
     /// The clients that have not begun their workloads.
     idle: Vec<Client>,
     agenda: Agenda,
@@ -62,18 +60,10 @@ impl Clients {
         )
         .await?;
         let handles: Vec<ClientHandle> = processes.iter().map(ClientProcess::handle).collect();
-        let (stop, stopping) = watch::channel(false);
         let features = plan.system.features.clone();
         let history = std::fs::File::create(directory.path(HISTORY)).context(HISTORY)?;
         let recorder = Recorder::new(history);
-        let shared = Shared::new(
-            recorder,
-            plan.used_workloads(),
-            features,
-            handles,
-            members,
-            stopping,
-        );
+        let shared = Shared::new(recorder, plan.used_workloads(), features, handles, members);
         let shared = Arc::new(shared);
         // The secrets of leases come from this seed. A cluster that already runs remembers those of earlier runs.
         let seed = match plan.remote {
@@ -99,7 +89,6 @@ impl Clients {
         }
         Ok(Clients {
             shared,
-            stop,
             idle,
             agenda: Agenda::new(&plan.trials),
             tasks: JoinSet::new(),
@@ -125,10 +114,7 @@ impl Clients {
     pub(super) fn begin_workloads(&mut self, plan: &Plan) {
         for (client, handle) in self.idle.drain(..).zip(&self.shared.processes) {
             // With `--within`, there may be no time to finish a step.
-            let hurry = self
-                .limits
-                .within
-                .map(|_| (self.stop.subscribe(), handle.clone()));
+            let hurry = self.limits.within.map(|_| handle.clone());
             self.tasks.spawn(run_client(client, plan.is_replay, hurry));
         }
     }
@@ -208,7 +194,7 @@ impl Clients {
         mut cut_short: Vec<Gap>,
     ) -> Recorded {
         let of_client = |why: String| Gap::new(GapKind::ClientFailed, why);
-        self.stop.send_replace(true);
+        self.shared.stop.send_replace(true);
         let deadline = self.limits.deadline(Phase::StopClients, Instant::now());
         // A lock can last as long as its holder's process, so no client is killed while another may still get a response.
         let mut stopped = Vec::new();
@@ -236,6 +222,7 @@ impl Clients {
         let exit = shared
             .failed_clients()
             .filter(|it| may_free_locks && !it.contains(HANGS));
+        let doubt = shared.processes.iter().find_map(ClientHandle::doubt);
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
             trials: self.agenda.count(),
@@ -249,7 +236,7 @@ impl Clients {
             cut_short,
             was_too_busy: None,
             mistake: shared.mistake(),
-            doubt: shared.doubt().or(exit),
+            doubt: doubt.or(exit),
         }
     }
 
@@ -323,12 +310,9 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
 
 /// Repeats the workload until the run stops. The end of a fault ends the pause between two steps.
 /// With `hurry`, the last step ends as soon as no request is open.
-async fn run_client(
-    mut client: Client,
-    is_replay: bool,
-    hurry: Option<(watch::Receiver<bool>, ClientHandle)>,
-) -> Client {
+async fn run_client(mut client: Client, is_replay: bool, hurry: Option<ClientHandle>) -> Client {
     let mut healed_nodes = client.shared.healed_nodes.subscribe();
+    let mut stop = client.shared.stop.subscribe();
     let repeat = async {
         // The first answer shows that the client's process has started.
         let mut pause = Duration::ZERO;
@@ -349,10 +333,10 @@ async fn run_client(
         }
     };
     let is_idle_after_stop = async {
-        let Some((mut stop, process)) = hurry else {
+        let Some(process) = hurry else {
             return std::future::pending().await;
         };
-        // If the sender is gone, the run is over too.
+        // This cannot fail, because the client keeps the sender alive.
         let _ = stop.wait_for(|stop| *stop).await;
         while process.is_waiting() {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -40,13 +40,8 @@ pub(super) async fn crash_if_blocking(client: &mut Client) {
         && (client.workload != Workload::LongHolds || client.shared.is_healed())
     {
         long_holds::release_all(client).await;
-        for hold in client
-            .shared
-            .long_holds
-            .list(|hold| hold.client == client.number)
-        {
-            client.shared.long_holds.remove(hold.lock());
-        }
+        let me = client.number;
+        client.shared.long_holds.remove(|hold| hold.client == me);
         client.crash().await;
     }
 }

@@ -43,12 +43,12 @@ pub(crate) struct Client {
     pub(super) workload: Workload,
     /// The client's current process number in the history. As in Jepsen, it grows by the number of clients.
     process: u64,
-    node: usize,
+    pub(super) node: usize,
     /// Counts the client's way round the members. Errors do not change it, so the client comes back to every node.
     turn: usize,
     /// When the client goes on to the next member.
     turn_ends: Instant,
-    connection: ClientProcess,
+    pub(super) connection: ClientProcess,
     pub(super) timeout: Duration,
     is_new_process: bool,
     /// The recorded request that has no response yet. After a cancelled call, only [`Self::crash`] is safe.
@@ -127,10 +127,6 @@ impl Client {
         *self.shared.stop.borrow()
     }
 
-    pub(super) async fn end(&mut self) {
-        self.connection.end().await;
-    }
-
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.shared.features.contains(&feature)
     }
@@ -177,13 +173,7 @@ impl Client {
     pub(super) fn switch_node(&mut self) {
         let mut others = self.shared.members();
         others.retain(|node| *node != self.node);
-        if !others.is_empty() {
-            self.node = others[self.rng.random_range(0..others.len())];
-        }
-    }
-
-    pub(super) fn node(&self) -> usize {
-        self.node
+        self.node = others.choose(&mut self.rng).copied().unwrap_or(self.node);
     }
 
     pub(super) fn is_adapter(&self) -> bool {
@@ -196,11 +186,6 @@ impl Client {
 
     fn node_name(&self) -> String {
         format!("n{}", self.node + 1)
-    }
-
-    /// Tells the nemesis whether this client uses an unguarded resource.
-    pub(super) fn set_using_resource(&self, uses: bool) {
-        self.shared.set_using_resource(self.number, uses);
     }
 
     /// Adds the access token that this client has now, if the cluster needs one.
@@ -415,7 +400,7 @@ impl Client {
     /// failed one is repeated with the lock's name.
     pub(super) async fn renew(&mut self, grant: &Grant) -> bool {
         let is_renewed = self.renew_once(grant, None).await;
-        if self.shared.renewals.note_without_key(is_renewed) || !self.is_adapter() {
+        if self.shared.renewals.lock().note_without_key(is_renewed) || !self.is_adapter() {
             return is_renewed;
         }
         if !self.renew_once(grant, Some(&grant.locks[0].0)).await {
@@ -423,8 +408,9 @@ impl Client {
         }
         // The first attempt may have met a fault.
         let is_renewed = self.renew_once(grant, None).await;
-        self.shared.renewals.note_without_key(is_renewed);
-        self.shared.renewals.note_success_with_key();
+        let mut renewals = self.shared.renewals.lock();
+        renewals.note_without_key(is_renewed);
+        renewals.works_with_key = true;
         true
     }
 

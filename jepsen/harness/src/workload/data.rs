@@ -23,7 +23,7 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
         if client.should_stop() {
             return;
         }
-        if !read_after_outage(client, workload).await {
+        if read_after_outage(client, workload).await.is_none() {
             client.switch_node();
             return;
         }
@@ -73,36 +73,30 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
 }
 
 /// After an outage, reads all objects before this client changes any of them. Otherwise a new value could hide the loss
-/// of the previous value. Returns whether every read succeeded.
-async fn read_after_outage(client: &mut Client, workload: Workload) -> bool {
+/// of the previous value. Returns `None` if a read did not succeed.
+async fn read_after_outage(client: &mut Client, workload: Workload) -> Option<()> {
     let (shared, name) = (client.shared.clone(), workload.into_str());
     let outages = Some(shared.outages());
     if client.outages_seen == outages {
-        return true;
+        return Some(());
     }
     let newest = |slot| shared.newest_object(workload, slot, REQUESTS);
     let objects: Vec<u64> = (0..OBJECTS).filter_map(newest).collect();
     if workload == Workload::Transactions && !objects.is_empty() {
-        let reads = objects.iter().map(|list| read_of(*list));
-        let all = Value::list(reads.collect::<Vec<_>>());
+        let all = Value::list(objects.into_iter().map(read_of));
         let key = format!("{name}/all");
-        if request(client, "txn", &key, all).await.is_none() {
-            return false;
-        }
+        request(client, "txn", &key, all).await?;
     } else {
         let function = match workload {
             Workload::Queue => "dequeue",
             _ => "read",
         };
         for object in objects {
-            let key = format!("{name}/{object}");
-            if request(client, function, &key, Value::Nil).await.is_none() {
-                return false;
-            }
+            request(client, function, &format!("{name}/{object}"), Value::Nil).await?;
         }
     }
     client.outages_seen = outages;
-    true
+    Some(())
 }
 
 /// Builds the step of a transaction that reads a list.
@@ -131,7 +125,7 @@ fn transaction(client: &mut Client) -> Value {
             read_of(list)
         }
     });
-    Value::list(steps.collect::<Vec<_>>())
+    Value::list(steps)
 }
 
 /// Returns the answer if the request succeeded.

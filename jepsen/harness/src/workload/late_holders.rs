@@ -10,7 +10,7 @@ use super::Workload;
 use super::abandoned::{abandon, use_too_late};
 use super::client::{Acquired, Client};
 use super::grant::{Grant, TTL_MS};
-use crate::system::{Feature, Lease, LockRequest};
+use crate::system::{Feature, LockRequest};
 
 /// How long a client asks for the lock, or waits for the next holder, before it goes on to its next step.
 const PATIENCE: Duration = Duration::from_millis(2 * TTL_MS);
@@ -58,7 +58,6 @@ pub(super) async fn late_holders(client: &mut Client) {
 
 /// Asks again and again. All clients do so at the same moments, which finds a check that is not atomic with its change.
 async fn contend(client: &mut Client, lock: &str) -> Option<Grant> {
-    let locks = [LockRequest::exclusive(lock)];
     let interval_ns = (client.pace / 2)
         .clamp(SHORTEST_POLL, PATIENCE / 4)
         .as_nanos() as u64;
@@ -67,12 +66,8 @@ async fn contend(client: &mut Client, lock: &str) -> Option<Grant> {
     while Instant::now() < until && !client.should_stop() {
         let left_ns = interval_ns - client.shared.recorder.now_ns() % interval_ns;
         tokio::time::sleep(Duration::from_nanos(left_ns)).await;
-        let (lease, request_id) = (
-            Lease::random(&mut client.rng),
-            client.shared.new_request_id(),
-        );
         let wait_ms = u64::from(waits) * client.rng.random_range(100..TTL_MS + 1_000);
-        let acquired = client.try_acquire(&locks, &lease, wait_ms, &request_id, Vec::new());
+        let acquired = client.request(LockRequest::exclusive(lock), client.ttl_ms, wait_ms);
         match acquired.await {
             Acquired::Granted(grant) => return Some(grant),
             Acquired::Held | Acquired::Failed | Acquired::Done => {}

@@ -156,8 +156,8 @@ impl LongHoldTable {
         self.0.lock().holds.push(hold);
     }
 
-    pub(super) fn remove(&self, lock: &str) {
-        self.0.lock().holds.retain(|hold| hold.lock() != lock);
+    pub(super) fn remove(&self, is_over: impl Fn(&Hold) -> bool) {
+        self.0.lock().holds.retain(|hold| !is_over(hold));
     }
 
     pub(super) fn newest(&self) -> Option<Hold> {

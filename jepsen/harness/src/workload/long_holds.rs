@@ -36,7 +36,7 @@ pub(super) async fn long_holds(client: &mut Client) {
     }
     // After a grant, a refusal is known to come from a node that works.
     let lock = client.choose_lock(Workload::LongHolds, LOCKS);
-    let (node, epoch) = (client.node(), shared.coverage.lock().epoch());
+    let (node, epoch) = (client.node, shared.coverage.lock().epoch());
     let acquired = client.ask(&lock, client.ttl_ms).await;
     client.timeout = TIMEOUT;
     let Acquired::Granted(grant) = acquired else {
@@ -65,9 +65,9 @@ pub(super) async fn long_holds(client: &mut Client) {
 
 /// Returns whether the node has answered, and the client is still there.
 async fn contend(client: &mut Client, lock: &str, epoch: Epoch) -> bool {
-    let (shared, node) = (client.shared.clone(), client.node());
+    let (shared, node) = (client.shared.clone(), client.node);
     let acquired = client.try_lock(lock).await;
-    if matches!(acquired, Acquired::Pending) || client.node() != node {
+    if matches!(acquired, Acquired::Pending) || client.node != node {
         return false;
     }
     // The holder may have begun to release it.
@@ -140,7 +140,7 @@ pub(super) async fn release_all(client: &mut Client) {
 
 async fn release(client: &mut Client, hold: &Hold) -> Completion {
     let shared = client.shared.clone();
-    shared.long_holds.remove(hold.lock());
+    shared.long_holds.remove(|it| it.lock() == hold.lock());
     let answer = client.release_once(&hold.grant).await;
     if answer.value.field("was_held") == Some(&Value::Bool(false))
         || answer.code().is_some_and(|code| NOT_HELD.contains(&code))

@@ -79,5 +79,5 @@ pub(crate) async fn step(client: &mut Client) {
 /// Gives back the locks that the client keeps between steps, and checks that its process has nothing more to say.
 pub(crate) async fn finish(client: &mut Client) {
     long_holds::release_all(client).await;
-    client.end().await;
+    client.connection.end().await;
 }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use rand::RngExt;
 use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
 
 const KEPT_TOKENS: usize = 6;
 
@@ -20,9 +20,6 @@ impl NewestTokens {
     }
 
     pub(super) fn choose(&self, rng: &mut StdRng) -> Option<(String, u64)> {
-        let newest = self.0.lock();
-        newest
-            .get(rng.random_range(0..newest.len().max(1)))
-            .cloned()
+        self.0.lock().iter().choose(rng).cloned()
     }
 }

@@ -14,7 +14,7 @@ pub(super) async fn fenced_counter(client: &mut Client) {
     let Some(grant) = client.acquire(&request, &lease, 3_000, None).await else {
         return;
     };
-    client.set_using_resource(true);
+    client.shared.set_using_resource(client.number, true);
     let token = grant.locks[0].1;
     let guarded = match token {
         Some(_) => client.read_resource(&lock, token).await.ok(),
@@ -30,7 +30,7 @@ pub(super) async fn fenced_counter(client: &mut Client) {
     if let Ok(saw) = unguarded {
         let _ = client.write_resource(&control, None, saw).await;
     }
-    client.set_using_resource(false);
+    client.shared.set_using_resource(client.number, false);
     client.release(&grant).await;
 }
 

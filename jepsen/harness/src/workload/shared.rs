@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     using_resource: Vec<AtomicBool>,
     members: Mutex<Vec<usize>>,
     /// Becomes true when clients should stop.
-    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) stop: watch::Sender<bool>,
     pub(crate) coverage: Mutex<FaultCoverage>,
     /// The nodes of the fault that has ended last.
     pub(crate) healed_nodes: watch::Sender<Vec<usize>>,
@@ -49,7 +49,7 @@ pub(crate) struct Shared {
     /// The lease to which each lock of `late-holders` was granted last.
     pub(super) last_holders: Mutex<BTreeMap<String, Lease>>,
     pub(crate) open_leases: Mutex<OpenLeases>,
-    pub(super) renewals: Renewals,
+    pub(super) renewals: Mutex<Renewals>,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
     pub(super) newest_tokens: NewestTokens,
@@ -68,7 +68,6 @@ impl Shared {
         features: Vec<Feature>,
         processes: Vec<ClientHandle>,
         members: Vec<usize>,
-        stop: watch::Receiver<bool>,
     ) -> Self {
         Shared {
             recorder,
@@ -76,14 +75,14 @@ impl Shared {
             using_resource: processes.iter().map(|_| AtomicBool::new(false)).collect(),
             processes,
             members: Mutex::new(members),
-            stop,
+            stop: watch::Sender::default(),
             coverage: Mutex::new(FaultCoverage::new(workloads)),
             healed_nodes: watch::Sender::default(),
             long_holds: LongHoldTable::default(),
             solo: SoloGate::default(),
             last_holders: Mutex::default(),
             open_leases: Mutex::default(),
-            renewals: Renewals::default(),
+            renewals: Mutex::default(),
             resources: Resources::default(),
             streams: Streams::default(),
             newest_tokens: NewestTokens::default(),
@@ -102,6 +101,7 @@ impl Shared {
         (0..self.using_resource.len()).filter(uses).collect()
     }
 
+    /// Tells the nemesis whether this client uses an unguarded resource.
     pub(super) fn set_using_resource(&self, client: usize, uses: bool) {
         self.using_resource[client].store(uses, Ordering::Relaxed);
     }
@@ -136,12 +136,7 @@ impl Shared {
 
     pub(crate) fn mistake(&self) -> Option<String> {
         let of_answers = self.processes.iter().find_map(ClientHandle::mistake);
-        of_answers.or_else(|| self.renewals.describe_mistake())
-    }
-
-    /// Describes a suspicious answer of the adapter, if there was one.
-    pub(crate) fn doubt(&self) -> Option<String> {
-        self.processes.iter().find_map(ClientHandle::doubt)
+        of_answers.or_else(|| self.renewals.lock().describe_mistake())
     }
 
     pub(crate) fn set_members(&self, members: &[usize]) {
@@ -365,9 +360,8 @@ mod tests {
 
     #[test]
     fn use_lock_limits_the_uses_of_a_lock() {
-        let (_, stop) = watch::channel(false);
         let recorder = Recorder::new(tempfile::tempfile().unwrap());
-        let shared = Shared::new(recorder, &[], Vec::new(), Vec::new(), Vec::new(), stop);
+        let shared = Shared::new(recorder, &[], Vec::new(), Vec::new(), Vec::new());
         let mut rng = StdRng::seed_from_u64(1);
         let mut uses: BTreeMap<String, u64> = BTreeMap::new();
         for _ in 0..1_000 {

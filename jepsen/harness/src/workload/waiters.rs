@@ -104,21 +104,19 @@ async fn acquire(
     patience: fn(&mut Client) -> Patience,
 ) -> Option<Grant> {
     let locks = [lock];
-    let fields = || {
-        vec![
-            ("ttl_ms", number(LONG_TTL_MS)),
-            ("wait_ms", number(WAIT_MS)),
-        ]
-    };
+    let fields = [
+        ("ttl_ms", number(LONG_TTL_MS)),
+        ("wait_ms", number(WAIT_MS)),
+    ];
     let began = Instant::now();
     let until = began + REPEAT_FOR;
     loop {
         let request = match &ids {
             Some((lease, request_id)) => Invocation {
                 options: vec![("patience", json!(patience(client)).to_string())],
-                ..lease.acquire(&locks, request_id, fields())
+                ..lease.acquire(&locks, request_id, fields.to_vec())
             },
-            None => Invocation::new("acquire", Some(&locks[0].lock), map(fields())),
+            None => Invocation::new("acquire", Some(&locks[0].lock), map(fields.clone())),
         };
         let answer = client.send(&request).await;
         if let Some(chosen) = &answer.chosen_ids {
