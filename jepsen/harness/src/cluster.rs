@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -16,7 +15,7 @@ use parking_lot::Mutex;
 use crate::children::bind_to_this_thread;
 use crate::command::{error_text, message};
 use crate::run_directory::{ClusterSample, NodeSample, RunDirectory};
-use crate::system::{AdminRequest, Membership, NodeSpec, System};
+use crate::system::{AdminRequest, Membership, NodeSpec, NodeStatus, System};
 
 /// How long a node may take to serve after the first start. A run has 2 minutes for its whole start, and this leaves
 /// the time to say which node is late.
@@ -73,7 +72,6 @@ pub(crate) struct Cluster {
     pub(crate) unfinished_replacement: Option<Replacement>,
     /// Stays set if [`Self::terminate`] is cancelled.
     terminating: Option<usize>,
-    has_taken_snapshot: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -127,7 +125,6 @@ impl Cluster {
             patience_ends: None,
             unfinished_replacement: None,
             terminating: None,
-            has_taken_snapshot: Arc::default(),
         })
     }
 
@@ -409,14 +406,13 @@ impl Cluster {
     }
 
     pub(crate) fn panics(&self) -> Vec<String> {
-        let panics = |node: &Node| {
-            let name = node.spec.name.clone();
-            node.process
-                .panics()
-                .into_iter()
-                .map(move |line| format!("{name}: {line}"))
-        };
-        self.nodes.iter().flat_map(panics).collect()
+        let mut panics = Vec::new();
+        for Node { spec, process, .. } in &self.nodes {
+            for line in process.panics() {
+                panics.push(format!("{}: {line}", spec.name));
+            }
+        }
+        panics
     }
 
     /// Returns the running member that claims to be the leader. If several do, the newest term wins.
@@ -424,15 +420,11 @@ impl Cluster {
         let running = self.running_members();
         let ask = |node: &usize| self.system.status(&self.nodes[*node].spec);
         let answers = futures::future::join_all(running.iter().map(ask)).await;
-        running
-            .iter()
-            .zip(answers)
-            .filter_map(|(node, status)| {
-                let status = status?;
-                status.leads.then_some((status.term, *node))
-            })
-            .max()
-            .map(|(_, node)| node)
+        let claim = |(node, status): (usize, Option<NodeStatus>)| {
+            Some((status.filter(|it| it.leads)?.term, node))
+        };
+        let (_, leader) = running.into_iter().zip(answers).filter_map(claim).max()?;
+        Some(leader)
     }
 
     pub(crate) async fn send_admin_request(
@@ -456,34 +448,6 @@ impl Cluster {
         self.send_admin_request(asked, &request).await?;
         self.nodes[new].joins = self.members.iter().copied().map(spec).collect();
         Ok(())
-    }
-
-    /// Takes snapshots on all running members, again and again, until the task is aborted.
-    pub(crate) fn take_snapshots(&self) -> tokio::task::JoinHandle<()> {
-        let system = self.system.clone();
-        let has_taken = self.has_taken_snapshot.clone();
-        has_taken.store(false, Ordering::Relaxed);
-        let nodes: Vec<NodeSpec> = self
-            .running_members()
-            .into_iter()
-            .map(|node| self.nodes[node].spec.clone())
-            .collect();
-        tokio::spawn(async move {
-            loop {
-                for node in &nodes {
-                    let request = AdminRequest::TakeSnapshot;
-                    // Some requests may fail: the node may be down.
-                    let taken = system.send_admin_request(node, &request).await;
-                    has_taken.fetch_or(taken.is_ok(), Ordering::Relaxed);
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        })
-    }
-
-    /// Whether a node has confirmed a snapshot since the last call of [`Self::take_snapshots`].
-    pub(crate) fn has_taken_snapshot(&self) -> bool {
-        self.has_taken_snapshot.load(Ordering::Relaxed)
     }
 
     pub(crate) fn sampler(&self) -> Sampler {

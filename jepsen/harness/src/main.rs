@@ -28,6 +28,7 @@ mod judge;
 mod list;
 mod nemesis;
 mod new_adapter;
+mod poll;
 mod report;
 mod run;
 mod run_directory;

@@ -7,7 +7,7 @@ use ::faults::{End, Rule, Rules};
 use itertools::Itertools;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
+use rand::seq::{IteratorRandom, SliceRandom};
 use strum::{Display, VariantArray};
 use tokio::time::{Instant, sleep};
 
@@ -16,6 +16,7 @@ use super::competition::{Competition, TTL};
 use super::program::ClientProgram;
 use super::tokens::Tokens;
 use crate::cluster::Cluster;
+use crate::poll::retry;
 
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
@@ -156,15 +157,12 @@ impl Injector<'_> {
     /// Returns the number of a program that holds a lock, or `None` if no program holds one within 5 s.
     async fn find_holder(&mut self) -> Option<usize> {
         let deadline = Instant::now() + Duration::from_secs(5);
-        while Instant::now() < deadline {
+        let choose = async || {
             let programs = self.competition.programs.iter();
-            let holders = programs.positions(|it| it.holds.get()).collect_vec();
-            if !holders.is_empty() {
-                return Some(holders[self.rng.random_range(0..holders.len())]);
-            }
-            sleep(Duration::from_millis(5)).await;
-        }
-        None
+            let holders = programs.positions(|it| it.holds.get());
+            holders.choose(&mut self.rng).ok_or(())
+        };
+        retry(deadline, Duration::from_millis(5), choose).await.ok()
     }
 
     /// Stops a process for longer than its TTL. The answer to a renewal may arrive meanwhile.

@@ -42,6 +42,7 @@ use crate::arguments::ClientsArguments;
 use crate::cluster::Cluster;
 use crate::command::{self, error_text, message, random_seed};
 use crate::history::Recorder;
+use crate::poll::retry;
 use crate::run_directory::RunDirectory;
 use crate::system::palisade::{self, Palisade};
 
@@ -174,7 +175,9 @@ async fn judge(
         })
         .await?;
     judge_history(&recorder)?;
-    wait_until_leases_ended(&tokens.palisade, &cluster).await?;
+    let check = async || check_leases_ended(&tokens.palisade, &cluster).await;
+    let deadline = Instant::now() + LEASES_END_WITHIN;
+    retry(deadline, Duration::from_millis(100), check).await?;
     let trials = arguments
         .programs
         .iter()
@@ -241,26 +244,17 @@ fn evidence(history: &History, finding: &Finding) -> String {
         .collect()
 }
 
-async fn wait_until_leases_ended(palisade: &Palisade, cluster: &Cluster) -> Result {
-    let deadline = Instant::now() + LEASES_END_WITHIN;
-    loop {
-        let leases = palisade.leases(&cluster.nodes[0].spec).await;
-        if leases.as_ref().is_some_and(Vec::is_empty) {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            let Some(leases) = leases else {
-                return Err(Ended::Failed(anyhow!("the leases cannot be read")));
-            };
-            let leases = leases.iter().map(|lease| format!("\n    {lease}"));
-            return Err(Ended::Violation(format!(
-                "all programs have exited, and {} s later their leases still live:{}",
-                LEASES_END_WITHIN.as_secs(),
-                leases.collect::<String>()
-            )));
-        }
-        sleep(Duration::from_millis(100)).await;
+async fn check_leases_ended(palisade: &Palisade, cluster: &Cluster) -> Result {
+    let leases = palisade.leases(&cluster.nodes[0].spec).await;
+    let leases = leases.context("the leases cannot be read")?;
+    if leases.is_empty() {
+        return Ok(());
     }
+    Err(Ended::Violation(format!(
+        "all programs have exited, and {} s later their leases still live:\n    {}",
+        LEASES_END_WITHIN.as_secs(),
+        leases.iter().join("\n    ")
+    )))
 }
 
 fn summarize(

@@ -8,9 +8,10 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use hyper::StatusCode;
 use nix::sys::signal::Signal;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::poll::wait_until;
 use crate::run_directory::RunDirectory;
 use crate::system::palisade::Palisade;
 use crate::system::{Kind, System};
@@ -100,11 +101,9 @@ impl Tokens {
         let client = Palisade::new(Some((self.nodes.clone(), token.to_owned())));
         for node in &cluster.nodes {
             let ask = || client.get(&node.spec, "/v1/locks?name=x");
-            while ask().await.is_none_or(|(status, _)| status != wanted) {
-                if Instant::now() >= deadline {
-                    bail!("{} did not read its tokens again", node.spec.name);
-                }
-                sleep(Duration::from_millis(20)).await;
+            let has_read = async || ask().await.is_some_and(|(status, _)| status == wanted);
+            if !wait_until(deadline, Duration::from_millis(20), has_read).await {
+                bail!("{} did not read its tokens again", node.spec.name);
             }
         }
         Ok(())

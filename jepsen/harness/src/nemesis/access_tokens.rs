@@ -7,11 +7,12 @@ use futures::future::join_all;
 use itertools::Itertools;
 use rand::RngExt;
 use rand::seq::SliceRandom;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Fault;
 use super::injector::{Heal, Injected, Injector};
 use crate::command::error_text;
+use crate::poll::retry;
 use crate::system::Kind;
 use crate::system::palisade::Palisade;
 use crate::workload::{AccessToken, TEAMS};
@@ -30,12 +31,7 @@ impl Injector<'_> {
 
     async fn wait_for_leader(&self) -> Result<usize> {
         let deadline = Instant::now() + LEADER_LIMIT;
-        loop {
-            match self.leader().await {
-                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-                leader => return leader,
-            }
-        }
+        retry(deadline, RETRY_PAUSE, async || self.leader().await).await
     }
 
     fn new_secret(&mut self) -> String {
@@ -115,11 +111,7 @@ impl Injector<'_> {
     }
 
     pub(super) async fn issue_access_tokens_until(&mut self, deadline: Instant) -> Result<()> {
-        loop {
-            match self.issue_access_tokens().await {
-                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-                issued => return issued,
-            }
-        }
+        let issue = async || self.issue_access_tokens().await;
+        retry(deadline, RETRY_PAUSE, issue).await
     }
 }

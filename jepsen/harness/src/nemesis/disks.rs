@@ -12,6 +12,7 @@ use super::Fault;
 use super::bit_flip::BitFlip;
 use super::injector::{Heal, Injected, Injector};
 use crate::command::error_text;
+use crate::poll::{retry, wait_until};
 
 /// How long a node with a flipped bit may take to serve or to exit.
 const BIT_FLIP_LIMIT: Duration = Duration::from_secs(4);
@@ -21,6 +22,7 @@ const WRITE_LIMIT: Duration = Duration::from_secs(6);
 /// How many operations must succeed before a power cut, so that there is data to lose.
 const MIN_OPERATIONS_AT_RISK: u64 = 10;
 const MAX_LISTED_FILES: usize = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long the children of a killed node may take to end.
 const CHILDREN_LIMIT: Duration = Duration::from_secs(2);
@@ -28,19 +30,13 @@ const CHILDREN_LIMIT: Duration = Duration::from_secs(2);
 /// Reverts the data of a killed node to what was synced, once its children have ended too.
 async fn lose_unsynced(disk: &Cut, mut kept: impl FnMut(u64) -> u64) -> Result<Report> {
     let deadline = Instant::now() + CHILDREN_LIMIT;
-    loop {
-        let cut = disk.apply_torn(|unsynced| Tear {
+    let cut = async || {
+        disk.apply_torn(|unsynced| Tear {
             kept_bytes: kept(unsynced),
             zeroed_bytes: 0,
-        });
-        match cut {
-            Err(_) if Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Err(error) => return Err(error.into()),
-            Ok(report) => return Ok(report),
-        }
-    }
+        })
+    };
+    Ok(retry(deadline, POLL_INTERVAL, cut).await?)
 }
 
 fn describe_loss(report: &Report) -> String {
@@ -121,21 +117,16 @@ impl Injector<'_> {
     async fn wait_for_writes(&self, nodes: &[usize]) -> Result<()> {
         let deadline = Instant::now() + WRITE_LIMIT;
         for node in nodes {
-            while !self.cluster.is_serving(*node).await {
-                if Instant::now() >= deadline {
-                    let name = self.cluster.name(*node);
-                    bail!("{name} did not serve, so it had nothing to lose");
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
+            let serves = async || self.cluster.is_serving(*node).await;
+            if !wait_until(deadline, POLL_INTERVAL, serves).await {
+                let name = self.cluster.name(*node);
+                bail!("{name} did not serve, so it had nothing to lose");
             }
         }
         let succeeded = || self.shared.recorder.counts().0;
-        let before = succeeded();
-        while succeeded() < before + MIN_OPERATIONS_AT_RISK {
-            if Instant::now() >= deadline {
-                bail!("nothing was acknowledged before, so nothing was at risk");
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+        let wanted = succeeded() + MIN_OPERATIONS_AT_RISK;
+        if !wait_until(deadline, POLL_INTERVAL, async || succeeded() >= wanted).await {
+            bail!("nothing was acknowledged before, so nothing was at risk");
         }
         Ok(())
     }

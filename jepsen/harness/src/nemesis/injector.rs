@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use faults::{ProcessState, Rules};
 use power_cut::Fsync;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Fault;
@@ -74,7 +75,8 @@ pub(super) enum Heal {
     FailedSyncs(u64),
     /// Restore the bit and restart the node.
     BitFlip(BitFlip),
-    Snapshots(tokio::task::JoinHandle<()>),
+    /// The task that requests snapshots, and whether a node has confirmed one.
+    Snapshots(tokio::task::JoinHandle<()>, watch::Receiver<bool>),
 }
 
 /// The error says why a fault could not be injected or healed.
@@ -183,11 +185,9 @@ impl Injector<'_> {
                 return self.describe_disturbed_syncs(nodes, before).map(Some);
             }
             Heal::BitFlip(flip) => self.restore_bit(nodes[0], &flip)?,
-            Heal::Snapshots(task) => {
+            Heal::Snapshots(task, is_confirmed) => {
                 task.abort();
-                if !self.cluster.has_taken_snapshot() {
-                    bail!("no node confirmed a snapshot");
-                }
+                ensure!(*is_confirmed.borrow(), "no node confirmed a snapshot");
             }
         }
         Ok(None)

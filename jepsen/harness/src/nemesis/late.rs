@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::Fault;
 use super::injector::{Heal, Injected, Injector};
 use crate::command::error_text;
+use crate::poll::wait_until;
 
 /// How long `late-replies` waits for the other nodes to elect a leader.
 const ELECTION_LIMIT: Duration = Duration::from_millis(1_500);
@@ -31,16 +32,9 @@ impl Injector<'_> {
         sleep(self.random_ms(250, 500)).await;
         let all = [outward, inward].concat();
         self.set_links(&all, Rule::Blackhole);
-        let deadline = Instant::now() + ELECTION_LIMIT;
-        while self
-            .cluster
-            .leader()
-            .await
-            .is_none_or(|leader| leader == node)
-            && Instant::now() < deadline
-        {
-            sleep(Duration::from_millis(30)).await;
-        }
+        let deadline = tokio::time::Instant::now() + ELECTION_LIMIT;
+        let is_deposed = async || self.cluster.leader().await.is_some_and(|it| it != node);
+        wait_until(deadline, Duration::from_millis(30), is_deposed).await;
         // Clients must first get answers from the new leader, and then ask the old one.
         sleep(self.random_ms(500, 850)).await;
         let (shortest_ms, _) = Fault::LateReplies.duration_ms();

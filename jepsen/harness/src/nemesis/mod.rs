@@ -286,11 +286,8 @@ impl<'r> Nemesis<'r> {
                         .doubt
                         .get_or_insert("it reached no node that was running".to_owned());
                 }
-                let nodes = injected
-                    .nodes
-                    .iter()
-                    .map(|node| self.injector.cluster.name(*node).to_owned());
-                record.nodes = nodes.collect();
+                let name = |node: &usize| self.injector.cluster.name(*node).to_owned();
+                record.nodes = injected.nodes.iter().map(name).collect();
                 record.target = injected.target;
                 if injected.doubt.is_some() {
                     record.outcome = FaultOutcome::Indeterminate;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::injector::{Heal, Injected, Injector};
 use crate::command::error_text;
+use crate::poll::wait_until;
 use crate::system::{Membership, palisade};
 use crate::workload::{LONG_TTL_MS, TEAMS};
 
@@ -105,16 +106,12 @@ impl Injector<'_> {
         let copy = data.with_file_name("older-data");
         self.cluster.pause(node)?;
         let deadline = Instant::now() + STOP_LIMIT;
-        while !self.cluster.nodes[node].process.has_stopped() && Instant::now() < deadline {
-            sleep(Duration::from_millis(5)).await;
-        }
-        let copied = if self.cluster.nodes[node].process.has_stopped() {
+        let has_stopped = async || self.cluster.nodes[node].process.has_stopped();
+        let copied = if wait_until(deadline, Duration::from_millis(5), has_stopped).await {
             copy_folder(&data, &copy).await
         } else {
-            Err(anyhow!(
-                "{} did not stop for the copy",
-                self.cluster.name(node)
-            ))
+            let name = self.cluster.name(node);
+            Err(anyhow!("{name} did not stop for the copy"))
         };
         self.cluster.resume(node)?;
         copied?;

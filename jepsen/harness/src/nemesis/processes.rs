@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt;
 use rand::seq::SliceRandom;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Fault;
@@ -169,9 +170,25 @@ impl Injector<'_> {
         Ok(())
     }
 
+    /// Takes snapshots on all running members, again and again, until the task is aborted.
     pub(super) fn take_snapshots(&mut self) -> Injected {
         let nodes = self.cluster.running_members();
-        let heal = Heal::Snapshots(self.cluster.take_snapshots());
-        self.injected(nodes, heal)
+        let spec = |node: &usize| self.cluster.nodes[*node].spec.clone();
+        let specs: Vec<_> = nodes.iter().map(spec).collect();
+        let system = self.cluster.system.clone();
+        let (confirm, is_confirmed) = watch::channel(false);
+        let task = tokio::spawn(async move {
+            loop {
+                for node in &specs {
+                    // Some requests may fail: the node may be down.
+                    let taken = system.send_admin_request(node, &AdminRequest::TakeSnapshot);
+                    if taken.await.is_ok() {
+                        confirm.send_replace(true);
+                    }
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+        self.injected(nodes, Heal::Snapshots(task, is_confirmed))
     }
 }

@@ -49,13 +49,13 @@ struct ActiveFault {
 }
 
 pub(crate) struct UserFaults<'r> {
-    arguments: &'r RemoteArguments,
+    pub(crate) arguments: &'r RemoteArguments,
     remote: &'r Remote,
     shared: &'r Shared,
     shell: Shell<'r>,
     out: LinesWriter,
     active: Option<ActiveFault>,
-    records: Vec<FaultRecord>,
+    pub(crate) records: Vec<FaultRecord>,
 }
 
 impl<'r> UserFaults<'r> {
@@ -76,18 +76,10 @@ impl<'r> UserFaults<'r> {
         })
     }
 
-    pub(crate) fn is_by_hand(&self) -> bool {
-        self.arguments.by_hand
-    }
-
-    pub(crate) fn into_records(self) -> Vec<FaultRecord> {
-        self.records
-    }
-
     /// Causes or records faults until `end`. Fails if a command fails. Call [`Self::heal`] afterwards, also if this
     /// function has failed or was cancelled.
     pub(crate) async fn run(&mut self, end: Instant, seed: u64) -> Result<(), Gap> {
-        if self.is_by_hand() {
+        if self.arguments.by_hand {
             self.read_marks(end).await;
         } else {
             self.run_commands(end, seed).await?;

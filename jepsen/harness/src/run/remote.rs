@@ -58,7 +58,7 @@ pub(super) async fn drive(
         Err(ref why) => vec![why.clone()],
     };
     clear_progress();
-    let recorded = clients.stop(plan, &faults.into_records(), cut_short).await;
+    let recorded = clients.stop(plan, &faults.records, cut_short).await;
     if let Kind::Palisade(palisade) = &plan.system.kind {
         let deadline = plan.limits.deadline(Phase::CleanUp, Instant::now());
         revoke_leases(remote, palisade, deadline).await;
@@ -79,7 +79,7 @@ async fn disturb(
 ) -> Vec<Gap> {
     let (limits, start) = (&plan.limits, Instant::now());
     let end = limits.deadline(Phase::Faults, start);
-    let shows_progress = !faults.is_by_hand();
+    let shows_progress = !faults.arguments.by_hand;
     let watch_clients = async {
         while clients.are_all_running() {
             if shows_progress {
