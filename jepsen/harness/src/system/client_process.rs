@@ -272,24 +272,22 @@ impl ClientProcess {
         if self.handle.failure().is_some() {
             return Completion::failed(map([("code", Value::text("client_process_ended"))]));
         }
-        let isolation = self.isolation.as_deref().map(|level| ("isolation", level));
-        let mut more = Vec::from_iter(isolation);
-        if !self.is_adapter() {
-            let (secret, id) = (request.secret.as_deref(), request.request_id.as_deref());
-            more.extend(secret.map(|text| ("secret", text)));
-            more.extend(id.map(|text| ("request_id", text)));
-        }
         let remote = self.remote.clone();
-        let renamed = remote.as_ref().map(|remote| {
-            remote.leases.note_request(request);
-            remote.names.rename_request(request)
-        });
-        let line = request_line(
-            renamed.as_ref().unwrap_or(request),
-            &self.nodes[node],
-            timeout,
-            more,
-        );
+        let mut sent = match &remote {
+            Some(remote) => {
+                remote.leases.note_request(request);
+                remote.names.rename_request(request)
+            }
+            None => request.clone(),
+        };
+        let mut add =
+            |name, text: &Option<String>| sent.options.extend(text.clone().map(|it| (name, it)));
+        add("isolation", &self.isolation);
+        if !self.is_adapter() {
+            add("secret", &request.secret);
+            add("request_id", &request.request_id);
+        }
+        let line = request_line(&sent, &self.nodes[node], timeout);
         let doubt = self.handle.doubt.clone();
         let read = |answer: &str| {
             let (completion, in_doubt) = read_answer(request, answer)?;
@@ -323,7 +321,7 @@ impl ClientProcess {
         request: &Invocation,
         duration: Duration,
     ) -> Watched {
-        let line = request_line(request, &self.nodes[node], duration, []);
+        let line = request_line(request, &self.nodes[node], duration);
         let read = |answer: &str| Ok(serde_json::from_str(answer)?);
         let watched = self.exchange(line, duration, read).await;
         watched.unwrap_or_else(|why| Watched::nothing(WatchEnd::Failed(why.to_string())))

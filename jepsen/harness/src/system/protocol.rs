@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail, ensure};
 use itertools::Itertools;
 use jepsen_checker::format::read_json_value;
 use jepsen_checker::lock_operation::Mode;
@@ -199,27 +199,19 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).join("")
 }
 
-/// Builds the line that asks a client for one attempt at a node. `more` holds the fields that only some systems get.
-pub(crate) fn request_line<'a>(
-    request: &'a Invocation,
-    node: impl ToString,
-    timeout: Duration,
-    more: impl IntoIterator<Item = (&'a str, &'a str)>,
-) -> Vec<u8> {
+/// Builds the line that asks a client for one attempt at a node.
+pub(crate) fn request_line(request: &Invocation, node: &str, timeout: Duration) -> Vec<u8> {
     let wait_ms = read_count(&request.value, "wait_ms").unwrap_or(0);
     let key = request.key.as_deref().map_or(Value::Nil, Value::text);
     let fields = [
         ("f", Value::text(request.function)),
         ("key", key),
         ("value", request.value.clone()),
-        ("node", Value::text(&node.to_string())),
+        ("node", Value::text(node)),
         ("timeout_ms", number(timeout.as_millis() as u64 + wait_ms)),
     ];
-    let more = more
-        .into_iter()
-        .map(|(name, text)| (name, Value::text(text)));
     let options = request.options.iter();
-    let more = more.chain(options.map(|(name, text)| (*name, Value::text(text))));
+    let more = options.map(|(name, text)| (*name, Value::text(text)));
     // Writing to memory cannot fail.
     serde_json::to_vec(&map(fields.into_iter().chain(more))).unwrap_or_default()
 }
@@ -230,51 +222,51 @@ pub(crate) fn read_answer(
     request: &Invocation,
     line: &str,
 ) -> Result<(Completion, Option<String>)> {
-    let function = request.function;
-    let wrong = |problem: &str| {
+    let describe = |problem: &str| {
         let shown: String = line.chars().take(MAX_QUOTED_CHARS).collect();
-        anyhow!("the client responded with `{shown}` to `{function}`: {problem}")
+        let function = request.function;
+        format!("the client responded with `{shown}` to `{function}`: {problem}")
     };
-    let answer = read_json_value(line).map_err(|error| wrong(&error.to_string()))?;
-    let mut doubt = None;
-    if answer.field("type").and_then(Value::as_str) == Some("ok") {
-        let as_written: Json = serde_json::from_str(line).unwrap_or_default();
-        match as_written.get("value") {
-            Some(value) => {
-                check_data(request, value).map_err(|problem| wrong(&error_text(problem)))?;
-                doubt = is_default_for_nothing(request, value)
-                    .then(|| wrong("no client wrote that: return null if there is no value"));
-            }
-            None => {
-                check_names(function, &answer).map_err(|problem| wrong(&error_text(problem)))?;
-                let needs_value = matches!(function, "read" | "dequeue");
-                doubt = needs_value.then(|| wrong("it has no `value`, which was read as null"));
-            }
-        }
+    match parse_answer(request, line) {
+        Ok((completion, doubt)) => Ok((completion, doubt.map(describe))),
+        Err(problem) => bail!(describe(&error_text(problem))),
     }
+}
+
+fn parse_answer(request: &Invocation, line: &str) -> Result<(Completion, Option<&'static str>)> {
+    let function = request.function;
+    let answer = read_json_value(line).map_err(|error| anyhow!("{error}"))?;
+    let as_written: Json = serde_json::from_str(line).unwrap_or_default();
+    let mut doubt = None;
     let no_reason = Value::text("no reason");
     let error = answer.field("error").unwrap_or(&no_reason);
     let mut completion = match answer.field("type").and_then(Value::as_str) {
         Some("ok") => {
+            if let Some(value) = as_written.get("value") {
+                check_data(request, value)?;
+                doubt = is_default_for_nothing(request, value)
+                    .then_some("no client wrote that: return null if there is no value");
+            } else {
+                check_names(function, &answer)?;
+                doubt = matches!(function, "read" | "dequeue")
+                    .then_some("it has no `value`, which was read as null");
+            }
             let value = answer.field("value").cloned().unwrap_or_default();
-            Completion::ok(
-                history_value(function, value).map_err(|problem| wrong(&error_text(problem)))?,
-            )
+            Completion::ok(history_value(function, value)?)
         }
         Some("fail") => match error {
             Value::Map(_) => Completion::failed(error.clone()),
             code => Completion::failed(map([("code", Value::text(&code.to_plain_text()))])),
         },
         Some("info") => Completion::unknown(&error.to_plain_text()),
-        _ => return Err(wrong("`type` must be \"ok\", \"fail\" or \"info\"")),
+        _ => bail!("`type` must be \"ok\", \"fail\" or \"info\""),
     };
     let position = answer.field("position").and_then(Value::as_str);
     completion.position = position.and_then(|position| position.parse().ok());
     if function == "acquire" && request.secret.is_none() {
-        let as_written: Json = serde_json::from_str(line).unwrap_or_default();
         completion.chosen_ids = ChosenIds::deserialize(&as_written["ids"]).ok();
     }
-    Ok((completion, doubt.map(error_text)))
+    Ok((completion, doubt))
 }
 
 /// Names that authors of adapters use by mistake instead of `value`.
@@ -287,28 +279,26 @@ fn check_names(function: &str, answer: &Value) -> Result<()> {
     let needs_value = matches!(function, "read" | "dequeue" | "txn" | "acquire" | "renew");
     let other = WRONG_NAMES.iter().find(|name| answer.field(name).is_some());
     match (other, function) {
-        (Some(other), _) if needs_value => Err(anyhow!(
-            "it has no `value`, but `{other}`: rename it to `value`"
-        )),
+        (Some(other), _) if needs_value => {
+            bail!("it has no `value`, but `{other}`: rename it to `value`")
+        }
         (_, "acquire") if answer.field("token").is_some() => Err(anyhow!(
             "{}",
             r#"`token` belongs into `value`: {"type":"ok","value":{"token":7}}"#
         )),
-        (_, "txn") => Err(anyhow!(
-            "it has no `value`: a transaction returns its steps"
-        )),
+        (_, "txn") => bail!("it has no `value`: a transaction returns its steps"),
         _ => Ok(()),
     }
 }
 
+fn workload_of(request: &Invocation) -> &str {
+    let key = request.key.as_deref().unwrap_or_default();
+    key.split_once('/').map_or("", |(workload, _)| workload)
+}
+
 /// Whether a register or queue returned 0 or -1, as some languages do for "no value". Written values start at 1.
 fn is_default_for_nothing(request: &Invocation, value: &Json) -> bool {
-    let key = request.key.as_deref().unwrap_or_default();
-    let has_values = ["register/", "cas-register/", "queue/"]
-        .iter()
-        .copied()
-        .any(|name| key.starts_with(name));
-    has_values
+    matches!(workload_of(request), "register" | "cas-register" | "queue")
         && matches!(request.function, "read" | "dequeue")
         && matches!(value.as_i64(), Some(0 | -1))
 }
@@ -316,11 +306,6 @@ fn is_default_for_nothing(request: &Invocation, value: &Json) -> bool {
 /// Checks the type of the value in an answer. The harness writes whole numbers, so it must read whole numbers.
 /// Otherwise, an adapter that answers `"2"` instead of 2 would make a correct system look faulty.
 fn check_data(request: &Invocation, value: &Json) -> Result<()> {
-    let workload = request
-        .key
-        .as_deref()
-        .and_then(|key| key.split_once('/'))
-        .map_or("", |(workload, _)| workload);
     let is_whole = |value: &Json| value.is_i64() || value.is_u64();
     let may_be = |value: &Json, name, is_right: fn(&Json) -> bool| {
         let field = value.get(name);
@@ -330,7 +315,7 @@ fn check_data(request: &Invocation, value: &Json) -> Result<()> {
         Json::Array(elements) => elements.iter().all(is_whole),
         other => other.is_null(),
     };
-    let (is_right, wanted) = match (workload, request.function) {
+    let (is_right, wanted) = match (workload_of(request), request.function) {
         ("register" | "cas-register", "read") | ("queue", "dequeue") => (
             value.is_null() || is_whole(value),
             "a whole number, as it was written, or null",
@@ -383,11 +368,9 @@ fn check_data(request: &Invocation, value: &Json) -> Result<()> {
         }
         _ => (true, ""),
     };
-    if is_right {
-        return Ok(());
-    }
-    let shown: String = value.to_string().chars().take(MAX_QUOTED_CHARS).collect();
-    Err(anyhow!("`value` must be {wanted}, not {shown}"))
+    let shown = || String::from_iter(value.to_string().chars().take(MAX_QUOTED_CHARS));
+    ensure!(is_right, "`value` must be {wanted}, not {}", shown());
+    Ok(())
 }
 
 const MAX_QUOTED_CHARS: usize = 200;
@@ -448,7 +431,6 @@ pub(crate) enum WatchEnd {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
 
     use jepsen_checker::EventKind;
     use rand::SeedableRng;
@@ -466,8 +448,7 @@ mod tests {
     #[test]
     fn request_line_has_all_of_an_attempt() {
         let write = Invocation::new("write", Some("register/1"), Value::Integer(3));
-        let node = SocketAddr::from(([127, 0, 0, 1], 4001));
-        let line = request_line(&write, node, Duration::from_secs(2), []);
+        let line = request_line(&write, "127.0.0.1:4001", Duration::from_secs(2));
         let expected = r#"{"f":"write","key":"register/1","node":"127.0.0.1:4001","timeout_ms":2000,"value":3}"#;
         assert_eq!(String::from_utf8(line).unwrap(), expected);
     }
@@ -520,10 +501,7 @@ mod tests {
                 panic!("{row}");
             };
             let (function, key) = request.trim().split_once(' ').unwrap();
-            let function = ["read", "dequeue", "txn", "acquire", "release", "check"]
-                .into_iter()
-                .find(|known| *known == function);
-            let request = Invocation::new(function.unwrap(), Some(key), Value::Nil);
+            let request = Invocation::new(function, Some(key), Value::Nil);
             let line = format!(r#"{{"type":"ok","value":{}}}"#, value.trim());
             let refused = read_answer(&request, &line)
                 .err()

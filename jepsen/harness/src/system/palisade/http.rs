@@ -141,15 +141,3 @@ impl Http {
         answer.unwrap_or_else(|late| Err(NoAnswer::new(false, &late)))
     }
 }
-
-/// Returns the next piece of a body, or `None` at the end of the body.
-pub(super) async fn next_piece(body: &mut Incoming) -> Result<Option<Bytes>, NoAnswer> {
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| NoAnswer::new(false, &error))?;
-        // Trailers are skipped.
-        if let Ok(piece) = frame.into_data() {
-            return Ok(Some(piece));
-        }
-    }
-    Ok(None)
-}

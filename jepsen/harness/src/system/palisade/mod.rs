@@ -13,6 +13,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use futures::StreamExt;
+use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::http::response::Parts;
 use itertools::Itertools;
@@ -23,7 +25,7 @@ use super::{
     AdminRequest, Feature, Kind, LockEvent, Membership, NodeSpec, NodeStatus, System, WatchEnd,
     Watched,
 };
-use http::{Http, NoAnswer, next_piece};
+use http::{Http, NoAnswer};
 pub(crate) use operator::restore;
 pub(crate) use patience::Patience;
 
@@ -48,12 +50,8 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
         Some(folder) => vec![folder.into()],
         None => own.ancestors().skip(1).take(2).map(PathBuf::from).collect(),
     };
-    let found = binary.or_else(|| {
-        folders
-            .iter()
-            .map(|folder| folder.join("palisaded"))
-            .find(|program| program.is_file())
-    });
+    let mut programs = folders.iter().map(|folder| folder.join("palisaded"));
+    let found = binary.or_else(|| programs.find(|program| program.is_file()));
     let program = found.with_context(|| {
         let mut folders = folders.iter().map(|folder| folder.display());
         format!(
@@ -66,23 +64,12 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
     let version = version(&program)?;
     let has_one_of = !version.contains(" 0.1.0");
     let has_once = has_one_of && !version.contains(" 0.2.0");
-    let features = Feature::ALL.iter().copied();
-    Ok(System {
-        name: super::PALISADE.to_owned(),
-        version,
-        program,
-        features: features
-            .filter(|feature| *feature >= Feature::Lock && *feature != Feature::Setup)
-            .filter(|feature| has_one_of || *feature != Feature::OneOf)
-            .filter(|feature| has_once || *feature != Feature::Once)
-            .collect(),
-        faults: None,
-        isolation: None,
-        nodes: None,
-        peer_ports: 1,
-        some_nodes_refuse: false,
-        kind: Kind::Palisade(Palisade::new(None)),
-    })
+    let has = |feature| match feature {
+        Feature::OneOf => has_one_of,
+        Feature::Once => has_once,
+        _ => true,
+    };
+    Ok(Palisade::new(None).into_system(version, program, has))
 }
 
 /// Returns the first line that `program --version` prints.
@@ -108,6 +95,29 @@ impl Palisade {
         Palisade {
             http: Http::new(token),
             auth_file,
+        }
+    }
+
+    /// `has` chooses among the features of the newest version.
+    pub(super) fn into_system(
+        self,
+        version: String,
+        program: PathBuf,
+        has: impl Fn(Feature) -> bool,
+    ) -> System {
+        let mut features = Feature::ALL.to_vec();
+        features.retain(|it| *it >= Feature::Lock && *it != Feature::Setup && has(*it));
+        System {
+            name: super::PALISADE.to_owned(),
+            version,
+            program,
+            features,
+            faults: None,
+            isolation: None,
+            nodes: None,
+            peer_ports: 1,
+            some_nodes_refuse: false,
+            kind: Kind::Palisade(self),
         }
     }
 
@@ -140,11 +150,7 @@ impl Palisade {
     async fn member_id(&self, node: &NodeSpec, name: &str) -> Result<String> {
         let answer = self.get(node, "/v1/cluster").await;
         let (_, cluster) = answer.with_context(|| format!("{} is unreachable", node.name))?;
-        cluster["members"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|member| member["name"] == name)
+        find_member(&cluster, "name", &json!(name))
             .and_then(|member| member["node_id"].as_str().map(String::from))
             .with_context(|| format!("{name} is not a member"))
     }
@@ -181,11 +187,7 @@ impl Palisade {
 
     pub(super) async fn status(&self, node: &NodeSpec) -> Option<NodeStatus> {
         let cluster = self.get_ok(node, "/v1/cluster").await?;
-        let own = cluster["members"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|member| member["node_id"] == cluster["answered_by"]);
+        let own = find_member(&cluster, "node_id", &cluster["answered_by"]);
         Some(NodeStatus {
             leads: own.is_some_and(|own| own["role"] == "leader"),
             term: cluster["term"].as_u64(),
@@ -223,6 +225,11 @@ impl Palisade {
         let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
         Err(anyhow!("{}: {}", text("code"), text("detail")))
     }
+}
+
+fn find_member<'c>(cluster: &'c Json, field: &str, value: &Json) -> Option<&'c Json> {
+    let members = cluster["members"].as_array()?;
+    members.iter().find(|member| member[field] == *value)
 }
 
 fn expect_success(path: &str, response: Result<(Parts, Json), NoAnswer>) -> Result<Json> {
@@ -271,11 +278,8 @@ impl Palisade {
                 return json!({"type": "info", "error": format!("`patience`: {error}")});
             }
         };
-        let (http, node, limit) = (
-            self.http.clone(),
-            line.node.clone(),
-            patience.node_timeout(limit),
-        );
+        let (http, node) = (self.http.clone(), line.node.clone());
+        let limit = patience.node_timeout(limit);
         let sent = async move {
             let timeout_ms = limit.as_millis().to_string();
             let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
@@ -325,12 +329,12 @@ impl Palisade {
             StatusCode::GONE => return Err(WatchEnd::CursorGone),
             other => return Err(WatchEnd::Failed(format!("status {other}"))),
         }
-        let mut body = response.into_body();
+        let mut body = response.into_data_stream();
         let mut received = Vec::new();
         loop {
-            let piece = next_piece(&mut body)
-                .await?
-                .ok_or_else(|| WatchEnd::Failed("the stream closed".to_owned()))?;
+            let closed = || WatchEnd::Failed("the stream closed".to_owned());
+            let piece = body.next().await.ok_or_else(closed)?;
+            let piece = piece.map_err(|error| NoAnswer::new(false, &error))?;
             received.extend_from_slice(&piece);
             while let Some(event) = take_event(&mut received) {
                 read_event(event, into)?;
@@ -511,10 +515,9 @@ mod tests {
     #[test]
     fn route_follows_the_http_api() {
         let lease = Lease::random(&mut StdRng::seed_from_u64(1));
-        let node = "127.0.0.1:1";
-        let sent = |request| {
-            let more = [("secret", "s"), ("request_id", "r")];
-            let line = request_line(&request, node, ANSWER_GRACE, more);
+        let sent = |mut request: crate::history::Invocation| {
+            request.options = vec![("secret", "s".into()), ("request_id", "r".into())];
+            let line = request_line(&request, "127.0.0.1:1", ANSWER_GRACE);
             route(&serde_json::from_slice(&line).unwrap()).1.unwrap()
         };
         let one = [LockRequest::exclusive("a")];

@@ -14,7 +14,7 @@ use itertools::Itertools;
 use tokio::time::Instant;
 
 use super::palisade::Palisade;
-use super::{Feature, Kind, PALISADE, System};
+use super::{Feature, System};
 use crate::arguments::RemoteArguments;
 use crate::command::error_text;
 pub(crate) use access::Access;
@@ -97,21 +97,8 @@ impl Remote {
         }
         let versions = identities.iter().map(|it| &it.version).unique().join(", ");
         // Only the nodes' logs show which events a stream must have.
-        let is_usable = |feature: &Feature| {
-            (Feature::Lock..Feature::Events).contains(feature) && *feature != Feature::Setup
-        };
-        Ok(System {
-            name: PALISADE.to_owned(),
-            version: self.hide_token(&versions),
-            program: PathBuf::new(),
-            features: Feature::ALL.iter().copied().filter(is_usable).collect(),
-            faults: None,
-            isolation: None,
-            nodes: None,
-            peer_ports: 0,
-            some_nodes_refuse: false,
-            kind: Kind::Palisade(palisade),
-        })
+        let is_usable = |feature| feature < Feature::Events;
+        Ok(palisade.into_system(self.hide_token(&versions), PathBuf::new(), is_usable))
     }
 
     /// Waits until each endpoint of Palisade has granted a lock. Fails at once if an endpoint refuses for good.
