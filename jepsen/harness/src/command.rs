@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::io::Write;
+use std::time::Duration;
 
 use anyhow::Result;
 pub(crate) use user_input::printable;
@@ -33,6 +34,12 @@ pub(crate) fn block_on(work: impl Future<Output = Result<u8>>) -> Result<u8> {
         .enable_all()
         .build()?
         .block_on(work)
+}
+
+/// Writes a duration as one word of a command line: `1m30s`.
+pub(crate) fn duration_argument(duration: Duration) -> String {
+    let text = humantime::format_duration(duration).to_string();
+    text.replace(' ', "")
 }
 
 pub(crate) fn random_seed() -> u64 {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use jepsen_checker::format::write_json_event;
 use jepsen_checker::{
-    Event, EventKind, FailMeaning, History, Operation, OperationOutcome, Position, Process, Value,
+    Event, EventIndex, EventKind, FailMeaning, History, Operation, OperationOutcome, Position,
+    Process, Value,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -93,10 +94,8 @@ impl Completion {
     pub(crate) fn failed(error: Value) -> Self {
         Completion {
             kind: EventKind::Fail,
-            value: Value::Nil,
             error: Some(error),
-            position: None,
-            chosen_ids: None,
+            ..Completion::ok(Value::Nil)
         }
     }
 
@@ -257,6 +256,10 @@ pub(crate) const KILLED: &str = "killed";
 
 pub(crate) fn is_kill(operation: &Operation) -> bool {
     operation.input.field(KILLED).is_some()
+}
+
+pub(crate) fn indexed_events(history: &History) -> impl Iterator<Item = (EventIndex, &Event)> {
+    (0..).map(EventIndex).zip(history.events())
 }
 
 /// The locks, or other objects, that a request names.

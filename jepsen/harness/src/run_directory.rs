@@ -34,6 +34,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use jepsen_checker::Conclusion;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use strum::{Display, IntoStaticStr};
@@ -89,10 +90,8 @@ pub(crate) struct RunDescription {
     pub(crate) harness_version: String,
     pub(crate) started_unix_ms: u64,
     /// The wall-clock time at which the clock of the `_ns` times was zero.
-    #[serde(default)]
     pub(crate) clock_began_unix_ms: Option<u64>,
     /// Absent while the run is in progress, and if the run was killed.
-    #[serde(default)]
     pub(crate) ended_unix_ms: Option<u64>,
     /// The faults, workloads and checks that the run did not use, and why. For people.
     pub(crate) left_out: Vec<String>,
@@ -132,7 +131,6 @@ pub(crate) struct FaultRecord {
     pub(crate) begin_ns: u64,
     pub(crate) end_ns: u64,
     /// Why the fault was skipped or is indeterminate, or what was observed.
-    #[serde(default)]
     pub(crate) reason: Option<String>,
     /// How many bytes were lost in a power cut, because they had been written but not synced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -155,7 +153,6 @@ pub(crate) struct NodeSample {
     pub(crate) reachable: bool,
     #[serde(default)]
     pub(crate) leads: bool,
-    #[serde(default)]
     pub(crate) term: Option<u64>,
 }
 
@@ -168,6 +165,16 @@ pub(crate) enum RunVerdict {
     Invalid = command::INVALID as isize,
     /// No broken promise was found, but too little happened to conclude that there is none.
     Unknown = command::UNKNOWN as isize,
+}
+
+impl From<&Conclusion> for RunVerdict {
+    fn from(conclusion: &Conclusion) -> Self {
+        match conclusion {
+            Conclusion::Pass => RunVerdict::Valid,
+            Conclusion::Fail => RunVerdict::Invalid,
+            Conclusion::Unknown(_) => RunVerdict::Unknown,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -321,7 +328,6 @@ pub(crate) struct FaultCount {
     pub(crate) group: String,
     pub(crate) installed: u64,
     /// How many of the installed faults have counted. Results of 0.3.0 and earlier do not say.
-    #[serde(default)]
     pub(crate) counted: Option<u64>,
     pub(crate) skipped: u64,
     pub(crate) indeterminate: u64,
@@ -348,6 +354,11 @@ impl RunDirectory {
         let root =
             create().with_context(|| format!("the directory {} cannot be used", root.display()))?;
         Ok(RunDirectory { root })
+    }
+
+    /// Creates the folder that `--out` names, or else `name` in `jepsen-runs`.
+    pub(crate) fn create_out(out: Option<&Path>, name: &str) -> Result<Self> {
+        Self::create(out.unwrap_or(&Path::new("jepsen-runs").join(name)))
     }
 
     pub(crate) fn open(root: &Path) -> Self {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use faults::Process;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::arguments::SelfTestArguments;
 use crate::children::{bind_to_this_thread, this_program};
-use crate::command::{self, message, random_seed};
+use crate::command::{self, duration_argument, message, random_seed};
 use crate::run::PLANTED_BUG;
 use crate::run_directory::{RESULTS, Results, RunDirectory, RunVerdict};
 
@@ -77,11 +77,8 @@ pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8> {
         chosen => chosen.to_vec(),
     };
     let seed = arguments.seed.unwrap_or_else(random_seed);
-    let out = arguments
-        .out
-        .clone()
-        .unwrap_or_else(|| Path::new("jepsen-runs").join(format!("self-test-{seed}")));
-    let directory = RunDirectory::create(&out)?;
+    let name = format!("self-test-{seed}");
+    let directory = RunDirectory::create_out(arguments.out.as_deref(), &name)?;
     message(&format!("seed {seed}, in {}", directory.root().display()));
     let mut tester = Tester {
         arguments,
@@ -128,17 +125,14 @@ fn print_summary(outcomes: &[BugResult]) -> io::Result<()> {
 }
 
 fn find_sibling_program(name: &str) -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let path = own.with_file_name(name);
-    if path.is_file() {
-        Ok(path)
-    } else {
-        Err(anyhow!(
-            "{} does not exist; build it with `tests/campaigns/planted-bugs/run build` in Palisade's source, \
-             and pass its path to --binary",
-            path.display()
-        ))
-    }
+    let path = std::env::current_exe()?.with_file_name(name);
+    ensure!(
+        path.is_file(),
+        "{} does not exist; build it with `tests/campaigns/planted-bugs/run build` in Palisade's source, \
+         and pass its path to --binary",
+        path.display()
+    );
+    Ok(path)
 }
 
 fn list_planted_bugs(binary: &Path) -> Result<Vec<String>> {
@@ -211,11 +205,10 @@ impl Tester<'_> {
             Some(_) => self.arguments.time,
             None => self.arguments.sound_time,
         };
-        let time = humantime::format_duration(duration).to_string();
         let mut command = this_program();
         command
             .args(["run", "--workload", "mixed", "--nemesis", "all"])
-            .args(["--time", &time.replace(' ', "")])
+            .args(["--time", &duration_argument(duration)])
             .args(["--rate", "150"])
             .args(["--seed", &seed.to_string()])
             .arg("--binary")

@@ -11,6 +11,8 @@ use jepsen_checker::{
     Event, EventIndex, EventKind, History, Operation, OperationOutcome, Value, Violation,
 };
 
+use crate::history::indexed_events;
+
 /// Refuses a history without events, or one in which no operation has an outcome: every model allows it.
 pub(super) fn refuse_empty(history: &History) -> Result<()> {
     let operations = history.operations();
@@ -258,11 +260,8 @@ pub(super) fn with_refusals(
         (!ignored.iter().any(|ignored| **ignored == *name)).then_some(name)
     };
     let is_release = |event: &Event| &*event.function == "release";
-    let first = history
-        .events()
-        .iter()
-        .find(|event| refusal(event).is_some())?;
-    let name = refusal(first)?;
+    let events = history.events().iter();
+    let (first, name) = events.clone().find_map(|it| Some((it, refusal(it)?)))?;
     let problem = if is_release(first) {
         format!(
             "the `release` is `ok`, but its `{name}` may say that the lock was not held. If it does, write \"was_held\": false"
@@ -272,12 +271,7 @@ pub(super) fn with_refusals(
             "the operation is `ok`, but its `{name}` may say that it failed. If it did, write `fail` in place of `ok`"
         )
     };
-    let names = history
-        .events()
-        .iter()
-        .filter_map(refusal)
-        .unique()
-        .join(",");
+    let names = events.filter_map(refusal).unique().join(",");
     let as_refused = |event: &Event| {
         refusal(event)?;
         let (kind, value) = if is_release(event) {
@@ -434,9 +428,7 @@ fn without_nested_acquires(model: &AnyModel, history: &History) -> Option<OtherR
         }
     }
     let line = line?;
-    let events = (0..)
-        .map(EventIndex)
-        .zip(history.events())
+    let events = indexed_events(history)
         .filter(|(index, _)| !nested.contains(index))
         .map(|(_, event)| event.clone());
     Some(OtherReading {

@@ -98,17 +98,11 @@ impl Decision {
                 WitnessVerdict::Refuted(_) => RunVerdict::Invalid,
                 WitnessVerdict::Unknown(_) => RunVerdict::Unknown,
             },
-            Decision::Transactions(report, isolation) => verdict_of(&report.conclusion(*isolation)),
-            Decision::Bank(report) => verdict_of(&report.conclusion),
+            Decision::Transactions(report, isolation) => {
+                RunVerdict::from(&report.conclusion(*isolation))
+            }
+            Decision::Bank(report) => RunVerdict::from(&report.conclusion),
         }
-    }
-}
-
-fn verdict_of(conclusion: &Conclusion) -> RunVerdict {
-    match conclusion {
-        Conclusion::Pass => RunVerdict::Valid,
-        Conclusion::Fail => RunVerdict::Invalid,
-        Conclusion::Unknown(_) => RunVerdict::Unknown,
     }
 }
 

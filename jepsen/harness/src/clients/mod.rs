@@ -14,7 +14,6 @@ mod relay;
 mod tokens;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use ::faults::{Rule, Rules, find_faketime};
@@ -65,11 +64,7 @@ type Result<T = ()> = std::result::Result<T, Ended>;
 pub(crate) async fn run(arguments: &ClientsArguments) -> anyhow::Result<u8> {
     let seed = arguments.seed.unwrap_or_else(random_seed);
     message(&format!("--seed {seed}"));
-    let out = arguments
-        .out
-        .clone()
-        .unwrap_or_else(|| Path::new("jepsen-runs").join(format!("clients-{seed}")));
-    let directory = RunDirectory::create(&out)?;
+    let directory = RunDirectory::create_out(arguments.out.as_deref(), &format!("clients-{seed}"))?;
     match judge(arguments, seed, &directory).await {
         Ok((happened, missing)) if missing.is_empty() => {
             message(&format!("valid: {happened}"));

@@ -109,14 +109,14 @@ impl Check {
         report: &CheckReport,
         workloads: &[Workload],
     ) -> CheckResult {
-        let (verdict, explanation) = match &report.conclusion {
-            Conclusion::Pass => (RunVerdict::Valid, String::new()),
+        let verdict = RunVerdict::from(&report.conclusion);
+        let explanation = match &report.conclusion {
+            Conclusion::Pass => String::new(),
             Conclusion::Fail => {
                 let findings = report.findings.iter().map(|it| &it.words).join("\n  ");
-                let words = format!("{} found\n  {findings}", report.findings_in_all);
-                (RunVerdict::Invalid, words)
+                format!("{} found\n  {findings}", report.findings_in_all)
             }
-            Conclusion::Unknown(why) => (RunVerdict::Unknown, why.clone()),
+            Conclusion::Unknown(why) => why.clone(),
         };
         let mut result = CheckResult::new(report.name, report.promise, verdict, explanation);
         let findings = report.findings.iter();
@@ -145,14 +145,10 @@ pub(super) fn new_finding(
     words: String,
     operations: &[OperationId],
 ) -> FindingRecord {
-    let lines = operations
-        .iter()
-        .flat_map(|id| history.operation(*id).events())
-        .map(|event| history.event(event).line)
-        .collect();
-    let lock = operations
-        .iter()
-        .find_map(|id| history.operation(*id).key.as_ref());
+    let mut operations = operations.iter().map(|id| history.operation(*id));
+    let own_events = operations.clone().flat_map(|it| it.events());
+    let lines = own_events.map(|event| history.event(event).line).collect();
+    let lock = operations.find_map(|it| it.key.as_ref());
     let mut events = history.events().iter();
     let trial = events.find(|it| &*it.function == TRIAL && it.key.as_ref() == lock);
     FindingRecord {

@@ -4,22 +4,20 @@ use jepsen_checker::bank::{bank, lost_transfers};
 use jepsen_checker::explain::{anomaly_text, transactions_text};
 use jepsen_checker::models::{AnyModel, Data};
 use jepsen_checker::transactions::{Isolation, check_transactions};
-use jepsen_checker::{CheckReport, Conclusion, FailMeaning, History, Malformed, lost_elements};
+use jepsen_checker::{CheckReport, FailMeaning, History, Malformed, Operation, lost_elements};
 
 use super::catalog::{Check, new_finding};
 use super::search::Searches;
-use super::{Scope, keep_workloads};
+use super::{Scope, keep_operations};
+use crate::history::workload_of;
 use crate::nemesis::HEALED;
 use crate::run_directory::{CheckResult, RunVerdict};
 use crate::workload::{DataCheck, Workload};
 
 fn keep_workload(history: &History, workload: Workload) -> Result<History, Malformed> {
+    let is_kept = |it: &Operation| workload_of(it) == Some(workload.into_str());
     // Adapters report a failure only if there was no effect, and need not say why.
-    keep_workloads(
-        history,
-        |it| it == workload.into_str(),
-        FailMeaning::DidNotHappen,
-    )
+    keep_operations(history, is_kept, FailMeaning::DidNotHappen)
 }
 
 /// Runs the checks of a workload on data that need no search.
@@ -80,20 +78,13 @@ pub(super) fn check_order(
 /// Looks for anomalies that the isolation level forbids. The explanation also lists the allowed anomalies.
 fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, Malformed> {
     let report = check_transactions(history)?;
-    let forbidden: Vec<_> = report
-        .forbidden_by(isolation)
-        .take(CheckReport::MOST_FINDINGS)
-        .collect();
-    let verdict = match report.conclusion(isolation) {
-        Conclusion::Unknown(_) => RunVerdict::Unknown,
-        Conclusion::Pass => RunVerdict::Valid,
-        Conclusion::Fail => RunVerdict::Invalid,
-    };
+    let forbidden = report.forbidden_by(isolation);
+    let verdict = RunVerdict::from(&report.conclusion(isolation));
     let promise = "transactions that run at the same time disturb each other no more than their isolation allows";
     let explanation = transactions_text(history, &report, isolation);
     let mut judged = CheckResult::new("transactions", promise, verdict, explanation);
     let findings = forbidden
-        .iter()
+        .take(CheckReport::MOST_FINDINGS)
         .map(|anomaly| new_finding(history, anomaly_text(history, anomaly), &anomaly.operations));
     judged.findings = findings.collect();
     Ok(judged)

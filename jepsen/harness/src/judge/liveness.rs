@@ -9,6 +9,7 @@ use itertools::Itertools;
 use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, LockReader, Mode};
 use jepsen_checker::{CheckReport, Conclusion, EventIndex, History, Malformed, OperationId, Value};
 
+use crate::history::indexed_events;
 use crate::workload::trials::{self, FAULT_BEGINS, FAULT_ENDS, HANDOFF_LIMIT, Played, REPETITIONS};
 
 type Incident = (Vec<OperationId>, String);
@@ -95,9 +96,7 @@ fn read_runs<'r>(
         .operations()
         .iter()
         .into_group_map_by(|it| it.key.as_ref().and_then(Value::as_str));
-    let faults = (0..)
-        .map(EventIndex)
-        .zip(history.events())
+    let faults = indexed_events(history)
         .filter(|(_, it)| [FAULT_BEGINS, FAULT_ENDS].contains(&&*it.function))
         .filter_map(|(at, it)| Some((it.key.as_ref()?.as_str()?, at)))
         .into_group_map();

@@ -4,22 +4,17 @@ use jepsen_checker::{
     Event, EventIndex, EventKind, FailMeaning, History, Malformed, OperationOutcome, Process, Value,
 };
 
-use crate::history::map;
+use crate::history::{indexed_events, map};
 
 /// Leaves out operations that the lock models do not know, and replaces reads by failed acquires. If the result is not
 /// linearizable, the recorded history is not linearizable either.
 pub(super) fn lock_history(history: &History) -> Result<History, Malformed> {
-    let all = (0..).map(EventIndex).zip(history.events());
-    let nemesis_events = all
+    let nemesis_events = indexed_events(history)
         .filter(|(_, event)| event.client().is_none())
         .map(|(at, event)| (at, event.clone()));
     let mut events: Vec<(EventIndex, Event)> = nemesis_events.collect();
-    let mut new_process = history
-        .operations()
-        .iter()
-        .map(|it| it.client)
-        .max()
-        .map_or(0, |last| last + 1);
+    let next_processes = history.operations().iter().map(|it| it.client + 1);
+    let mut new_process = next_processes.max().unwrap_or(0);
     for operation in history.operations() {
         let own = operation.events();
         let recorded = own.map(|at| (at, history.event(at).clone()));

@@ -31,11 +31,11 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use jepsen_checker::models::{AnyModel, Locks};
-use jepsen_checker::{EventIndex, FailMeaning, History, Malformed, Operation, OperationOutcome};
+use jepsen_checker::{FailMeaning, History, Malformed, Operation, OperationOutcome};
 use lock_specification::AppliedLog;
 
 use crate::gap::{Gap, GapKind};
-use crate::history::{Recorder, count_operations, workload_of};
+use crate::history::{Recorder, count_operations, indexed_events, workload_of};
 use crate::nemesis::Fault;
 use crate::run_directory::{
     ADAPTER_CHECK, COVERAGE_CHECK, CheckResult, ClusterSample, FaultCount, FaultOutcome,
@@ -215,25 +215,19 @@ fn check_log(
     let scope = &run.recorded.scope;
     let workloads = scope.contended_workloads();
     let [specification, answers] = log::judge_log(history, applied)?;
-    let mut reports = vec![
-        (Check::Specification, specification),
-        (Check::Answers, answers),
-        (
-            Check::QueueOrder,
-            queue_order::check(history, &scope.faults, run.samples)?,
-        ),
-        (Check::Terms, log::check_terms(applied, run.samples)),
+    let record = |check: Check, report| check.record(history, &report, &workloads);
+    let order = queue_order::check(history, &scope.faults, run.samples)?;
+    let mut checks = vec![
+        record(Check::Specification, specification),
+        record(Check::Answers, answers),
+        record(Check::QueueOrder, order),
+        record(Check::Terms, log::check_terms(applied, run.samples)),
     ];
     if scope.reach.workloads.contains(&Workload::Events) {
-        reports.push((
-            Check::Events,
-            log::check_events(applied, &run.recorded.streams),
-        ));
+        let events = log::check_events(applied, &run.recorded.streams);
+        checks.push(record(Check::Events, events));
     }
-    let checks = reports
-        .iter()
-        .map(|(check, report)| check.record(history, report, &workloads));
-    Ok(checks.collect())
+    Ok(checks)
 }
 
 /// Searches for an order that explains all answers about locks. Also returns the history that the lock model judged.
@@ -248,13 +242,9 @@ fn search_locks(
     let merged = has_repeats.then(|| repeats::merge_repeats(history));
     // A request may be rejected behind another in the queue, and an adapter cannot tell that from a held lock.
     let is_certain = |it: &Operation| {
+        let with_queues = [Workload::ReadWrite.into_str(), HANDOFFS, TRIALS];
         let may_queue = it.input.field("mode").is_some()
-            || [
-                Some(Workload::ReadWrite.into_str()),
-                Some(HANDOFFS),
-                Some(TRIALS),
-            ]
-            .contains(&workload_of(it));
+            || workload_of(it).is_some_and(|name| with_queues.contains(&name));
         !(scope.is_adapter
             && may_queue
             && &*it.function == "acquire"
@@ -344,17 +334,7 @@ fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
     }
 }
 
-/// Returns a copy of the history with only the kept workloads, and with the nemesis's events. An operation without a
-/// key, such as `renew`, is one on locks. Its workload has the empty name.
-fn keep_workloads(
-    history: &History,
-    is_kept: impl Fn(&str) -> bool,
-    fail_meaning: FailMeaning,
-) -> Result<History, Malformed> {
-    let is_kept = |it: &Operation| is_kept(workload_of(it).unwrap_or_default());
-    keep_operations(history, is_kept, fail_meaning)
-}
-
+/// Returns a copy of the history with only the kept operations, and with the nemesis's events.
 fn keep_operations(
     history: &History,
     is_kept: impl Fn(&Operation) -> bool,
@@ -366,10 +346,7 @@ fn keep_operations(
         .filter(|it| !is_kept(it))
         .flat_map(|operation| operation.events())
         .collect();
-    let events = (0..)
-        .map(EventIndex)
-        .zip(history.events())
-        .filter(|(index, _)| !ignored.contains(index));
+    let events = indexed_events(history).filter(|(index, _)| !ignored.contains(index));
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 

@@ -98,23 +98,18 @@ impl EventRow {
             .take(SEARCHED_EVENTS)
             .find(|earlier| is_answer && earlier.process == event.process)
             .unwrap_or(event);
+        let brief = |value: &Value| shorten(&value.to_plain_text(), MAX_EVENT_CHARS);
         let mut text = event.function.to_string();
         for value in request.key.iter().chain([&request.value]) {
             if *value != Value::Nil {
-                text = format!(
-                    "{text} {}",
-                    shorten(&value.to_plain_text(), MAX_EVENT_CHARS)
-                );
+                text += &format!(" {}", brief(value));
             }
         }
         // Nil is an answer to a request without an argument, such as a read. Other requests, such as writes, have none.
         let has_value =
             event.kind == EventKind::Ok && (!event.value.is_nil() || request.value.is_nil());
         if let Some(result) = event.error.as_ref().or(has_value.then_some(&event.value)) {
-            text = format!(
-                "{text} → {}",
-                shorten(&result.to_plain_text(), MAX_EVENT_CHARS)
-            );
+            text += &format!(" → {}", brief(result));
         }
         EventRow {
             line: event.line,
@@ -139,13 +134,13 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
         .filter(|fault| fault.outcome != FaultOutcome::Skipped);
     let begun: Vec<_> = faults.filter(|fault| fault.begin_ns <= time_ns).collect();
     let name = |fault: &&FaultRecord| format!("{} ({})", fault.fault, fault.target);
-    let active: Vec<String> = begun
-        .iter()
-        .filter(|fault| fault.end_ns >= time_ns)
-        .map(name)
-        .collect();
+    let names_since = |from_ns| -> Vec<String> {
+        let lasting = begun.iter().filter(|fault| fault.end_ns >= from_ns);
+        lasting.map(name).collect()
+    };
+    let (active, since) = (names_since(time_ns), names_since(begin_ns));
     let last = begun.iter().max_by_key(|fault| fault.end_ns);
-    let faults = match (&active[..], last) {
+    let mut faults = match (&active[..], last) {
         ([], None) => "No random fault had been injected yet.".to_owned(),
         ([], Some(last)) => format!(
             "No fault was active. The last one, {}, was healed {} earlier.",
@@ -154,19 +149,10 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
         ),
         (active, _) => format!("Active faults: {}.", active.join(", ")),
     };
-    let since: Vec<String> = begun
-        .iter()
-        .filter(|fault| fault.end_ns >= begin_ns)
-        .map(name)
-        .collect();
-    let faults = if since.len() > active.len() {
-        format!(
-            "{faults} Faults since the first marked event: {}.",
-            since[since.len().saturating_sub(MAX_FAULTS)..].join(", ")
-        )
-    } else {
-        faults
-    };
+    if since.len() > active.len() {
+        let newest = since[since.len().saturating_sub(MAX_FAULTS)..].join(", ");
+        faults += &format!(" Faults since the first marked event: {newest}.");
+    }
     let leaders = |sample: &ClusterSample| -> Vec<String> {
         sample
             .nodes

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use askama::Template;
 use itertools::Itertools;
 
@@ -67,13 +67,8 @@ pub(crate) fn write_junit(
             text: String::new(),
         }],
     };
-    let template = JUnit {
-        name: remove_forbidden_characters(run),
-        cases,
-    };
-    let page = template.render().map_err(std::io::Error::other);
-    page.and_then(|page| std::fs::write(path, page))
-        .with_context(|| format!("{} cannot be written", path.display()))
+    let name = remove_forbidden_characters(run);
+    super::write_page(path, &JUnit { name, cases })
 }
 
 fn new_case(check: &CheckResult, command: &str) -> Case {

@@ -9,7 +9,7 @@ mod terminal;
 mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
@@ -45,11 +45,14 @@ pub(crate) fn run(arguments: &ReportArguments) -> Result<u8> {
 pub(crate) fn write(directory: &RunDirectory) -> Result<PathBuf> {
     let sources = Sources::read(directory)?;
     let path = directory.path(REPORT);
-    let page = Page::new(&sources).render();
-    page.map_err(std::io::Error::other)
-        .and_then(|page| std::fs::write(&path, page))
-        .with_context(|| format!("{} cannot be written", path.display()))?;
+    write_page(&path, &Page::new(&sources))?;
     Ok(path)
+}
+
+fn write_page(path: &Path, page: &impl Template) -> Result<()> {
+    let text = page.render().map_err(std::io::Error::other);
+    text.and_then(|text| std::fs::write(path, text))
+        .with_context(|| format!("{} cannot be written", path.display()))
 }
 
 struct Sources {
@@ -259,8 +262,8 @@ fn errors(history: &History) -> Vec<(FailedOperations<'_>, usize)> {
             OperationOutcome::Fail(_) => "failed",
             OperationOutcome::Info => "unknown",
         };
-        let reason = match history.error(operation) {
-            Some(error) => error.field("code").unwrap_or(error).to_plain_text(),
+        let reason = match history.error_code(operation) {
+            Some(code) => code.to_plain_text(),
             None => "still in flight when the run finished".to_owned(),
         };
         // Hide the digits, so that errors that differ only in a port number are counted together.

@@ -68,10 +68,9 @@ fn print_persistent_errors(out: &mut dyn Write, history: &History) -> io::Result
     for function in requests.clone().map(|it| &it.function).unique() {
         let mut calls = requests.clone().filter(|it| it.function == *function);
         if calls.clone().all(|it| it.answer().is_none())
-            && let Some(error) = calls.find_map(|it| history.error(it))
+            && let Some(error) = calls.find_map(|it| history.error_code(it))
         {
-            let error = error.field("code").unwrap_or(error).to_plain_text();
-            let error = shorten(&error, MAX_FINDING_CHARS);
+            let error = shorten(&error.to_plain_text(), MAX_FINDING_CHARS);
             writeln!(
                 out,
                 "  `{function}` never succeeded. Its first error: {}",

@@ -25,43 +25,23 @@ const MAX_POINTS: usize = 6_000;
 /// The maximum number of rows into which a lane is split when its spans overlap.
 const MAX_ROWS: usize = 4;
 
-/// The meaning of each CSS class that has a colour, by kind of lane.
-const LEGEND: [(&str, &[(&str, &str)]); 5] = [
-    (
-        "faults",
-        &[
-            ("installed", "active"),
-            ("indeterminate", "possibly active"),
-            ("skipped", "skipped"),
-        ],
-    ),
-    ("leader", &[("leader", "the colour changes with the term")]),
-    (
-        "nodes",
-        &[
-            ("leads", "leader"),
-            ("follows", "reachable"),
-            ("silent", "unreachable"),
-            ("paused", "paused"),
-            ("down", "down"),
-        ],
-    ),
-    (
-        "requests",
-        &[
-            ("ok", "succeeded"),
-            ("fail", "failed"),
-            ("info", "outcome unknown"),
-        ],
-    ),
-    (
-        "locks",
-        &[
-            ("hold", "held, in the colour of a client"),
-            ("expired", "held until the lease expired"),
-            ("evidence", "named in a finding"),
-        ],
-    ),
+/// The CSS classes that have a colour. Columns: kind of lane, class, meaning.
+const LEGEND: [(&str, &str, &str); 15] = [
+    ("faults", "installed", "active"),
+    ("faults", "indeterminate", "possibly active"),
+    ("faults", "skipped", "skipped"),
+    ("leader", "leader", "the colour changes with the term"),
+    ("nodes", "leads", "leader"),
+    ("nodes", "follows", "reachable"),
+    ("nodes", "silent", "unreachable"),
+    ("nodes", "paused", "paused"),
+    ("nodes", "down", "down"),
+    ("requests", "ok", "succeeded"),
+    ("requests", "fail", "failed"),
+    ("requests", "info", "outcome unknown"),
+    ("locks", "hold", "held, in the colour of a client"),
+    ("locks", "expired", "held until the lease expired"),
+    ("locks", "evidence", "named in a finding"),
 ];
 
 #[derive(Default)]
@@ -152,13 +132,10 @@ impl Timeline {
                     .map(|(class, _)| *class),
             )
             .collect();
-        LEGEND
-            .iter()
-            .map(|(heading, colours)| {
-                let used = colours.iter().filter(|(class, _)| drawn.contains(class));
-                (*heading, used.copied().collect::<Vec<_>>())
-            })
-            .filter(|(_, colours)| !colours.is_empty())
+        let used = LEGEND.iter().filter(|(_, class, _)| drawn.contains(class));
+        used.chunk_by(|(heading, ..)| *heading)
+            .into_iter()
+            .map(|(heading, colours)| (heading, colours.map(|it| (it.1, it.2)).collect()))
             .collect()
     }
 
@@ -333,36 +310,31 @@ impl Timeline {
         }
         let mut locks: Vec<Vec<&Hold>> = locks.into_values().collect();
         locks.sort_by_key(|holds| holds[0].from_ns);
-        // By workload: the lanes, each with the time until which it is occupied.
-        let mut workloads: BTreeMap<String, Vec<(u64, Vec<&Hold>)>> = BTreeMap::new();
+        // Each lane has its workload, and the time until which it is occupied.
+        let mut lanes: Vec<(String, u64, Vec<&Hold>)> = Vec::new();
         for holds in locks {
             let lock = holds[0].lock.to_plain_text();
             let workload = lock.split('/').next().unwrap_or_default().to_owned();
-            let lanes = workloads.entry(workload).or_default();
+            let end = holds.iter().map(|hold| hold.until_ns).max().unwrap_or(0);
             let free = lanes
-                .iter()
-                .position(|(end, _)| *end <= holds[0].from_ns)
-                .unwrap_or(lanes.len());
-            lanes.resize(lanes.len().max(free + 1), (0, Vec::new()));
-            let end = holds.iter().map(|hold| hold.until_ns).max();
-            lanes[free].0 = end.unwrap_or(0);
-            lanes[free].1.extend(holds);
+                .iter_mut()
+                .find(|(name, until, _)| *name == workload && *until <= holds[0].from_ns);
+            match free {
+                Some((_, until, earlier)) => {
+                    *until = end;
+                    earlier.extend(holds);
+                }
+                None => lanes.push((workload, end, holds)),
+            }
         }
-        let lanes: Vec<_> = workloads
-            .iter()
-            .flat_map(|(workload, lanes)| {
-                lanes
-                    .iter()
-                    .enumerate()
-                    .map(move |(number, (_, holds))| (workload, number == 0, holds))
-            })
-            .collect();
+        lanes.sort_by(|one, other| one.0.cmp(&other.0));
         if lanes.len() > MAX_LOCK_LANES {
             let count = lanes.len();
             self.notes
                 .push(format!("{MAX_LOCK_LANES} of {count} lock rows are shown."));
         }
-        for (workload, begins_group, holds) in lanes.into_iter().take(MAX_LOCK_LANES) {
+        for (number, (workload, _, holds)) in lanes.iter().enumerate().take(MAX_LOCK_LANES) {
+            let begins_group = number == 0 || lanes[number - 1].0 != *workload;
             let piece = |hold: &&Hold| {
                 let client = history.operation(hold.operation).client;
                 let mut class = format!("hold h{} {}", client % 6, hold.end);

@@ -15,7 +15,6 @@ mod limits;
 mod remote;
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
-use crate::command::{message, random_seed};
+use crate::command::{duration_argument, message, random_seed};
 use crate::judge::{Reach, Recorded, RunRecord, Scope, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
@@ -150,13 +149,8 @@ async fn find_system(arguments: &RunArguments) -> Result<(Arc<System>, Option<Ar
     let access = remote.as_ref().and_then(|remote| remote.access.as_ref());
     let system = match (&remote, access, arguments.isolation) {
         (Some(remote), Some(access), None) => Arc::new(remote.find_palisade(access).await?),
-        _ => {
-            system::find(
-                &arguments.system,
-                arguments.binary.clone(),
-                arguments.isolation,
-            )
-            .await?
+        (.., isolation) => {
+            system::find(&arguments.system, arguments.binary.clone(), isolation).await?
         }
     };
     if !is_palisade && remote.is_none() && system.faults.is_none() {
@@ -389,37 +383,32 @@ impl Plan {
     }
 
     fn command(&self, arguments: &RunArguments) -> String {
-        let text = |time| {
-            humantime::format_duration(time)
-                .to_string()
-                .replace(' ', "")
-        };
         let mut words = vec!["palisade-jepsen".to_owned(), "run".to_owned()];
-        for (option, value) in [
-            ("--system", arguments.system.clone()),
-            ("--workload", self.workload.to_owned()),
-            ("--nemesis", self.nemesis.join(",")),
-            ("--nodes", self.nodes.to_string()),
-            ("--clients", self.clients.to_string()),
-            ("--time", text(self.limits.time)),
-            ("--search", text(self.limits.search)),
-            ("--rate", self.rate.to_string()),
-            ("--seed", self.seed.to_string()),
-            ("--trial", arguments.trial.clone().unwrap_or_default()),
-        ] {
-            // The defaults differ from the same choice in words: they need fewer faults, and fit the clients.
-            let is_needed = match option {
-                "--workload" => arguments.workload.is_some(),
-                "--nemesis" => !arguments.nemesis.is_empty(),
-                "--nodes" => self.remote.is_none(),
-                "--time" => !self.is_replay,
-                "--search" => self.trials.len() > 1 || arguments.search.is_some(),
-                "--trial" => self.is_replay,
-                _ => true,
-            };
-            if is_needed {
-                words.extend([option.to_owned(), value]);
-            }
+        let mut add = |option: &str, value: &dyn ToString| {
+            words.extend([option.to_owned(), value.to_string()])
+        };
+        add("--system", &arguments.system);
+        // The defaults differ from the same choice in words: they need fewer faults, and fit the clients.
+        if arguments.workload.is_some() {
+            add("--workload", &self.workload);
+        }
+        if !arguments.nemesis.is_empty() {
+            add("--nemesis", &self.nemesis.join(","));
+        }
+        if self.remote.is_none() {
+            add("--nodes", &self.nodes);
+        }
+        add("--clients", &self.clients);
+        if !self.is_replay {
+            add("--time", &duration_argument(self.limits.time));
+        }
+        if self.trials.len() > 1 || arguments.search.is_some() {
+            add("--search", &duration_argument(self.limits.search));
+        }
+        add("--rate", &self.rate);
+        add("--seed", &self.seed);
+        if let Some(trial) = &arguments.trial {
+            add("--trial", trial);
         }
         if let Some(remote) = &self.remote {
             words.extend(remote::repeat_options(&arguments.remote, remote));
@@ -437,7 +426,6 @@ impl Plan {
     }
 
     fn describe(&self, arguments: &RunArguments) -> RunDescription {
-        let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         RunDescription {
             format: "palisade-jepsen-run".to_owned(),
             version: 1,
@@ -509,10 +497,11 @@ fn unix_ms() -> u64 {
         reason = "tells people when a run took place; nothing depends on it"
     )]
     let now = std::time::SystemTime::now();
-    let since = now.duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| {
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    })
+    now.duration_since(std::time::UNIX_EPOCH).map_or(0, ms)
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn quote_for_shell(word: &str) -> String {
@@ -524,21 +513,16 @@ fn quote_for_shell(word: &str) -> String {
     }
 }
 
-fn default_folder(plan: &Plan) -> PathBuf {
+fn default_folder(plan: &Plan) -> String {
     let now = std::time::UNIX_EPOCH + Duration::from_millis(unix_ms());
     let now = humantime::format_rfc3339_seconds(now)
         .to_string()
         .replace(':', "");
-    let name = format!("{}-{}-{}-{now}", plan.system.name, plan.workload, plan.seed);
-    Path::new("jepsen-runs").join(name)
+    format!("{}-{}-{}-{now}", plan.system.name, plan.workload, plan.seed)
 }
 
 async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results> {
-    let folder = arguments
-        .out
-        .clone()
-        .unwrap_or_else(|| default_folder(plan));
-    let directory = RunDirectory::create(&folder)?;
+    let directory = RunDirectory::create_out(arguments.out.as_deref(), &default_folder(plan))?;
     let in_folder = || directory.root().display().to_string();
     let mut description = plan.describe(arguments);
     directory.write(RUN, &description).with_context(in_folder)?;
@@ -559,18 +543,13 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
         message(&format!("keys: {}", description.keys.join(", ")));
     }
 
-    let (recorded, nodes) = match &plan.remote {
-        Some(remote) => (
-            remote::drive(plan, &arguments.remote, remote, &directory).await?,
-            Vec::new(),
-        ),
+    let mut nodes = Vec::new();
+    let recorded = match &plan.remote {
+        Some(remote) => remote::drive(plan, &arguments.remote, remote, &directory).await?,
         None => {
             let mut cluster = plan.new_cluster(&directory)?;
-            let recorded = drive::drive(plan, &directory, &mut cluster).await?;
-            (
-                recorded,
-                cluster.nodes.into_iter().map(|node| node.spec).collect(),
-            )
+            nodes.extend(cluster.nodes.iter().map(|node| node.spec.clone()));
+            drive::drive(plan, &directory, &mut cluster).await?
         }
     };
 

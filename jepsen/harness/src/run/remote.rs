@@ -12,7 +12,7 @@ use super::clients::{Clients, clear_progress};
 use super::interrupt::Interrupt;
 use super::limits::Phase;
 use crate::arguments::RemoteArguments;
-use crate::command::message;
+use crate::command::{duration_argument, message};
 use crate::gap::{Gap, GapKind};
 use crate::judge::Recorded;
 use crate::nemesis::{HEALED, UserFaults};
@@ -199,11 +199,6 @@ pub(super) fn describe_unchecked(system: &System) -> String {
 
 /// The options that repeat a run against this cluster.
 pub(super) fn repeat_options(arguments: &RemoteArguments, remote: &Remote) -> Vec<String> {
-    let duration = |duration| {
-        humantime::format_duration(duration)
-            .to_string()
-            .replace(' ', "")
-    };
     let mut words = vec!["--endpoints".to_owned(), remote.endpoints.join(",")];
     if let Some(file) = &arguments.token_file {
         words.extend(["--token-file".to_owned(), file.display().to_string()]);
@@ -218,11 +213,9 @@ pub(super) fn repeat_options(arguments: &RemoteArguments, remote: &Remote) -> Ve
         words.extend(["--fault", fault, "--heal", heal].map(String::from));
     }
     if !arguments.faults.is_empty() {
-        words.extend(["--fault-time".to_owned(), duration(arguments.fault_time)]);
-        words.extend([
-            "--command-timeout".to_owned(),
-            duration(arguments.command_timeout),
-        ]);
+        let time = duration_argument(arguments.fault_time);
+        let timeout = duration_argument(arguments.command_timeout);
+        words.extend(["--fault-time", &time, "--command-timeout", &timeout].map(String::from));
     }
     words.extend(arguments.by_hand.then(|| "--by-hand".to_owned()));
     words.extend(arguments.setup.then(|| "--setup".to_owned()));

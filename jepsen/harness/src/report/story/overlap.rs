@@ -10,6 +10,7 @@ use super::leases::{Leases, names_lock};
 use super::{client_name, faults_during, last_event, operations_of};
 use crate::report::duration_text;
 use crate::run_directory::{CheckResult, FaultRecord, FindingRecord};
+use crate::system::read_count;
 
 /// The checks whose findings name two grants that exclude each other.
 const CHECKS: [&str; 3] = ["holder overlap", "early expiry", CONFIRMED];
@@ -204,11 +205,7 @@ impl<'l> Overlap<'l> {
 
     fn may_have_waited(&self, grant: &Grant) -> bool {
         let acquire = self.leases.history().operation(grant.operation);
-        acquire
-            .input
-            .field("wait_ms")
-            .and_then(|it| it.as_integer())
-            > Some(0)
+        read_count(&acquire.input, "wait_ms") > Some(0)
     }
 
     /// Finds the first successful renewal of an expired grant, if it was sent after the lock had been granted again.

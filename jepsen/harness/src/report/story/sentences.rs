@@ -105,9 +105,8 @@ fn describe_terms(acquire: &LockOperation) -> String {
 }
 
 fn describe_outcome(history: &History, operation: &Operation) -> String {
-    let error = history.error(operation);
-    let error = error.map(|error| format!(" ({})", brief(error.field("code").unwrap_or(error))));
-    let error = error.unwrap_or_default();
+    let code = history.error_code(operation).map(brief);
+    let error = code.map(|code| format!(" ({code})")).unwrap_or_default();
     match &operation.outcome {
         // Nil is a result only of a request without an argument, such as a read.
         OperationOutcome::Ok(result) if result.is_nil() && !operation.input.is_nil() => {
