@@ -379,11 +379,9 @@ impl FromStr for Model {
     fn from_str(text: &str) -> Result<Self> {
         let (name, argument) = text.split_once(':').unzip();
         match (name.unwrap_or(text), argument) {
-            ("transactions" | "list-append", None) => {
-                Ok(Model::Transactions(Isolation::StrictSerializable))
-            }
-            ("transactions" | "list-append", Some(level)) => {
-                Ok(Model::Transactions(level.parse()?))
+            ("transactions" | "list-append", level) => {
+                let level = level.map_or(Ok(Isolation::StrictSerializable), str::parse)?;
+                Ok(Model::Transactions(level))
             }
             ("bank", total) => total
                 .map(str::parse)

@@ -138,17 +138,8 @@ mod tests {
         ] {
             assert_eq!(decode(input).unwrap(), text.as_bytes());
         }
-        assert!(
-            decode(half)
-                .unwrap_err()
-                .to_string()
-                .contains("decompressed")
-        );
-        assert!(
-            decode(vec![0xff, 0xfe, 0])
-                .unwrap_err()
-                .to_string()
-                .contains("UTF-16")
-        );
+        for (input, words) in [(half, "decompressed"), (vec![0xff, 0xfe, 0], "UTF-16")] {
+            assert!(decode(input).unwrap_err().to_string().contains(words));
+        }
     }
 }

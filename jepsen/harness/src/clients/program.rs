@@ -16,10 +16,11 @@ use serde_json::{Value as Json, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{Ended, Result};
 use crate::children::{LineProcess, spawn_line_process};
+use crate::poll::wait_until;
 use crate::run_directory::RunDirectory;
 
 /// How long an answer may take in addition to the `timeout_ms` of the request. Every fault is shorter than this.
@@ -170,10 +171,8 @@ impl ClientProgram {
 
     /// Waits up to [`REPORT_LIMIT`] for the first report that this fencing token is lost.
     pub(super) async fn wait_for_loss_report(&self, token: u64) {
-        let deadline = Instant::now() + REPORT_LIMIT;
-        while self.count_loss_reports(token) == 0 && Instant::now() < deadline {
-            sleep(CHECK_INTERVAL).await;
-        }
+        let is_reported = async || self.count_loss_reports(token) > 0;
+        wait_until(Instant::now() + REPORT_LIMIT, CHECK_INTERVAL, is_reported).await;
     }
 
     pub(super) async fn set_paused(&self, is_paused: bool) -> Result {

@@ -2,9 +2,9 @@
 //! [`super::reach`] adds where requests must have succeeded.
 
 use itertools::Itertools;
-use jepsen_checker::Malformed;
+use jepsen_checker::{History, Malformed};
 
-use super::{RunRecord, chosen_ids};
+use super::RunRecord;
 use crate::gap::{Gap, GapKind};
 use crate::nemesis::BY_HAND;
 use crate::run_directory::{
@@ -13,7 +13,11 @@ use crate::run_directory::{
 use crate::workload::Part;
 
 /// Names each kind of gap once.
-pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckResult, Malformed> {
+pub(super) fn check(
+    run: &RunRecord<'_>,
+    history: &History,
+    cut_short: Vec<Gap>,
+) -> Result<CheckResult, Malformed> {
     let recorded = run.recorded;
     // These reasons come first, because they explain the other gaps.
     let mut missing = cut_short;
@@ -44,12 +48,7 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
         let words = format!("no fault {names} was covered:{why}");
         missing.push(Gap::new(GapKind::FaultNotCounted, words));
     }
-    missing.extend(
-        recorded
-            .scope
-            .reach
-            .find_gaps(&chosen_ids::fill_in(run.history)?)?,
-    );
+    missing.extend(recorded.scope.reach.find_gaps(history)?);
     let TrialCount { covered, total } = recorded.trials;
     if recorded.scope.trials.is_some() && covered == 0 {
         let words = "no trial ran to its end, or its call had too few round trips";
@@ -62,14 +61,9 @@ pub(super) fn check(run: &RunRecord<'_>, cut_short: Vec<Gap>) -> Result<CheckRes
     let faults = &recorded.scope.faults;
     let counted = faults.iter().filter(|it| recorded.is_counted(it)).count();
     let (verdict, mut explanation) = if missing.is_empty() {
-        (
-            RunVerdict::Valid,
-            format!(
-                "{}{counted} of {} faults covered",
-                trials.unwrap_or_default(),
-                faults.len()
-            ),
-        )
+        let (trials, all) = (trials.unwrap_or_default(), faults.len());
+        let words = format!("{trials}{counted} of {all} faults covered");
+        (RunVerdict::Valid, words)
     } else {
         let words = missing.iter().map(|gap| &gap.words).join("; ");
         (RunVerdict::Unknown, words)

@@ -141,17 +141,15 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         let why = "no check of the responses applies at this isolation level or under these faults";
         cut_short.push(Gap::new(GapKind::NoCheck, why));
     }
-    checks.push(coverage::check(run, cut_short)?);
+    checks.push(coverage::check(run, history, cut_short)?);
     let mut states = BTreeMap::new();
     if let Some(applied) = run.applied {
         states = rare_states::count(history, applied, run.samples, faults)?;
         checks.push(rare_states::describe(&states));
     }
     // After an adapter's mistake, the other checks prove nothing.
-    let doubt = recorded
-        .doubt
-        .as_ref()
-        .filter(|_| checks.iter().any(CheckResult::invalidates_run));
+    let is_invalid = checks.iter().any(CheckResult::invalidates_run);
+    let doubt = recorded.doubt.as_ref().filter(|_| is_invalid);
     if let Some(mistake) = recorded.mistake.as_ref().or(doubt) {
         // The history does not show what the system really answered.
         checks.iter_mut().for_each(|check| check.counts = false);

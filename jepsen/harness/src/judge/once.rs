@@ -44,11 +44,9 @@ pub(super) fn check(history: &History) -> Result<CheckReport, Malformed> {
             (_, LockAnswer::Failed { code, .. }, _) if code == "run_failed" => {
                 report.find([read.id], format!("{name} was given up"));
             }
-            (_, LockAnswer::Ok { .. }, Some(token)) if is_success => {
-                run.successes.push((token, read.id, true));
-            }
-            (_, LockAnswer::Unknown, Some(token)) if is_success => {
-                run.successes.push((token, read.id, false));
+            (_, LockAnswer::Ok { .. } | LockAnswer::Unknown, Some(token)) if is_success => {
+                let is_confirmed = read.answer != LockAnswer::Unknown;
+                run.successes.push((token, read.id, is_confirmed));
             }
             _ => {}
         }

@@ -128,7 +128,7 @@ struct Plan {
     /// Notes on the faults, workloads, checks and options that the run does not use.
     left_out: Vec<String>,
     /// The workloads that the system offers, and that no client runs.
-    workloads_left_out: Vec<Workload>,
+    workloads_left_out: Vec<String>,
     /// Set for a cluster that already runs.
     remote: Option<Arc<Remote>>,
     sends_setup: bool,
@@ -245,21 +245,21 @@ impl Plan {
             workloads.truncate((clients / CLIENTS_OF_WORKLOAD).max(1));
         }
         let used = workloads_with_client(&workloads, clients);
-        let workloads_left_out: Vec<Workload> = Workload::ALL
+        let workloads_left_out = Workload::ALL
             .iter()
-            .copied()
             .filter(|it| it.missing_feature(features).is_none() && !used.contains(it))
-            .collect();
-        let names = |workloads: &[Workload]| workloads.iter().map(|it| it.into_str()).join(", ");
+            .map(|it| it.into_str().to_owned())
+            .collect_vec();
         if used.len() < wanted_workloads.len() {
-            let names = names(&wanted_workloads[used.len()..]);
+            let unused = &wanted_workloads[used.len()..];
+            let names = unused.iter().map(|it| it.into_str()).join(", ");
             left_out.push(format!(
                 "other workloads of {name} ({names}): they need more --clients"
             ));
         } else if asked_workload.is_some_and(|asked| asked != workload::MIXED)
             && !workloads_left_out.is_empty()
         {
-            let names = names(&workloads_left_out);
+            let names = workloads_left_out.join(", ");
             left_out.push(format!(
                 "other workloads of {name} ({names}): without --workload, all run"
             ));
@@ -312,13 +312,7 @@ impl Plan {
 
     /// Notes what was planned and may be missing in a valid run, and has not taken place.
     fn describe_missed(&self, recorded: &Recorded) -> Vec<String> {
-        let had_turn = |kind: &&str| {
-            recorded
-                .scope
-                .faults
-                .iter()
-                .any(|fault| fault.fault == *kind)
-        };
+        let had_turn = |kind: &&str| recorded.scope.faults.iter().any(|it| it.fault == *kind);
         let is_expected = |kind: &&str| self.expected_faults.iter().any(|name| name == kind);
         let kinds = self.faults.iter().map(|fault| fault.into_str());
         let kinds = kinds
@@ -449,11 +443,7 @@ impl Plan {
             clock_began_unix_ms: None,
             ended_unix_ms: None,
             left_out: self.left_out.clone(),
-            workloads_left_out: self
-                .workloads_left_out
-                .iter()
-                .map(|it| it.into_str().to_owned())
-                .collect(),
+            workloads_left_out: self.workloads_left_out.clone(),
             endpoints: self
                 .remote
                 .iter()

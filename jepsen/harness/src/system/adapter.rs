@@ -285,22 +285,16 @@ mod tests {
         };
         let known = info("cas-register").unwrap();
         assert_eq!(known.features, [Feature::CasRegister]);
-        assert!(info("chess").unwrap_err().to_string().contains("chess"));
-        assert!(
-            info("events")
-                .unwrap_err()
-                .to_string()
-                .contains("cas-register")
-        );
-        assert!(info("shared").unwrap_err().to_string().contains("`lock`"));
         assert!(info(r#"shared","lock"#).is_ok());
         assert!(info("membership").is_ok() && info("snapshots").is_ok());
-        assert!(
-            info("transfer")
-                .unwrap_err()
-                .to_string()
-                .contains("`leader`")
-        );
+        for (feature, words) in [
+            ("chess", "chess"),
+            ("events", "cas-register"),
+            ("shared", "`lock`"),
+            ("transfer", "`leader`"),
+        ] {
+            assert!(info(feature).unwrap_err().to_string().contains(words));
+        }
     }
 
     #[test]

@@ -91,13 +91,9 @@ impl Agenda {
         self.failures
             .extend(failed_check.map(|_| (trial, was_starved)));
         let runs = self.played.iter().filter(|it| it.trial == trial).count();
-        let [certain, doubtful] = [false, true].map(|starved| {
-            self.failures
-                .iter()
-                .filter(|it| **it == (trial, starved))
-                .count()
-        });
-        let passes = runs - certain - doubtful;
+        let failures = self.failures.iter().filter(|(it, _)| *it == trial);
+        let passes = runs - failures.clone().count();
+        let certain = failures.filter(|(_, was_starved)| !was_starved).count();
         if certain >= REPETITIONS {
             self.failed_checks.extend(failed_check);
         } else if passes < runs.min(REPETITIONS) && runs < 3 * REPETITIONS {

@@ -98,11 +98,7 @@ impl Search<'_> {
 
     /// Ends the fault if it is active, also after [`Self::watch`] was cancelled.
     pub(super) async fn heal(&self, stage: &Stage<'_>, injected: Result<()>) {
-        let Some(fault) = stage
-            .trial
-            .fault
-            .filter(|_| stage.progress.get() == Progress::Active)
-        else {
+        let (Some(fault), Progress::Active) = (stage.trial.fault, stage.progress.get()) else {
             return;
         };
         let client = stage.members[fault.member].client;

@@ -196,13 +196,10 @@ impl Trial {
                 .filter(|it| renews || it.call != Call::Renew);
             for (fault, &length) in iproduct!(faults.map(Some).chain([None]), Length::VARIANTS) {
                 use FaultKind::{Delay, Disconnect, Pause, Reset, ResetRetries};
+                let needs_traffic =
+                    |it: Fault| it.round_trip > 1 || matches!(it.kind, Reset | ResetRetries);
                 let is_distinct = match fault {
-                    Some(it)
-                        if it.call.is_idle()
-                            && (it.round_trip > 1 || matches!(it.kind, Reset | ResetRetries)) =>
-                    {
-                        false
-                    }
+                    Some(it) if it.call.is_idle() && needs_traffic(it) => false,
                     _ if length == Length::Short => true,
                     Some(it) if it.kind.hits_server() => length == Length::Long,
                     Some(it) => matches!(it.kind, Pause | Delay | Disconnect),
@@ -239,10 +236,7 @@ impl Trial {
 
     /// Whether the fault can outlast its end, because the client takes an unknown time to reconnect.
     pub(crate) fn disconnects(self) -> bool {
-        self.hits_server()
-            || self
-                .fault
-                .is_some_and(|it| it.kind == FaultKind::Disconnect)
+        self.hits_server() || self.fault.map(|it| it.kind) == Some(FaultKind::Disconnect)
     }
 
     /// Whether a release must pass the lock on at once. After other faults, a request that its client has given up on
@@ -276,12 +270,9 @@ impl Trial {
 
     /// How much the rank rises when `other` has run. So a sample spreads over the combinations for each call.
     pub(super) fn similarity(self, other: Trial) -> usize {
-        let Some((one, two)) = self
-            .fault
-            .zip(other.fault)
-            .filter(|(one, two)| one.call == two.call)
-        else {
-            return 0;
+        let (one, two) = match (self.fault, other.fault) {
+            (Some(one), Some(two)) if one.call == two.call => (one, two),
+            _ => return 0,
         };
         let member = (self.cast, one.member) == (other.cast, two.member);
         let (kind, length) = (one.kind == two.kind, self.length == other.length);
