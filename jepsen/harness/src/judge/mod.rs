@@ -31,7 +31,9 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use jepsen_checker::models::{AnyModel, Locks};
-use jepsen_checker::{FailMeaning, History, Malformed, Operation, OperationOutcome};
+use jepsen_checker::{
+    Event, EventKind, FailMeaning, History, Malformed, Operation, OperationOutcome,
+};
 use lock_specification::AppliedLog;
 
 use crate::gap::{Gap, GapKind};
@@ -73,6 +75,8 @@ pub(crate) struct Recorded {
     pub(crate) mistake: Option<String>,
     /// A suspicious answer of the adapter. If a check fails, this answer is treated like a `mistake`.
     pub(crate) doubt: Option<String>,
+    /// The clients that the tester has not killed, but whose process is gone.
+    pub(crate) exited_clients: Vec<usize>,
 }
 
 impl Recorded {
@@ -146,6 +150,11 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     if let Some(applied) = run.applied {
         states = rare_states::count(history, applied, run.samples, faults)?;
         checks.push(rare_states::describe(&states));
+    }
+    if scope.is_adapter && scope.features.contains(&Feature::Lock) {
+        for client in &recorded.exited_clients {
+            excuse_exit(&mut checks, history, *client as u64, scope.reach.clients);
+        }
     }
     // After an adapter's mistake, the other checks prove nothing.
     let is_invalid = checks.iter().any(CheckResult::invalidates_run);
@@ -332,6 +341,22 @@ fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
     }
 }
 
+/// A client's exit can free its locks at any time after its last success, so only earlier violations count.
+fn excuse_exit(checks: &mut [CheckResult], history: &History, client: u64, clients: u64) {
+    let is_success = |it: &&Event| {
+        it.kind == EventKind::Ok && it.client().is_some_and(|it| it % clients == client)
+    };
+    let Some(last) = history.events().iter().rfind(is_success) else {
+        return;
+    };
+    for check in checks.iter_mut().filter(|it| it.invalidates_run()) {
+        check.counts = check
+            .findings
+            .iter()
+            .any(|it| it.lines.iter().all(|line| *line <= last.line));
+    }
+}
+
 /// Returns a copy of the history with only the kept operations, and with the nemesis's events.
 fn keep_operations(
     history: &History,
@@ -369,8 +394,21 @@ fn count_faults(recorded: &Recorded) -> Vec<FaultCount> {
 
 #[cfg(test)]
 mod tests {
-    use super::test_histories::fault;
+    use super::test_histories::{fault, story};
     use super::*;
+
+    #[test]
+    fn exit_of_a_client_excuses_only_later_violations() {
+        let lines = "0 n1 acquire null -> null\n1 n1 acquire null -> null\n0 n1 renew null -> fail";
+        let history = story("a", lines);
+        let both = [history.operations()[0].id, history.operations()[1].id];
+        for (exited, counts) in [(0, false), (1, true), (2, true)] {
+            let mut checks = [CheckResult::new("", "", RunVerdict::Invalid, String::new())];
+            checks[0].findings = vec![catalog::new_finding(&history, String::new(), &both)];
+            excuse_exit(&mut checks, &history, exited, 3);
+            assert_eq!(checks[0].counts, counts, "client {exited}");
+        }
+    }
 
     #[test]
     fn describe_faults_names_those_that_did_not_count() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use itertools::Itertools;
 use jepsen_checker::{EventKind, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -18,7 +19,6 @@ use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
 use crate::judge::{Recorded, check_trial};
 use crate::run_directory::{FaultRecord, HISTORY, RunDirectory};
-use crate::system::Feature;
 use crate::system::client_process::{ClientHandle, ClientProcess, HANGS};
 use crate::workload::trials::{self, Agenda};
 use crate::workload::{self, Client, Shared, Workload};
@@ -216,13 +216,7 @@ impl Clients {
         shared.recorder.nemesis("stop-clients", "all clients", None);
         drop(stopped);
         cut_short.extend(shared.failed_clients().map(of_client));
-        // A client's exit can free its locks at a time that the history does not show.
-        let may_free_locks =
-            plan.system.adapter().is_some() && shared.features.contains(&Feature::Lock);
-        let exit = shared
-            .failed_clients()
-            .filter(|it| may_free_locks && !it.contains(HANGS));
-        let doubt = shared.processes.iter().find_map(ClientHandle::doubt);
+        let has_exited = |it: &ClientHandle| it.failure().is_some_and(|why| !why.contains(HANGS));
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
             trials: self.agenda.count(),
@@ -236,7 +230,8 @@ impl Clients {
             cut_short,
             was_too_busy: None,
             mistake: shared.mistake(),
-            doubt: doubt.or(exit),
+            doubt: shared.processes.iter().find_map(ClientHandle::doubt),
+            exited_clients: shared.processes.iter().positions(has_exited).collect(),
         }
     }
 
