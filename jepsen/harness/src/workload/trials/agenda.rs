@@ -56,7 +56,10 @@ impl Agenda {
         self.repeats.first().or(best.map(|(_, it)| it)).copied()
     }
 
-    pub(super) fn start(&mut self, trial: Trial) {
+    pub(super) fn start(&mut self, played: Played) {
+        let trial = played.trial;
+        // If the run is interrupted, the checks must still know whom the trial has disturbed.
+        self.played.push(played);
         self.started.insert(trial);
         self.repeats.retain(|it| *it != trial);
         self.ready.retain(|(_, it)| *it != trial);
@@ -67,6 +70,7 @@ impl Agenda {
 
     pub(super) fn finish(&mut self, outcome: Outcome, failed_check: Option<&'static str>) {
         let (trial, was_starved) = (outcome.played.trial, outcome.played.was_starved);
+        self.played.retain(|it| it.lock != outcome.played.lock);
         self.played.push(outcome.played);
         if matches!(outcome.end, End::Covered) {
             self.covered.insert(trial);

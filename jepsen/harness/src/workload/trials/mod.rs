@@ -118,13 +118,25 @@ pub(crate) async fn search(
             && Instant::now() < deadline
             && search.shared.failed_clients().is_none()
         {
-            agenda.start(trial);
             let count = if trial.hits_server() {
                 idle.len()
             } else {
                 trial.clients()
             };
-            running.push(search.play(trial, idle.drain(..count).collect()));
+            let team = idle.drain(..count).collect_vec();
+            let played = Played {
+                trial,
+                lock: search.shared.new_lock(if trial.expects_handoff() {
+                    HANDOFFS
+                } else {
+                    TRIALS
+                }),
+                disturbed_client: trial.fault.map(|it| team[it.member].number as u64),
+                end_ns: u64::MAX,
+                was_starved: false,
+            };
+            agenda.start(played.clone());
+            running.push(search.play(played, team));
         }
         tokio::select! {
             Some((outcome, team)) = running.next() => {
@@ -142,12 +154,13 @@ pub(crate) async fn search(
 }
 
 impl Search<'_> {
-    async fn play(&self, trial: Trial, mut team: Vec<Client>) -> (Outcome, Vec<Client>) {
+    async fn play(&self, mut played: Played, mut team: Vec<Client>) -> (Outcome, Vec<Client>) {
+        let trial = played.trial;
         let (cast, others) = team.split_at_mut(trial.cast.roles.len());
-        let (prefix, requested_ttl_ms) = if trial.expects_handoff() {
-            (HANDOFFS, self.handoff_ttl_ms)
+        let requested_ttl_ms = if trial.expects_handoff() {
+            self.handoff_ttl_ms
         } else {
-            (TRIALS, TTL_MS)
+            TTL_MS
         };
         let members = cast.iter().map(|it| Member {
             client: it.number,
@@ -155,7 +168,7 @@ impl Search<'_> {
         });
         let stage = Stage {
             trial,
-            lock: self.shared.new_lock(prefix),
+            lock: played.lock.clone(),
             ttl: self.ttl,
             requested_ttl_ms,
             members: members.collect(),
@@ -165,7 +178,6 @@ impl Search<'_> {
         };
         let recorder = &self.shared.recorder;
         recorder.nemesis_on(Some(&stage.lock), TRIAL, &trial.to_string(), None);
-        let mut was_starved = false;
         let limit = async {
             let deadline = self
                 .deadline
@@ -174,7 +186,7 @@ impl Search<'_> {
                 && began < deadline
             {
                 sleep(MOMENT).await;
-                was_starved |= began.elapsed() > 3 * MOMENT;
+                played.was_starved |= began.elapsed() > 3 * MOMENT;
             }
         };
         let end = tokio::select! {
@@ -182,22 +194,13 @@ impl Search<'_> {
             () = limit => End::TimedOut,
         };
         self.heal(&stage, Ok(())).await;
-        let Stage { lock, members, .. } = stage;
-        let played = Played {
-            trial,
-            lock,
-            disturbed_client: trial.fault.map(|it| members[it.member].client as u64),
-            end_ns: recorder.now_ns(),
-            was_starved,
+        played.end_ns = recorder.now_ns();
+        let outcome = Outcome {
+            played,
+            members: stage.members,
+            end,
         };
-        (
-            Outcome {
-                played,
-                members,
-                end,
-            },
-            team,
-        )
+        (outcome, team)
     }
 
     async fn play_cast(&self, stage: &Stage<'_>, cast: &mut [Client]) -> End {
