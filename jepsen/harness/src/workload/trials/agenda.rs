@@ -110,7 +110,7 @@ pub(super) enum End {
     Covered,
     /// The call had fewer round trips than in the baseline.
     NoMoment,
-    TimedOut,
+    Incomplete,
 }
 
 pub(super) struct Outcome {

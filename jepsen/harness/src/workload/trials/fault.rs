@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Search;
 use super::space::{Call, Fault, FaultKind};
 use super::stage::{MOMENT, Progress, Stage, State, until, within};
-use crate::command::error_text;
+use crate::command::{error_text, message};
 
 const RESTART_LIMIT: Duration = Duration::from_secs(30);
 
@@ -116,9 +116,13 @@ impl Search<'_> {
         self.shared
             .recorder
             .nemesis_on(Some(&stage.lock), FAULT_ENDS, &words, error.as_deref());
-        stage
-            .progress
-            .set(error.map_or(Progress::Healed(Instant::now()), |_| Progress::NoFault));
+        stage.progress.set(match error {
+            None => Progress::Healed(Instant::now()),
+            Some(error) => {
+                message(&format!("trial {}: {error}", stage.trial));
+                Progress::Failed
+            }
+        });
     }
 
     async fn set_links(&self, client: usize, rule: Rule) {

@@ -191,7 +191,7 @@ impl Search<'_> {
         };
         let end = tokio::select! {
             end = self.play_cast(&stage, cast) => end,
-            () = limit => End::TimedOut,
+            () = limit => End::Incomplete,
         };
         self.heal(&stage, Ok(())).await;
         played.end_ns = recorder.now_ns();
@@ -228,6 +228,7 @@ impl Search<'_> {
         }
         match (stage.trial.fault, stage.progress.get()) {
             (Some(_), Progress::NoFault) => End::NoMoment,
+            (_, Progress::Failed) => End::Incomplete,
             _ => End::Covered,
         }
     }

@@ -45,6 +45,8 @@ pub(super) enum Progress {
     Healed(Instant),
     /// The trial has no fault, or its moment did not occur.
     NoFault,
+    /// The fault could not be injected or healed.
+    Failed,
 }
 
 pub(super) struct Stage<'s> {
@@ -216,7 +218,9 @@ impl Stage<'_> {
         let roles = self.trial.cast.roles;
         let other = self.trial.fault.filter(|it| it.member != member);
         let is_ready = other.is_none_or(|fault| match (self.progress.get(), self.trial.length) {
-            (Progress::NoFault, _) | (Progress::Active, Length::LongFree) => true,
+            (Progress::NoFault | Progress::Failed, _) | (Progress::Active, Length::LongFree) => {
+                true
+            }
             (Progress::Pending, _) => fault.call == Call::Wake,
             (Progress::Active, length) => length == Length::Short && granted == Progress::Pending,
             // What the disturbed member does next must not free this hold.
