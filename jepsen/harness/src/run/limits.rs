@@ -18,6 +18,7 @@ const ALL_PHASES: Duration = Duration::from_secs(360);
 const SHORTEST_WITHIN: Duration = Duration::from_secs(25);
 /// The part of `--within` that is planned for the start. A slower start shortens the faults.
 const USUAL_START: Duration = Duration::from_secs(2);
+const LONGEST_START: Duration = Duration::from_secs(120);
 const DEFAULT_SEARCH: Duration = Duration::from_secs(75);
 /// How long the process needs to exit.
 const EXIT: Duration = Duration::from_millis(250);
@@ -108,7 +109,7 @@ impl Limits {
         let (seconds, share) = (Duration::from_secs, self.share);
         let after_faults = self.heal_command + RECOVERY + 9 * share;
         let (limit, left_for_later) = match phase {
-            Phase::Start => (seconds(120) + self.search, after_faults + seconds(1)),
+            Phase::Start => (LONGEST_START + self.search, after_faults + seconds(1)),
             Phase::Trials => (seconds(100) + self.search, after_faults + self.time / 4),
             Phase::Faults => (self.time, after_faults),
             Phase::LastFault => (seconds(5), after_faults - share),
@@ -126,7 +127,8 @@ impl Limits {
     /// How long faults that a valid run still needs may go on after `end`. They get what the start has left of its time.
     pub(super) fn overtime_deadline(&self, end: Instant) -> Instant {
         let latest_start = self.deadline(Phase::Start, self.began);
-        self.deadline(Phase::Faults, latest_start).max(end)
+        self.deadline(Phase::Faults, latest_start)
+            .clamp(end, end + LONGEST_START)
     }
 
     /// The longest time that the whole run can take.

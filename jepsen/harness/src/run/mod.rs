@@ -79,7 +79,9 @@ async fn limit_start<T>(
     what: &str,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let deadline = limits.deadline(Phase::Start, limits.began);
+    let mut before_search = *limits;
+    before_search.search = Duration::ZERO;
+    let deadline = before_search.deadline(Phase::Start, limits.began);
     let done = tokio::time::timeout_at(deadline, work).await;
     done.unwrap_or_else(|_| {
         let seconds = limits.began.elapsed().as_secs();
