@@ -1,7 +1,7 @@
 """Finds the largest fleet of holders and standbys that loses no lock when the leader fails, for Palisade and etcd.
 
-Each client has its own TLS connections and a TTL of 15 s. Each node has a CPU limit, so that the nodes are saturated
-before the load generator is. CPU use is printed in percent of one core.
+Each client has its own TLS connections and a TTL of 15 s. The system `palisade` has the Go client, and `light` a
+cheaper imitation of it, for large fleets. A CPU limit saturates the nodes before the load generator. CPU use is printed in percent of one core.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from client_program import ROOT
 from etcd_cluster import GO_SOURCES
 from figures import alternate
 from secured_cluster import System
-from trial import FAULTS, WINDOW_SECONDS, Fleet, Trial
+from trial import FAULTS, WINDOW_SECONDS, Fleet, Limits, Trial
 
 FLEETS = [Fleet(holders, 2 * holders) for holders in (125, 250, 500, 750, 1000, 1500, 2000)]
 
@@ -36,10 +36,11 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests/benchmarks/fleet/run", description=__doc__)
     add = parser.add_argument
     add("binaries", type=Path, help="the directory of palisaded")
-    add("--systems", nargs="+", choices=("palisade", "etcd"), default=("palisade", "etcd"))
+    add("--systems", nargs="+", choices=("palisade", "light", "etcd"), default=("palisade", "etcd"))
     add("--fleets", nargs="+", type=parse_fleet, default=FLEETS, metavar="HOLDERS+STANDBYS", help="smallest first")
     add("--faults", nargs="*", choices=FAULTS, default=list(FAULTS), help="without values, measure only at rest")
     add("--cores", type=float, default=0.2, help="the CPU limit of each node (default: %(default)s)")
+    add("--start-rate", type=int, default=40, help="how many clients start per second (default: %(default)s)")
     add("--rounds", type=int, default=1, help="a fleet must survive all of them (default: %(default)s)")
     add("--source", type=Path, default=ROOT, help="use the Go client of this checkout, to measure another version")
     add("--keep", type=Path, metavar="DIRECTORY", help="keep the logs and data there")
@@ -48,39 +49,47 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"binaries: {arguments.binaries} has no palisaded")
     if arguments.cores < 0.05:
         parser.error("--cores must be at least 0.05")
-    if arguments.rounds < 1:
-        parser.error("--rounds must be at least 1")
+    if min(arguments.rounds, arguments.start_rate) < 1:
+        parser.error("--rounds and --start-rate must be at least 1")
     return arguments
 
 
 def build_generator(name: str, source: Path, directory: Path) -> Path:
-    files = [Path(__file__).with_name("generator") / file for file in ("main.go", f"{name}.go")]
+    sources = Path(__file__).with_name("generator")
+    files = [sources / "main.go", *sources.glob(f"{name}*.go")]
     variables = {"GO111MODULE": "off", "GOPATH": str(GO_SOURCES)} if name == "etcd" else {}
     command = ["go", "build", "-o", str(directory / name), *map(str, files)]
     subprocess.run(command, cwd=source / "lock-service/client-go", env=os.environ | variables, check=True)
     return directory / name
 
 
-def run_trial(system: System, fleet: Fleet, faults: list[str], cores: float, parent: Path) -> list[str]:
+def run_trial(system: System, fleet: Fleet, faults: list[str], limits: Limits, parent: Path) -> list[str]:
     """Returns the stages that the fleet survives: `rest`, and the faults before the first lost lock."""
     print(f"{system.name}, {fleet.holders} holders and {fleet.standbys} standbys:", flush=True)
     survived: list[str] = []
     with contextlib.ExitStack() as stack:
-        trial = Trial(stack, system, fleet, Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent)), cores)
+        trial = Trial(stack, system, fleet, Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent)), limits)
         for stage in ["rest", *faults]:
             if stage == "rest":
-                load = trial.measure(windows=3)
+                before, load, after = trial.cluster.requests(), trial.measure(windows=3), trial.cluster.requests()
                 nodes = sorted(((cpu, trial.cluster.memory_mib(it)) for it, cpu in load.nodes.items()), reverse=True)
                 print("  nodes at rest:", "; ".join(f"{cpu:.1f}%, {mib:.0f} MiB" for cpu, mib in nodes))
-                print(f"    generator {load.generator:.0f}%, {load.new_connections} new connections")
+                print(f"    generator {load.generator:.0f}%")
+                print(f"    {load.open_connections} connections, {load.new_connections} new ones")
+                if before and after:
+                    print(f"    {(after - before) / 3 / WINDOW_SECONDS:.0f} requests per second")
             else:
                 loads = trial.fail_leader(stage)
                 print(f"  {stage}, in windows of {WINDOW_SECONDS} s:")
                 print("    busiest node   ", *(f"{max(it.nodes.values()):5.0f}%" for it in loads))
                 print("    generator      ", *(f"{it.generator:5.0f}%" for it in loads))
                 print("    new connections", *(f"{it.new_connections:6}" for it in loads))
-            lost = trial.lost_locks()
-            print(f"    {lost} locks lost, {trial.counts()['failed']} acquires failed", flush=True)
+                print("    all connections", *(f"{it.open_connections:6}" for it in loads))
+            lost, counts = trial.lost_locks(), trial.counts()
+            print(f"    {lost} locks lost, {trial.held_locks()} held now, {counts['failed']} acquires failed")
+            if retries := [f"{count} {event}" for event, count in counts.items() if event.startswith("retried")]:
+                print("    so far,", ", ".join(retries))
+            sys.stdout.flush()
             if lost:
                 break
             survived.append(stage)
@@ -93,12 +102,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="palisade-fleet-") as temporary:
         directory, palisaded = (arguments.keep or Path(temporary)).resolve(), arguments.binaries.resolve() / "palisaded"
         systems = [System(it, build_generator(it, arguments.source, directory), palisaded) for it in arguments.systems]
+        limits = Limits(arguments.cores, arguments.start_rate)
         largest = {it.name: dict.fromkeys(["rest", *arguments.faults], 0) for it in systems}
         # The stages that each system has survived with all smaller fleets.
         stages = {name: list(sizes) for name, sizes in largest.items()}
         for fleet in arguments.fleets:
             trials = {
-                it.name: partial(run_trial, it, fleet, stages[it.name][1:], arguments.cores, directory)
+                it.name: partial(run_trial, it, fleet, stages[it.name][1:], limits, directory)
                 for it in systems
                 if stages[it.name]
             }

@@ -8,7 +8,9 @@ import ssl
 import subprocess
 import urllib.request
 from dataclasses import dataclass
+from http.client import HTTPResponse
 from pathlib import Path
+from typing import cast
 
 from cluster import PATIENCE, eventually
 from cpu_limit import cpu_limit
@@ -68,8 +70,26 @@ class SecuredCluster:
 
     def _is_leader(self, name: str) -> bool:
         url = f"https://{HOSTS[name]}:7102/metrics" if self._system.name == "etcd" else f"{URLS[name]}/healthz"
-        with urllib.request.urlopen(url, timeout=PATIENCE, context=ssl.create_default_context(cafile=self.ca)) as reply:
+        with self._open(url) as reply:
             return reply.headers["palisade-leader"] == "self" or b"\netcd_server_is_leader 1\n" in reply.read()
+
+    def requests(self) -> int | None:
+        """The HTTP requests that the nodes have served since their start. None for etcd, or if a node is overloaded."""
+        if self._system.name == "etcd":
+            return None
+        headers = {"Authorization": f"Bearer {self.token_file.read_text().strip()}"}
+        total = 0
+        for url in URLS.values():
+            try:
+                with self._open(urllib.request.Request(f"{url}/metrics", headers=headers)) as reply:
+                    total += sum(map(int, re.findall(rb"^palisade_http_requests_total\S* (\d+)", reply.read(), re.M)))
+            except OSError:
+                return None
+        return total
+
+    def _open(self, request: str | urllib.request.Request) -> HTTPResponse:
+        context = ssl.create_default_context(cafile=self.ca)
+        return cast(HTTPResponse, urllib.request.urlopen(request, timeout=PATIENCE, context=context))
 
     def memory_mib(self, name: str) -> float:
         (kib,) = re.findall(r"VmRSS:\s+(\d+)", Path(f"/proc/{self.processes[name].pid}/status").read_text())

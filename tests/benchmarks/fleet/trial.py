@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import os
+import resource
 import signal
 import subprocess
 import time
@@ -22,11 +24,18 @@ FAULTS = {"restart": signal.SIGTERM, "kill": signal.SIGKILL, "freeze": signal.SI
 WINDOW_SECONDS = 5
 # Longer than the TTL, and than the three renewals after which a client moves to the leader.
 SETTLE_WINDOWS = 5
+# During a failover, a client can have connections to several nodes.
+DESCRIPTORS_PER_HOLDER, DESCRIPTORS_PER_STANDBY = 3, 5
 
 
 class Fleet(NamedTuple):
     holders: int
     standbys: int
+
+
+class Limits(NamedTuple):
+    cores_per_node: float
+    starts_per_second: int
 
 
 class Load(NamedTuple):
@@ -35,37 +44,50 @@ class Load(NamedTuple):
     nodes: dict[str, float]
     generator: float
     new_connections: int
+    open_connections: int
 
 
-def accepted_connections() -> int:
+def tcp_counter(name: str) -> int:
     names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line[:4] == "Tcp:")
-    return int(values[names.index("PassiveOpens")])
+    return int(values[names.index(name)])
 
 
 class Trial:
     """`stack` stops the cluster and the clients."""
 
-    def __init__(self, stack: contextlib.ExitStack, system: System, fleet: Fleet, parent: Path, cores: float) -> None:
-        self.fleet, self.cluster = fleet, SecuredCluster(stack, system, parent / "cluster", cores)
+    def __init__(self, stack: contextlib.ExitStack, system: System, fleet: Fleet, parent: Path, limits: Limits) -> None:
+        self.fleet, self.cluster = fleet, SecuredCluster(stack, system, parent / "cluster", limits.cores_per_node)
+        descriptors = DESCRIPTORS_PER_HOLDER * fleet.holders + DESCRIPTORS_PER_STANDBY * fleet.standbys
+        parts = math.ceil(descriptors / resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         command = [*stack.enter_context(cpu_limit(os.cpu_count() or 1)), str(system.generator)]
         command += [f"-endpoints={','.join(URLS.values())}", f"-holders={fleet.holders}", f"-standbys={fleet.standbys}"]
         command += [f"-ca={self.cluster.ca}", f"-token-file={self.cluster.token_file}"]
+        command += [f"-rate={limits.starts_per_second}", f"-parts={parts}"]
         # A garbage collection stalls all clients together, which separate processes would not do.
-        environment = {"PATH": os.environ["PATH"], "GOGC": "800"}
-        with (parent / "generator.log").open("w") as log:
-            process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True, env=environment
-            )
-        self._generator = stack.enter_context(process)
-        stack.callback(process.kill)
-        # The generator responds when it has started all clients.
+        environment = {"PATH": os.environ["PATH"], "GOGC": "300"}
+        environment["GOMAXPROCS"] = str(math.ceil((os.cpu_count() or 1) / parts))
+        log, pipe = stack.enter_context((parent / "generator.log").open("a")), subprocess.PIPE
+        self._generators: list[subprocess.Popen[str]] = []
+        for part in range(parts):
+            own = [*command, f"-part={part}"]
+            process = subprocess.Popen(own, stdin=pipe, stdout=pipe, stderr=log, text=True, env=environment)
+            self._generators.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        # A generator responds when it has started all its clients.
         self.counts()
         time.sleep(SETTLE_WINDOWS * WINDOW_SECONDS)
 
     def counts(self) -> Counter[str]:
-        assert self._generator.stdout
-        print(file=self._generator.stdin, flush=True)
-        return Counter(json.loads(self._generator.stdout.readline()))
+        counts: Counter[str] = Counter()
+        for process in self._generators:
+            assert process.stdout
+            print(file=process.stdin, flush=True)
+            counts.update(json.loads(process.stdout.readline()))
+        return counts
+
+    def held_locks(self) -> int:
+        counts = self.counts()
+        return counts["held"] + counts["taken_over"] + counts["regained"] - counts["lost"]
 
     def lost_locks(self) -> int:
         """Includes the locks that their holders never got."""
@@ -73,12 +95,15 @@ class Trial:
         return max(counts["lost"], counts["taken_over"], self.fleet.holders - counts["held"])
 
     def measure(self, windows: int = 1) -> Load:
-        pids = [it.pid for it in self.cluster.processes.values()] + [self._generator.pid]
-        before, connections = [cpu_time_of(it) for it in pids], accepted_connections()
+        nodes = self.cluster.processes
+        pids = [it.pid for it in nodes.values()] + [it.pid for it in self._generators]
+        before, accepted = [cpu_time_of(it) for it in pids], tcp_counter("PassiveOpens")
         seconds = windows * WINDOW_SECONDS
         time.sleep(seconds)
-        *nodes, generator = ((cpu_time_of(it) - used) * 100 / seconds for it, used in zip(pids, before))
-        return Load(dict(zip(self.cluster.processes, nodes)), generator, accepted_connections() - connections)
+        cpu = [(cpu_time_of(it) - used) * 100 / seconds for it, used in zip(pids, before)]
+        # Both ends of each connection are on this machine.
+        connections = tcp_counter("PassiveOpens") - accepted, tcp_counter("CurrEstab") // 2
+        return Load(dict(zip(nodes, cpu)), sum(cpu[len(nodes) :]), *connections)
 
     def fail_leader(self, fault: str) -> list[Load]:
         """Returns the load in each window after the fault. A killed or frozen node stays down for all of them."""
