@@ -1,9 +1,8 @@
 //! Accepts the connections of clients, and limits their number. Connections use TLS if the node has a certificate.
 //!
 //! The limit keeps clients from using up the file descriptors that storage and peers need. At the limit, the node
-//! closes a connection of the user who has the most connections, so that no user can keep other clients out. The node
-//! prefers the connection that has been idle for the longest time. If no connection is idle, the node closes a
-//! connection with a long request: a wait, a stream of events, or a slowly read response. Clients can repeat these.
+//! closes a connection of the user who has the most connections, so that no user can keep other clients out. [`Closable`]
+//! says which one.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -50,6 +49,13 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSED_ONE_IN: usize = 64;
 /// To make room for a new connection, only requests that have taken longer than this are aborted.
 const LONG_REQUEST: Duration = Duration::from_millis(200);
+/// After this time without a connection and a response, clients try another node.
+const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
+/// A connection is in use if it has had a request within this time. Holders with a TTL of up to 90 s renew more often.
+const UNUSED_TIME: Duration = Duration::from_secs(30);
+/// The file descriptors that clients cannot use. RocksDB opens up to 256 files, and the peer port accepts up to 1,024
+/// connections.
+const RESERVED_FILES: u64 = 2_048;
 /// Failures to accept connections are logged this often at most.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -78,7 +84,7 @@ pub struct ClientListener {
     pub idle_timeout: Option<Duration>,
 }
 
-/// Raises the process's limit of open files as far as allowed. Returns half of it, as the limit of client connections.
+/// Raises the process's limit of open files as far as allowed, and returns the limit of client connections.
 pub fn max_connections() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -92,9 +98,11 @@ pub fn max_connections() -> usize {
             limit.current
         }
     };
-    files.map_or(usize::MAX, |files| {
-        usize::try_from(files / 2).unwrap_or(usize::MAX)
-    })
+    files.map_or(usize::MAX, share_of_clients)
+}
+
+fn share_of_clients(files: u64) -> usize {
+    usize::try_from(files - RESERVED_FILES.min(files / 2)).unwrap_or(usize::MAX)
 }
 
 impl Listener for ClientListener {
@@ -137,10 +145,16 @@ impl Listener for ClientListener {
                 }
             };
             // At the limit, close other connections. If none can be closed, reject the new connection.
-            if connections.open.len() >= self.max_connections && !connections.make_room() {
-                let why = format!("all {} are in use", self.max_connections);
-                log("rejected a client's connection", &why);
-                continue;
+            if connections.open.len() >= self.max_connections {
+                let why = format!(
+                    "all {} are in use; increase the open file limit (LimitNOFILE in systemd)",
+                    self.max_connections
+                );
+                if !connections.make_room() {
+                    log("rejected a client's connection", &why);
+                    continue;
+                }
+                log("closed client connections to make room", &why);
             }
             // Do the TLS handshake and serve the connection in a separate task.
             let activity = Arc::new(Activity::new(source));
@@ -197,8 +211,7 @@ impl Connections {
     }
 
     /// Closes some connections, and returns whether it closed any. It prefers the user with the most connections, and
-    /// spares users with at most half as many. It closes the connections that have been idle for the longest time. If
-    /// the user has no idle connection, it closes the connections with the longest requests.
+    /// spares users with at most half as many. It aborts requests only if the user has no idle connection.
     fn make_room(&mut self) -> bool {
         let mut of_user: HashMap<u64, usize> = HashMap::new();
         self.open
@@ -206,14 +219,14 @@ impl Connections {
             .map(|(activity, _)| activity.user())
             .for_each(|user| *of_user.entry(user).or_default() += 1);
         let most = of_user.values().copied().max().unwrap_or_default();
+        let now = Instant::now();
         let closable = |(id, (activity, _)): (&Id, &(Arc<Activity>, _))| {
-            let (is_idle, time) = activity.state();
-            let count = of_user[&activity.user()];
-            let is_closable = 2 * count > most && (is_idle || time > LONG_REQUEST);
-            is_closable.then_some(((count, is_idle), time, *id))
+            let (count, rank) = (of_user[&activity.user()], activity.closable(now)?);
+            let is_idle = !matches!(rank, Closable::LongRequest(_));
+            (2 * count > most).then_some(((count, is_idle), rank, *id))
         };
         let mut closing: Vec<_> = self.open.iter().filter_map(closable).collect();
-        closing.sort_unstable_by_key(|(group, time, _)| Reverse((*group, *time)));
+        closing.sort_unstable_by_key(|(group, rank, _)| Reverse((*group, *rank)));
         let Some(&(first, ..)) = closing.first() else {
             return false;
         };
@@ -229,6 +242,21 @@ impl Connections {
         });
         closed.count() > 0
     }
+}
+
+/// A connection that the node may close to make room. The greatest is closed first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Closable {
+    /// A wait, a stream of events, or a slowly read response, with its duration. Clients can retry these.
+    LongRequest(Duration),
+    /// Its client has just connected, this long ago.
+    Starting(Duration),
+    /// Between two requests, with the time when it was opened. So a newcomer reconnects, and established clients do not.
+    /// The connection that has been idle longest belongs to the holder that renews next: if the node closed that one,
+    /// a single client too many would make every renewal need a handshake.
+    InUse(Instant),
+    /// Silent for this long.
+    Unused(Duration),
 }
 
 /// A TCP or TLS stream. It is boxed, so that the code of each protocol is compiled only once.
@@ -277,6 +305,7 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
 /// The state and the user of one connection. The connection's task and the listener share this.
 pub struct Activity {
     state: Mutex<State>,
+    opened: Instant,
     /// A hash of the user's name; 0 while nobody has authenticated.
     user: AtomicU64,
     /// The client's address.
@@ -287,7 +316,7 @@ pub struct Activity {
 #[derive(Clone, Copy)]
 enum State {
     /// The connection has had no request yet.
-    New(Instant),
+    New,
     /// The connection is between two requests.
     Idle(Instant),
     Busy(Instant),
@@ -298,24 +327,30 @@ enum State {
 impl Activity {
     pub fn new(source: IpAddr) -> Self {
         Self {
-            state: Mutex::new(State::New(Instant::now())),
+            state: Mutex::new(State::New),
+            opened: Instant::now(),
             user: AtomicU64::new(0),
             source,
         }
     }
 
-    /// Returns whether the connection is idle, and for how long it has been in its current state.
-    fn state(&self) -> (bool, Duration) {
+    fn closable(&self, now: Instant) -> Option<Closable> {
+        let age = now - self.opened;
         match *self.state.lock() {
-            State::New(since) | State::Idle(since) => (true, since.elapsed()),
-            State::Busy(since) => (false, since.elapsed()),
-            State::Closed => (false, Duration::ZERO),
+            State::New if age > FIRST_ATTEMPT => Some(Closable::Unused(age)),
+            State::New => Some(Closable::Starting(age)),
+            State::Idle(since) if now - since > UNUSED_TIME => Some(Closable::Unused(now - since)),
+            State::Idle(_) => Some(Closable::InUse(self.opened)),
+            State::Busy(since) if now - since > LONG_REQUEST => {
+                Some(Closable::LongRequest(now - since))
+            }
+            State::Busy(_) | State::Closed => None,
         }
     }
 
     fn is_idle_for(&self, limit: Duration) -> bool {
         match *self.state.lock() {
-            State::New(since) => since.elapsed() > limit.min(FIRST_REQUEST_TIMEOUT),
+            State::New => self.opened.elapsed() > limit.min(FIRST_REQUEST_TIMEOUT),
             State::Idle(since) => since.elapsed() > limit,
             State::Busy(_) | State::Closed => false,
         }
@@ -342,7 +377,7 @@ impl Activity {
     /// Marks an idle connection as closed, so that no request can begin. Returns `false` if the connection is not idle.
     fn close(&self) -> bool {
         let mut state = self.state.lock();
-        let is_idle = matches!(*state, State::New(_) | State::Idle(_));
+        let is_idle = matches!(*state, State::New | State::Idle(_));
         if is_idle {
             *state = State::Closed;
         }
@@ -372,27 +407,63 @@ impl Drop for InProgress {
 mod tests {
     use super::*;
 
+    fn ago(seconds: u64) -> Instant {
+        Instant::now()
+            .checked_sub(Duration::from_secs(seconds))
+            .unwrap()
+    }
+
+    fn add(connections: &mut Connections, opened: Instant, state: State) -> Id {
+        let mut activity = Activity::new([127, 0, 0, 1].into());
+        (activity.opened, activity.state) = (opened, Mutex::new(state));
+        let task = connections.tasks.spawn(std::future::pending());
+        let id = task.id();
+        connections.open.insert(id, (Arc::new(activity), task));
+        id
+    }
+
     #[tokio::test]
     async fn close_idle_closes_new_and_forgotten_connections() {
         let mut connections = Connections::default();
-        let mut open = |age: Duration, state: fn(Instant) -> State| {
-            let opened = Instant::now().checked_sub(age).unwrap();
-            let activity = Activity::new([127, 0, 0, 1].into());
-            *activity.state.lock() = state(opened);
-            let task = connections.tasks.spawn(std::future::pending());
-            let id = task.id();
-            connections.open.insert(id, (Arc::new(activity), task));
-            id
-        };
-        let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3_600));
-        let _silent = open(minute, State::New);
-        let kept = open(minute, State::Idle);
-        let new = open(Duration::ZERO, State::New);
-        let _forgotten = open(hour, State::Idle);
-        connections.close_idle(10 * minute);
+        let mut open = |age, state| add(&mut connections, ago(age), state);
+        let _silent = open(60, State::New);
+        let kept = open(60, State::Idle(ago(60)));
+        let new = open(0, State::New);
+        let _forgotten = open(3_600, State::Idle(ago(3_600)));
+        connections.close_idle(Duration::from_secs(600));
         let mut left: Vec<_> = connections.open.keys().copied().collect();
         left.sort_by_key(|id| *id != kept);
         assert_eq!(left, [kept, new]);
+    }
+
+    #[tokio::test]
+    async fn make_room_closes_unused_connections_and_newcomers_before_holders() {
+        let mut connections = Connections::default();
+        let expected_order = [
+            ("forgotten", ago(3_600), State::Idle(ago(60))),
+            ("silent", ago(2), State::New),
+            ("newcomer", ago(1), State::Idle(ago(0))),
+            ("holder that renews next", ago(3_600), State::Idle(ago(5))),
+            // It stays new however slow the test is.
+            ("in its handshake", Instant::now() + UNUSED_TIME, State::New),
+            ("waiter", ago(3_600), State::Busy(ago(5))),
+        ];
+        let ids = expected_order
+            .map(|(name, opened, state)| (name, add(&mut connections, opened, state)));
+        for (name, id) in ids {
+            assert!(
+                connections.make_room() && !connections.open.contains_key(&id),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn clients_get_all_files_but_a_reserve_of_at_most_half() {
+        assert_eq!(
+            [1_024, 4_096, 20_000].map(share_of_clients),
+            [512, 2_048, 17_952]
+        );
     }
 
     #[tokio::test]
