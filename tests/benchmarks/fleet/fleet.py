@@ -1,7 +1,8 @@
 """Finds the largest fleet of holders and standbys that loses no lock when the leader fails, for Palisade and etcd.
 
 Each client has its own TLS connections and a TTL of 15 s. The system `palisade` has the Go client, and `light` a
-cheaper imitation of it, for large fleets. A CPU limit saturates the nodes before the load generator. CPU use is printed in percent of one core.
+cheaper imitation of it, for large fleets. A CPU limit saturates the nodes before the load generator.
+CPU use is printed in percent of one core.
 """
 
 from __future__ import annotations

@@ -30,5 +30,8 @@ func acquire(name string) (waitForLoss func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	return func() { <-session.Done() }, concurrency.NewMutex(session, name).Lock(context.Background())
+	return func() {
+		<-session.Done()
+		client.Close()
+	}, concurrency.NewMutex(session, name).Lock(context.Background())
 }

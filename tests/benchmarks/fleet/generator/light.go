@@ -20,11 +20,13 @@ const (
 	safeTime    = ttl*99/100 - 250*time.Millisecond - time.Second
 	callTimeout = 5 * time.Second
 	longestIdle = 25 * time.Second
+	owner       = "machine-12345:12345"
 )
 
 type reply struct {
 	Code         string
 	Granted      bool
+	Holds        []struct{}
 	Retryable    bool
 	RetryAfterMS time.Duration `json:"retry_after_ms"`
 	RenewAfterMS time.Duration `json:"renew_after_ms"`
@@ -73,6 +75,7 @@ func acquire(name string) (waitForLoss func(), err error) {
 	grant := c.call("acquire", acquireBody(name, lease, 0), 0, time.Now().Add(callTimeout))
 	for !grant.Granted {
 		if grant.Code != "lock_held" {
+			go c.revoke(lease)
 			time.Sleep(jitter(time.Second))
 		}
 		lease = newLease()
@@ -80,15 +83,23 @@ func acquire(name string) (waitForLoss func(), err error) {
 	}
 	return func() {
 		c.renew(lease, grant, nil)
-		c.mutex.Lock()
-		defer c.mutex.Unlock()
-		c.closeIdle(0)
+		go func() {
+			c.revoke(lease)
+			c.mutex.Lock()
+			defer c.mutex.Unlock()
+			c.closeIdle(0)
+		}()
 	}, nil
+}
+
+func (c *client) revoke(lease string) {
+	c.call("leases/revoke", fmt.Sprintf(`{"lease":%q}`, lease), 0, time.Now().Add(ttl))
 }
 
 // queue creates a lease, and waits until it gets the lock or ends.
 func (c *client) queue(name, lease string) reply {
-	r := c.call("leases", fmt.Sprintf(`{"lease":%q,"ttl_ms":%d}`, lease, ttl.Milliseconds()), 0, time.Now().Add(callTimeout))
+	body := fmt.Sprintf(`{"lease":%q,"owner":%q,"ttl_ms":%d}`, lease, owner, ttl.Milliseconds())
+	r := c.call("leases", body, 0, time.Now().Add(callTimeout))
 	if r.Code != "" {
 		return r
 	}
@@ -115,7 +126,7 @@ func (c *client) renew(lease string, last reply, done <-chan struct{}) {
 			until = time.Now().Add(callTimeout)
 		}
 		r := c.call("renew", fmt.Sprintf(`{"lease":%q}`, lease), 0, until)
-		if r.Code == "" && time.Now().Before(until) {
+		if r.Code == "" && time.Now().Before(until) && (done != nil || len(r.Holds) > 0) {
 			last = r
 		} else if done == nil || !sleep(500*time.Millisecond, done) {
 			return
@@ -172,7 +183,7 @@ func (c *client) nodesInOrder() (working []*node) {
 		}
 		failed = append(failed, n)
 		if working == nil && time.Now().After(n.probeAt) {
-			n.probeAt = time.Now().Add(time.Second)
+			n.startBackoff()
 			go c.probe(n, time.Second)
 		}
 	}
@@ -184,10 +195,14 @@ func (c *client) record(n *node, works bool) {
 	defer c.mutex.Unlock()
 	if works {
 		n.probeAt, n.backoff = time.Time{}, 0
-	} else {
-		n.backoff = shorter(longer(2*n.backoff, 500*time.Millisecond), 5*time.Second)
-		n.probeAt = time.Now().Add(n.backoff)
+	} else if n.probeAt.IsZero() {
+		n.startBackoff()
 	}
+}
+
+func (n *node) startBackoff() {
+	n.backoff = shorter(longer(2*n.backoff, 500*time.Millisecond), 5*time.Second)
+	n.probeAt = time.Now().Add(n.backoff)
 }
 
 func (c *client) probe(n *node, timeout time.Duration) bool {
@@ -216,8 +231,8 @@ func (c *client) probeDuringWait(done <-chan struct{}) {
 func (c *client) slack() time.Duration { return longer(time.Until(c.slackEnd), 0) / 4 }
 
 func acquireBody(name, lease string, wait time.Duration) string {
-	const body = `{"lock":%q,"lease":%q,"request_id":%q,"ttl_ms":%d,"wait_ms":%d}`
-	return fmt.Sprintf(body, name, lease, lease[:16], ttl.Milliseconds(), wait.Milliseconds())
+	const body = `{"lock":%q,"lease":%q,"request_id":%q,"owner":%q,"ttl_ms":%d,"wait_ms":%d}`
+	return fmt.Sprintf(body, name, lease, lease[:16], owner, ttl.Milliseconds(), wait.Milliseconds())
 }
 
 func newLease() string {

@@ -55,7 +55,7 @@ func (c *client) send(n *node, target, body string, timeout time.Duration, waits
 		conn, n.idle = n.idle[last], n.idle[:last]
 	}
 	if waits {
-		c.waitsAt, slack = n, shorter(c.slack(), ttl*3/4-timeout)
+		c.waitsAt, slack = n, longer(shorter(c.slack(), ttl*3/4-timeout), 0)
 	}
 	c.mutex.Unlock()
 	isReused := conn != nil
@@ -88,20 +88,18 @@ func (c *client) send(n *node, target, body string, timeout time.Duration, waits
 	} else {
 		conn.socket.Close()
 	}
-	isTimeout := errors.Is(err, os.ErrDeadlineExceeded)
-	if isTimeout && isReused {
+	hasDied := err != nil && isReused && !errors.Is(err, net.ErrClosed)
+	wasClosedBefore := hasDied && time.Since(r.sent) < shorter(timeout, time.Second)/2
+	if hasDied && !wasClosedBefore {
 		c.closeIdle(0)
 	}
 	c.mutex.Unlock()
-	switch {
-	case err == nil:
-		return r, nil
-	case isTimeout || errors.Is(err, net.ErrClosed):
-		return reply{Code: "no response"}, err
-	case isReused:
+	if wasClosedBefore {
 		return c.send(n, target, body, timeout, waits)
+	} else if err != nil {
+		r.Code = "no response"
 	}
-	return reply{Code: "a reset"}, err
+	return r, err
 }
 
 func (c *client) dial(n *node, timeout time.Duration) (*connection, error) {

@@ -20,5 +20,6 @@ func acquire(name string) (waitForLoss func(), err error) {
 	return func() {
 		<-lock.Context().Done()
 		log.Print(lock.Check())
+		go client.Close()
 	}, nil
 }
