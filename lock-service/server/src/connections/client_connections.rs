@@ -1,8 +1,8 @@
 //! Accepts the connections of clients, and limits their number. Connections use TLS if the node has a certificate.
 //!
 //! The limit keeps clients from using up the file descriptors that storage and peers need. At the limit, the node
-//! closes a connection of the user who has the most connections, so that no user can keep other clients out. [`Closable`]
-//! says which one.
+//! closes a connection of the user who has the most connections, so that no user can keep other clients out.
+//! [`Closable`] says which one.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{AbortHandle, Id, JoinSet};
+use tokio::task::{AbortHandle, Id, JoinSet, yield_now};
 use tokio::time::{interval, sleep, timeout};
 use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +39,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// A connection is closed if the client reads none of its pending data for this long. The kernel's `TCP_USER_TIMEOUT`
 /// is not used, because it also closes the connections of clients that are only paused.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
+/// After so many new connections, the other tasks get a turn, and so does one handshake. Otherwise, when thousands of
+/// clients reconnect, the node only accepts connections, and completes neither handshakes nor renewals.
+const ACCEPTS_PER_TURN: usize = 8;
 const ACCEPT_FAILED_PAUSE: Duration = Duration::from_millis(100);
 /// How many times the listener checks for idle connections during one idle timeout.
 const IDLE_CHECKS: u32 = 6;
@@ -47,6 +50,9 @@ const IDLE_CHECKS: u32 = 6;
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// At the limit, up to one in this many connections is closed at once, because each search visits all connections.
 const CLOSED_ONE_IN: usize = 64;
+/// If more than one in this many connections have had no request yet, those count as unused, so that a flood of them
+/// does not displace working clients.
+const PROTECTED_ONE_IN: usize = 8;
 /// To make room for a new connection, only requests that have taken longer than this are aborted.
 const LONG_REQUEST: Duration = Duration::from_millis(200);
 /// After this time without a connection and a response, clients try another node.
@@ -117,16 +123,22 @@ impl Listener for ClientListener {
         let _turns = AbortOnDropHandle::new(tokio::spawn(async move { queue.run().await }));
         let shortest = self.idle_timeout.unwrap_or(FIRST_REQUEST_TIMEOUT);
         let mut idle_check = interval(shortest.min(FIRST_REQUEST_TIMEOUT) / IDLE_CHECKS);
-        let mut last_logged = None;
-        let mut log = |what: &str, error: &dyn std::fmt::Display| {
-            if last_logged.is_none_or(|at: Instant| at.elapsed() > LOG_INTERVAL) {
-                last_logged = Some(Instant::now());
+        let mut last_logged = HashMap::<&str, Instant>::new();
+        let mut log = |what, error: &dyn std::fmt::Display| {
+            if last_logged
+                .get(what)
+                .is_none_or(|at| at.elapsed() > LOG_INTERVAL)
+            {
+                last_logged.insert(what, Instant::now());
                 tracing::warn!(%error, "{what}");
             }
         };
+        let mut accepts = (1..=ACCEPTS_PER_TURN).cycle();
         loop {
             let accepted = tokio::select! {
-                accepted = self.listener.accept() => accepted,
+                // Connections that have ended must not count towards the limit.
+                biased;
+                () = stop.cancelled() => break,
                 true = connections.join_next() => continue,
                 _ = idle_check.tick() => {
                     if let Some(limit) = self.idle_timeout {
@@ -134,7 +146,7 @@ impl Listener for ClientListener {
                     }
                     continue;
                 }
-                () = stop.cancelled() => break,
+                accepted = self.listener.accept() => accepted,
             };
             let (stream, source) = match accepted {
                 Ok((stream, address)) => (stream, address.ip().to_canonical()),
@@ -144,6 +156,9 @@ impl Listener for ClientListener {
                     continue;
                 }
             };
+            if accepts.next() == Some(ACCEPTS_PER_TURN) {
+                yield_now().await;
+            }
             // At the limit, close other connections. If none can be closed, reject the new connection.
             if connections.open.len() >= self.max_connections {
                 let why = format!(
@@ -214,14 +229,20 @@ impl Connections {
     /// spares users with at most half as many. It aborts requests only if the user has no idle connection.
     fn make_room(&mut self) -> bool {
         let mut of_user: HashMap<u64, usize> = HashMap::new();
-        self.open
-            .values()
-            .map(|(activity, _)| activity.user())
-            .for_each(|user| *of_user.entry(user).or_default() += 1);
+        let mut new = 0;
+        #[expect(clippy::iter_over_hash_type, reason = "it only counts")]
+        for (activity, _) in self.open.values() {
+            *of_user.entry(activity.user()).or_default() += 1;
+            new += usize::from(matches!(*activity.state.lock(), State::New));
+        }
+        let is_flooded = new > self.open.len() / PROTECTED_ONE_IN;
         let most = of_user.values().copied().max().unwrap_or_default();
         let now = Instant::now();
         let closable = |(id, (activity, _)): (&Id, &(Arc<Activity>, _))| {
-            let (count, rank) = (of_user[&activity.user()], activity.closable(now)?);
+            let (count, rank) = (
+                of_user[&activity.user()],
+                activity.closable(now, is_flooded)?,
+            );
             let is_idle = !matches!(rank, Closable::LongRequest(_));
             (2 * count > most).then_some(((count, is_idle), rank, *id))
         };
@@ -251,9 +272,9 @@ enum Closable {
     LongRequest(Duration),
     /// Its client has just connected, this long ago.
     Starting(Duration),
-    /// Between two requests, with the time when it was opened. So a newcomer reconnects, and established clients do not.
-    /// The connection that has been idle longest belongs to the holder that renews next: if the node closed that one,
-    /// a single client too many would make every renewal need a handshake.
+    /// Between two requests, with the time when it was opened, so that only newcomers reconnect. The connection that
+    /// has been idle longest belongs to the holder that renews next: if the node closed that one, a few clients too
+    /// many would make every renewal need a handshake.
     InUse(Instant),
     /// Silent for this long.
     Unused(Duration),
@@ -284,7 +305,11 @@ async fn open(
         if answer_without_tls(&mut stream, certificate.address()).await? {
             return Err(io::Error::other("the client does not use TLS"));
         }
-        handshakes.wait_for_turn().await;
+        tokio::select! {
+            () = handshakes.wait_for_turn() => {}
+            // Otherwise the connections that clients have reset would pile up to the limit.
+            _ = stream.ready(Interest::ERROR) => {}
+        }
         if !state.is_open() {
             return Err(io::Error::other("the client left before the handshake"));
         }
@@ -334,10 +359,10 @@ impl Activity {
         }
     }
 
-    fn closable(&self, now: Instant) -> Option<Closable> {
+    fn closable(&self, now: Instant, is_flooded: bool) -> Option<Closable> {
         let age = now - self.opened;
         match *self.state.lock() {
-            State::New if age > FIRST_ATTEMPT => Some(Closable::Unused(age)),
+            State::New if is_flooded || age > FIRST_ATTEMPT => Some(Closable::Unused(age)),
             State::New => Some(Closable::Starting(age)),
             State::Idle(since) if now - since > UNUSED_TIME => Some(Closable::Unused(now - since)),
             State::Idle(_) => Some(Closable::InUse(self.opened)),
@@ -405,6 +430,8 @@ impl Drop for InProgress {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
 
     fn ago(seconds: u64) -> Instant {
@@ -438,24 +465,85 @@ mod tests {
 
     #[tokio::test]
     async fn make_room_closes_unused_connections_and_newcomers_before_holders() {
-        let mut connections = Connections::default();
-        let expected_order = [
-            ("forgotten", ago(3_600), State::Idle(ago(60))),
-            ("silent", ago(2), State::New),
-            ("newcomer", ago(1), State::Idle(ago(0))),
-            ("holder that renews next", ago(3_600), State::Idle(ago(5))),
-            // It stays new however slow the test is.
-            ("in its handshake", Instant::now() + UNUSED_TIME, State::New),
-            ("waiter", ago(3_600), State::Busy(ago(5))),
-        ];
-        let ids = expected_order
-            .map(|(name, opened, state)| (name, add(&mut connections, opened, state)));
-        for (name, id) in ids {
+        // Such a connection stays young, however slow the test is.
+        let starting = (Instant::now() + UNUSED_TIME, State::New);
+        let newcomer = (ago(1), State::Idle(ago(0)));
+        let renews_next = (ago(3_600), State::Idle(ago(5)));
+        let waiter = (ago(3_600), State::Busy(ago(5)));
+        for (name, closed, kept, count) in [
+            ("forgotten", (ago(3_600), State::Idle(ago(60))), newcomer, 1),
+            ("silent", (ago(2), State::New), newcomer, 20),
+            ("newcomer", newcomer, renews_next, 1),
+            ("idle", renews_next, waiter, 1),
+            ("flood", starting, newcomer, 1),
+        ] {
+            let mut connections = Connections::default();
+            let id = add(&mut connections, closed.0, closed.1);
+            for _ in 0..count {
+                add(&mut connections, kept.0, kept.1);
+            }
             assert!(
                 connections.make_room() && !connections.open.contains_key(&id),
                 "{name}"
             );
         }
+        let mut connections = Connections::default();
+        let id = add(&mut connections, starting.0, starting.1);
+        for _ in 0..20 {
+            add(&mut connections, renews_next.0, renews_next.1);
+        }
+        assert!(connections.make_room() && connections.open.contains_key(&id));
+    }
+
+    #[tokio::test]
+    async fn burst_of_connections_is_served_while_it_is_accepted() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut clients = Vec::new();
+        for _ in 0..100 {
+            clients.push(
+                TcpStream::connect(listener.local_addr().unwrap())
+                    .await
+                    .unwrap(),
+            );
+        }
+        let listener = ClientListener {
+            listener,
+            certificate: None,
+            max_connections: 4 * ACCEPTS_PER_TURN,
+            idle_timeout: None,
+        };
+        let serve = |mut it: Accepted| async move { it.stream.write_u8(7).await };
+        tokio::spawn(listener.run(CancellationToken::new(), serve));
+        for mut client in clients {
+            assert_eq!(client.read_u8().await.unwrap(), 7);
+        }
+    }
+
+    #[tokio::test]
+    async fn connection_that_is_reset_does_not_wait_for_its_handshake() {
+        let directory = tempfile::tempdir().unwrap();
+        let [chain, key] = ["crt", "key"].map(|name| directory.path().join(name));
+        let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        std::fs::write(&chain, issued.cert.pem()).unwrap();
+        std::fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
+        let certificate = Arc::new(Certificate::open(&chain, &key, "localhost:7101").unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        client.write_u8(0x16).await.unwrap();
+        stream.readable().await.unwrap();
+
+        let (state, no_turns) = (TcpState::of(&stream).unwrap(), HandshakeQueue::default());
+        let mut opened = Box::pin(open(stream, &state, Some(certificate), &no_turns));
+        assert!(futures::poll!(&mut opened).is_pending());
+        SockRef::from(&client)
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
+        drop(client);
+        let error = opened.await.err().unwrap();
+        assert_eq!(error.to_string(), "the client left before the handshake");
     }
 
     #[test]

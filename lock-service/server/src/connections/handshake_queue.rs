@@ -38,7 +38,8 @@ impl HandshakeQueue {
             let newest = self.waiting.lock().pop();
             match newest.map(|start| start.send(())) {
                 // Lets the other tasks run, and the runtime poll the established connections.
-                Some(_) => yield_now().await,
+                Some(Ok(())) => yield_now().await,
+                Some(Err(())) => {}
                 None => self.added.notified().await,
             }
         }
