@@ -25,7 +25,7 @@ WINDOW_SECONDS = 5
 # Longer than the TTL, and than the three renewals after which a client moves to the leader.
 SETTLE_WINDOWS = 5
 # During a failover, a client can have connections to several nodes.
-DESCRIPTORS_PER_HOLDER, DESCRIPTORS_PER_STANDBY = 3, 5
+DESCRIPTORS_PER_CLIENT = 5
 
 
 class Fleet(NamedTuple):
@@ -57,8 +57,7 @@ class Trial:
 
     def __init__(self, stack: contextlib.ExitStack, system: System, fleet: Fleet, parent: Path, limits: Limits) -> None:
         self.fleet, self.cluster = fleet, SecuredCluster(stack, system, parent / "cluster", limits.cores_per_node)
-        descriptors = DESCRIPTORS_PER_HOLDER * fleet.holders + DESCRIPTORS_PER_STANDBY * fleet.standbys
-        parts = math.ceil(descriptors / resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        parts = math.ceil(DESCRIPTORS_PER_CLIENT * sum(fleet) / resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         command = [*stack.enter_context(cpu_limit(os.cpu_count() or 1)), str(system.generator)]
         command += [f"-endpoints={','.join(URLS.values())}", f"-holders={fleet.holders}", f"-standbys={fleet.standbys}"]
         command += [f"-ca={self.cluster.ca}", f"-token-file={self.cluster.token_file}"]
