@@ -108,9 +108,11 @@ def run_tester(system: Path, variables: dict[str, str], seed: int, directory: Pa
     environment = {"PATH": os.environ["PATH"], **variables}
     options = ["--system", str(system), "--time", "10s", "--seed", str(seed), "--out", str(directory / "run")]
     status = subprocess.run(["palisade-jepsen", "run", *options], env=environment, check=False, timeout=600).returncode
-    checks = json.loads((directory / "run/results.json").read_text())["checks"]
+    results = json.loads((directory / "run/results.json").read_text())
+    checks = results["checks"]
     verdicts = {it["check"]: it["verdict"] for it in checks if it["counts"] and it["verdict"] != "valid"}
     assert status == (1 if "invalid" in verdicts.values() else 2 if verdicts else 0)
+    assert verdicts or any(it["fault"] == "pause-clients" and it["installed"] for it in results["faults"])
     return verdicts
 
 
