@@ -135,6 +135,8 @@ impl Listener for ClientListener {
         };
         let mut accepts = (1..=ACCEPTS_PER_TURN).cycle();
         loop {
+            // A closed connection keeps its file descriptor until its task has ended.
+            let has_descriptor = connections.tasks.len() <= self.max_connections;
             let accepted = tokio::select! {
                 // Connections that have ended must not count towards the limit.
                 biased;
@@ -146,7 +148,7 @@ impl Listener for ClientListener {
                     }
                     continue;
                 }
-                accepted = self.listener.accept() => accepted,
+                accepted = self.listener.accept(), if has_descriptor => accepted,
             };
             let (stream, source) = match accepted {
                 Ok((stream, address)) => (stream, address.ip().to_canonical()),
