@@ -9,7 +9,9 @@ use std::time::Duration;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
+use super::clone_marker::CloneMarker;
 use super::membership_coordinator::ask_for_memberships;
+use crate::config::Config;
 use crate::failure::StartError;
 use crate::membership::Membership;
 use crate::network::Dialer;
@@ -23,6 +25,56 @@ const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the other members may take to report the address that they have for this node.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Fails if this node is a copy of one that is running. Otherwise returns its marker, which is loaded. `memberships` are
+/// those in the node's log and snapshot.
+pub(crate) async fn check_for_original(
+    config: &Config,
+    dialer: &Dialer,
+    me: NodeId,
+    memberships: &[StoredMembership],
+) -> Result<CloneMarker, StartError> {
+    let (member, others) = (&config.member, other_members(memberships, me));
+    let stored = newest(memberships.iter().map(|it| Membership::new(it, false)));
+    let is_moving = stored
+        .as_ref()
+        .is_some_and(|it| other_address(me, member, it).is_some());
+    let marker = CloneMarker {
+        data_directory: config.data_directory.clone(),
+        processes: dialer.processes.clone(),
+    };
+    marker.load().await?;
+    let has_peers = !others.is_empty();
+    let checked = refuse_duplicate(&dialer.for_start_up(), me, member, stored, others).await;
+    let is_clone = match checked {
+        Err(StartError::DuplicateMachine { .. }) => true,
+        // The error tells the operator of a moving node to stop the old process, and to start this one again.
+        Err(StartError::DuplicateNode { .. }) => !is_moving,
+        _ => false,
+    };
+    // No other node could clear the marker of a single node.
+    if has_peers && is_clone {
+        marker.store(true).await;
+    }
+    checked.map(|()| marker)
+}
+
+/// The ids and peer addresses of the members other than this node, in any of `memberships`.
+pub(crate) fn other_members(
+    memberships: &[StoredMembership],
+    me: NodeId,
+) -> BTreeSet<(Option<NodeId>, String)> {
+    memberships
+        .iter()
+        .flat_map(|stored| stored.membership().nodes())
+        .filter(|(node, _)| **node != me)
+        .map(|(node, member)| (Some(*node), member.peer_address.clone()))
+        .collect()
+}
+
+fn newest(memberships: impl Iterator<Item = Membership>) -> Option<Membership> {
+    memberships.max_by_key(|membership| membership.version)
+}
+
 /// Fails if another process with the id of this node responds at its address in the newest membership. The other members
 /// are asked for theirs, because only they know of a copy that has moved while this node was stopped.
 ///
@@ -30,27 +82,16 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 /// settings. An address where nobody answers is ignored: this node may have moved.
 ///
 /// Also fails if this node has moved to the place of another member: see [`refuse_taken_place`].
-pub(crate) async fn refuse_duplicate(
+async fn refuse_duplicate(
     dialer: &Dialer,
     me: NodeId,
     member: &Member,
-    memberships: [Option<StoredMembership>; 2],
+    stored: Option<Membership>,
+    others: BTreeSet<(Option<NodeId>, String)>,
 ) -> Result<(), StartError> {
-    let others: BTreeSet<_> = memberships
-        .iter()
-        .flatten()
-        .flat_map(|stored| stored.membership().nodes())
-        .filter(|(node, _)| **node != me)
-        .map(|(node, member)| (Some(*node), member.peer_address.clone()))
-        .collect();
     let answers = ask_for_memberships(dialer, others, MEMBERSHIP_TIMEOUT).await;
-    let newest = memberships
-        .iter()
-        .flatten()
-        .map(|stored| Membership::new(stored, false))
-        .chain(answers.into_iter().map(|(_, membership)| membership))
-        .max_by_key(|membership| membership.version);
-    if let Some(newest) = newest {
+    let reported = answers.into_iter().map(|(_, membership)| membership);
+    if let Some(newest) = newest(stored.into_iter().chain(reported)) {
         if let Some(address) = other_address(me, member, &newest)
             && dialer.open(&address, Some(me)).await.is_ok()
         {
@@ -71,11 +112,7 @@ pub(crate) async fn refuse_duplicate(
 }
 
 /// This node's peer address in `membership`, if it differs from that in the settings.
-pub(crate) fn other_address(
-    me: NodeId,
-    member: &Member,
-    membership: &Membership,
-) -> Option<String> {
+fn other_address(me: NodeId, member: &Member, membership: &Membership) -> Option<String> {
     let address = &membership.members.get(&me)?.peer_address;
     (!address.is_empty() && *address != member.peer_address).then(|| address.clone())
 }

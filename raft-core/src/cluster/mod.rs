@@ -1,6 +1,6 @@
 //! Manages the set of nodes: how nodes find their cluster, and how members come and go.
 //!
-//! `node/start.rs` calls what every node needs:
+//! `node/open.rs` and `node/tasks.rs` call what every node needs:
 //!
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
 //!   `duplicate_node` looks for a second process with the same identity, and `clone_marker` persists that one was found.

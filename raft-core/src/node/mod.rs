@@ -4,7 +4,9 @@
 //! openraft is compiled only once.
 
 pub(crate) mod leadership;
+mod open;
 mod start;
+mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod watchdog;

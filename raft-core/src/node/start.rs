@@ -1,7 +1,7 @@
-//! Starts the parts of a node, in the order in which they need each other.
+//! Starts the parts of a node, in the order in which they need each other: [`open`] prepares its data and identity, then
+//! openraft starts, and then the [`Tasks`].
 
-use std::fs::File;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,55 +9,33 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
 use openraft::{ConfigError, Raft};
-use rand::RngExt;
 use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::RaftNode;
-use super::watchdog::watch_main_loop;
-use crate::cluster::bootstrap::BootstrapState;
-use crate::cluster::bootstrap_permission::BootstrapPermission;
+use super::open::open;
+use super::tasks::Tasks;
 use crate::cluster::checkpoints::Checkpoints;
-use crate::cluster::clone_marker::CloneMarker;
 use crate::cluster::divergence::Divergence;
-use crate::cluster::duplicate_node::{other_address, refuse_duplicate};
-use crate::cluster::free_space::{reserve_bytes, watch_free_space};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
-use crate::cluster::moved_members::follow_moved_members;
-use crate::cluster::peer_requests::PeerRequests;
-use crate::cluster::questions::Questions;
-use crate::cluster::rolled_back_follower::watch_for_rollbacks;
 use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
 use crate::consensus::admission::Admission;
-use crate::consensus::apply::{Applier, Machine, load_snapshot};
-use crate::consensus::gauges::update_gauges;
-use crate::consensus::leader_proposer::Proposer;
-use crate::consensus::log_retention::limit_log;
-use crate::consensus::pending::Pending;
+use crate::consensus::apply::{Applier, Machine};
 use crate::consensus::proposal_router::ProposalRouter;
-use crate::consensus::reads::answer_reads;
-use crate::error::{DataFault, corrupt_data, with_context};
-use crate::failure::{NodeFailure, StartError, divergence_message, run_blocking};
+use crate::error::{DataFault, corrupt_data};
+use crate::failure::{NodeFailure, StartError};
 use crate::liveness::health::HealthWatch;
-use crate::liveness::task::{LivenessTask, News};
+use crate::liveness::task::News;
 use crate::liveness::{Liveness, turn_off_timer};
-use crate::machine::{AnyMachine, Build, MachineFailure, Stamper};
-use crate::membership::Membership;
+use crate::machine::Stamper;
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
-    Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
-    Silence, SnapshotTransfers, SpareKeeper, serve_peers,
+    AddressResolver, Listener, NetworkFactory, PeerLinks, Silence, SnapshotTransfers,
 };
-use crate::simulated_host::random;
-use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
-use crate::storage::diverged_builds;
-use crate::storage::log::{LogStore, with_remedy};
-use crate::storage::presence::Presence;
-use crate::storage::snapshots::{SnapshotData, SnapshotStore};
-use crate::timing::{SharedTiming, Timing};
-use crate::types::{Member, NodeId, NodeIdentity, StoredMembership, TypeConfig};
+use crate::storage::log::LogStore;
+use crate::storage::snapshots::SnapshotData;
+use crate::types::{Member, NodeId, NodeIdentity, TypeConfig};
 
 const READ_QUEUE: usize = 4096;
 /// If more commits wait for the state machine, openraft's main loop waits too, and sends no heartbeats. On a leader,
@@ -143,86 +121,28 @@ async fn start_parts(
     describe();
     register_outcomes();
     let admission = Arc::new(Admission::new(&config)?);
-    let mut tasks = JoinSet::new();
-
-    // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.
-    let (directory, permission, channel) = open_directory(&config).await?;
-    let build = check_build(&config, machine.any()).await?;
-    if let Channel::Tls(tls) = &channel {
-        tasks.spawn(tls.clone().watch_files());
-    }
-    let acceptor = Acceptor::new(listener, channel.clone());
-    let node = directory.identity().node;
-    let directory_lock = directory.share_lock()?;
-    let bootstrap = Arc::new(BootstrapState::new(
-        directory,
-        permission,
-        &config,
-        channel.clone(),
-    ));
-    let mut cluster = bootstrap.run(&acceptor).await?;
-
-    // Open what the node has stored, and make sure that no second cluster or process uses the same identity.
-    let pending = Arc::new(Pending::new(node, random(RngExt::random)));
-    let storage = open_storage(
-        &config,
-        node,
-        directory_lock,
-        machine.clone(),
-        pending.clone(),
-    );
-    let (log, snapshots, mut applier) = storage.await?;
-    let machine = machine.any();
-    let path = config.data_directory.clone();
-    let presence = Arc::new(run_blocking(move || Ok(Presence::new(path)?)).await?);
-    let timing = SharedTiming::new(Timing::new(
-        config.heartbeat_interval,
-        config.election_timeout,
-    ));
-    applier.timing = timing.clone();
-    bootstrap
-        .change_identity(|identity| identity.log_made = true)
-        .await?;
-    let restored = applier.position.meta.clone();
-    let in_snapshot = restored.last_log_id.map(|_| restored.last_membership);
-    let is_empty = log.is_blank() && in_snapshot.is_none();
-    if is_empty {
-        cluster = bootstrap.follow_peers(&acceptor).await?.unwrap_or(cluster);
-    }
-    let identity = NodeIdentity { node, cluster };
-    let memberships = [log.found_membership(), in_snapshot];
-    if !has_other_members(&memberships, node) {
-        bootstrap.refuse_second_cluster(&acceptor).await?;
-    }
-    let dialer = Dialer::with_timing(node, Some(cluster), channel, timing.clone());
-    tasks.spawn(
-        check_for_original(&config, &dialer, node, memberships)
-            .await?
-            .run(),
-    );
+    let opened = open(&config, listener, machine).await?;
+    let (log, dialer, applier) = (opened.log, opened.dialer, opened.applier);
 
     // Start openraft, which replicates and applies from now on.
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
     let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
     let (snapshot_estimate, batches) = (applier.snapshot_estimate(), applier.batches.clone());
-    let transfers = SnapshotTransfers::default();
-    let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
-    let silence = Silence::default();
     let stops = CancellationToken::new().drop_guard();
-    let liveness = Arc::new(Liveness::new(timing));
+    let liveness = Arc::new(Liveness::new(applier.timing.clone()));
     let contact = liveness.clone();
     let network = NetworkFactory {
         links: links.clone(),
-        transfers: transfers.clone(),
+        transfers: SnapshotTransfers::default(),
         unanswered: Arc::default(),
-        lost_entries: lost_entries.clone(),
-        silence: silence.clone(),
+        lost_entries: Arc::default(),
+        silence: Silence::default(),
         node_stops: stops.token().clone(),
         leader_silent_for: Arc::new(move || contact.leader_silent_for()),
     };
-    let raft = start_raft(&config, identity, network, &log, applier).await?;
+    let raft = start_raft(&config, opened.identity, network.clone(), &log, applier).await?;
     addresses.follow(raft.metrics());
     let (contact, metrics) = (liveness.clone(), raft.metrics());
     let leads_without = move |node| {
@@ -232,13 +152,13 @@ async fn start_parts(
     };
     dialer.processes.follow_leadership(leads_without);
 
-    // Create what the tasks share.
-    let (queue, queued) = mpsc::channel(admission.most_proposals());
+    // Create what the node and its tasks share.
+    let (queue, proposals) = mpsc::channel(admission.most_proposals());
     let router = Arc::new(ProposalRouter {
         metrics: raft.metrics(),
-        applied: applied.clone(),
+        applied,
         admission,
-        pending,
+        pending: opened.pending,
         queue,
         peers: links.clone(),
     });
@@ -247,262 +167,78 @@ async fn start_parts(
         raft.metrics(),
         links.clone(),
         log.backlog(),
-        snapshots.writes.clone(),
+        opened.snapshots.writes.clone(),
         batches,
     ));
     let checkpoints = Checkpoints {
         raft: raft.clone(),
-        machine: machine.clone(),
-        links: links.clone(),
+        machine: opened.machine.clone(),
+        links,
         liveness: liveness.clone(),
-        build,
-        hashes: hashes.clone(),
+        build: opened.build,
+        hashes,
     };
     let coordinator = Arc::new(MembershipCoordinator {
         raft: raft.clone(),
         router: router.clone(),
-        dialer: dialer.clone(),
-        identity,
-        machine: machine.clone(),
-        health: health.clone(),
+        dialer,
+        identity: opened.identity,
+        machine: opened.machine,
+        health,
         changing: Arc::default(),
         refused_version: Mutex::default(),
         raising_version: Arc::default(),
         checkpoints,
         liveness: liveness.clone(),
     });
-    let divergence = Arc::new(Divergence::new(
+    let divergence = Divergence::new(coordinator.clone(), config.data_directory.clone());
+    let bootstrap = opened.bootstrap;
+    let member = SelfMembership::new(
         coordinator.clone(),
-        config.data_directory.clone(),
-    ));
-
-    // Start the tasks. They end with the node.
-    let (contact, metrics) = (liveness.clone(), raft.metrics());
-    let proposer = Proposer {
-        raft: raft.clone(),
-        queue: queued,
-        log: log.backlog(),
-        timing: liveness.timing.clone(),
-        has_quorum: Box::new(move || !contact.has_lost_quorum(&metrics.borrow_watched())),
-        applied,
-        stamper,
-        leading_term: None,
-        election: None,
-        stalls: 0,
-        machine,
-        opened_term: Arc::default(),
-        failure: machine_failure.clone(),
-    };
-    tasks.spawn(proposer.run());
-    let (reads, read_queue) = mpsc::channel(READ_QUEUE);
-    tasks.spawn(answer_reads(raft.clone(), links, read_queue));
-    tasks.spawn(limit_log(
-        raft.clone(),
-        log.clone(),
-        applied_bytes,
-        transfers,
-        config.snapshot_after_bytes,
-        config.keep_entries,
-    ));
-    let questions = Arc::<Questions>::default();
-    let requests = Arc::new(PeerRequests {
-        coordinator: coordinator.clone(),
-        snapshots,
-        tracer: config.tracer.clone(),
-        log: log.clone(),
-        divergence: divergence.clone(),
-        questions: questions.clone(),
-    });
-    let serve = move |member| requests.clone().serve(member);
-    let (keeper, users) = SpareKeeper::new(&acceptor, dialer.clone(), addresses);
-    tasks.spawn(keeper.run());
-    tasks.spawn(serve_peers(
-        acceptor,
-        dialer,
         bootstrap.clone(),
-        users,
-        serve,
-    ));
-    tasks.spawn(watch_for_rollbacks(coordinator.clone(), lost_entries));
-    tasks.spawn(hashes.hash_states());
-    tasks.spawn(divergence.clone().append_checkpoints());
-    tasks.spawn(divergence.clone().check_hashes());
-    tasks.spawn(divergence.clone().stop_when_found(bootstrap.clone()));
-    tasks.spawn(divergence.clone().update_gauge());
-    tasks.spawn(health.clone().run());
-    let (asked, task_failure) = (raft.clone(), Arc::<OnceLock<String>>::default());
-    let ask = move || {
-        let raft = asked.clone();
-        async move { raft.with_raft_state(|_| ()).await }
-    };
-    tasks.spawn(watch_main_loop(
-        ask,
-        move || health.is_writing(),
-        task_failure.clone(),
-    ));
-    let member = SelfMembership::new(coordinator.clone(), bootstrap.clone(), config.member);
-    let self_membership = member.state.subscribe();
-    tasks.spawn(member.run());
-    tasks.spawn(follow_moved_members(coordinator.clone(), bootstrap.clone()));
-    tasks.spawn(watch_free_space(
-        coordinator.clone(),
-        config.data_directory,
-        config.free_space_floor_bytes,
-        snapshot_estimate,
-    ));
-    let viewer = coordinator.clone();
-    let view = move || viewer.view();
-    tasks.spawn(update_gauges(router.clone(), log.backlog(), view.clone()));
-    let ((leading_term, leadership), news) = (watch::channel(None), News::default());
-    let state = self_membership.clone();
-    let liveness_task = LivenessTask {
-        raft: raft.clone(),
-        liveness: liveness.clone(),
-        health: coordinator.health.clone(),
-        view: Box::new(view),
-        is_removed: Box::new(move || matches!(*state.borrow(), State::Removed(_))),
-        names: coordinator.dialer.names.clone(),
-        silence,
-        leading_term,
-        news: news.clone(),
-    };
-    tasks.spawn(liveness_task.run());
-    if is_empty && bootstrap.identity().joined.is_none() {
-        tasks.spawn(coordinator.clone().raise_version_of_new_cluster());
-    }
-
-    Ok(RaftNode {
+        config.member.clone(),
+    );
+    let (reads, read_queue) = mpsc::channel(READ_QUEUE);
+    let (leading_term, leadership) = watch::channel(None);
+    let mut node = RaftNode {
         raft,
         router,
-        tracer: config.tracer,
+        tracer: config.tracer.clone(),
         reads,
         log,
         coordinator,
-        self_membership,
+        self_membership: member.state.subscribe(),
         leadership,
         machine_failure,
-        task_failure,
+        task_failure: Arc::default(),
         liveness,
-        news,
-        divergence,
+        news: News::default(),
+        divergence: Arc::new(divergence),
         bootstrap,
-        questions,
-        presence,
+        questions: Arc::default(),
+        presence: opened.presence,
         stops,
-        tasks: tasks.into(),
-    })
-}
+        tasks: opened.tasks.into(),
+    };
 
-/// Fails if this node is a copy of one that is running. Otherwise returns its marker, which is loaded.
-async fn check_for_original(
-    config: &Config,
-    dialer: &Dialer,
-    me: NodeId,
-    memberships: [Option<StoredMembership>; 2],
-) -> Result<CloneMarker, StartError> {
-    let stored = memberships
-        .iter()
-        .flatten()
-        .map(|stored| Membership::new(stored, false));
-    let newest = stored.max_by_key(|membership| membership.version);
-    let is_moving = newest.is_some_and(|it| other_address(me, &config.member, &it).is_some());
-    let marker = CloneMarker {
-        data_directory: config.data_directory.clone(),
-        processes: dialer.processes.clone(),
+    let tasks = Tasks {
+        stamper,
+        proposals,
+        read_queue,
+        applied_bytes,
+        snapshots: opened.snapshots,
+        snapshot_estimate,
+        acceptor: opened.acceptor,
+        addresses,
+        network,
+        member,
+        leading_term,
+        is_empty: opened.is_empty,
     };
-    marker.load().await?;
-    let has_peers = has_other_members(&memberships, me);
-    let checked = refuse_duplicate(&dialer.for_start_up(), me, &config.member, memberships).await;
-    let is_clone = match checked {
-        Err(StartError::DuplicateMachine { .. }) => true,
-        // The error tells the operator of a moving node to stop the old process, and to start this one again.
-        Err(StartError::DuplicateNode { .. }) => !is_moving,
-        _ => false,
-    };
-    // No other node could clear the marker of a single node.
-    if has_peers && is_clone {
-        marker.store(true).await;
+    for task in tasks.list(&node, config) {
+        node.tasks.get_mut().spawn(task);
     }
-    checked.map(|()| marker)
-}
-
-/// Whether any of these memberships has a member other than this node.
-fn has_other_members(memberships: &[Option<StoredMembership>], me: NodeId) -> bool {
-    memberships
-        .iter()
-        .flatten()
-        .any(|stored| stored.membership().nodes().any(|(node, _)| *node != me))
-}
-
-async fn open_directory(
-    config: &Config,
-) -> Result<(DataDirectory, BootstrapPermission, Channel), StartError> {
-    let config = config.clone();
-    run_blocking(move || {
-        let directory = DataDirectory::open(&config.data_directory)?;
-        let permission = BootstrapPermission::read(&config);
-        let channel = Channel::open(&config.security, &config.member.peer_address)?;
-        Ok((directory, permission, channel))
-    })
-    .await
-}
-
-/// Returns the machine's build, unless it has diverged with this data.
-async fn check_build(config: &Config, machine: Arc<dyn AnyMachine>) -> Result<Build, StartError> {
-    let directory = config.data_directory.clone();
-    run_blocking(move || {
-        let build = machine.build();
-        let Some(why) = diverged_builds::reason(&directory, build.code)? else {
-            return Ok(build);
-        };
-        let fault = DataFault::Diverged(divergence_message(&why)).into_error();
-        Err(with_context(format!("data directory {}", directory.display()), fault).into())
-    })
-    .await
-}
-
-async fn open_storage(
-    config: &Config,
-    node: NodeId,
-    directory_lock: File,
-    machine: Machine,
-    pending: Arc<Pending>,
-) -> Result<(LogStore, SnapshotStore, Applier), StartError> {
-    let (directory, sync) = (config.data_directory.clone(), config.sync);
-    let reserve_bytes = reserve_bytes(config.free_space_floor_bytes);
-    run_blocking(move || {
-        let mut snapshots = SnapshotStore::open(&directory.join(SNAPSHOTS))?;
-        snapshots.reserve_bytes = reserve_bytes;
-        // Check the snapshot first: opening the log changes it, and a node that cannot start must not change its files.
-        snapshots.newest().map_err(with_remedy)?;
-        let log = LogStore::open(&directory.join(LOG), sync)?;
-        log.hold_until_dropped(directory_lock);
-        let position = match &machine {
-            Machine::InMemory(machine) => {
-                load_snapshot(machine.clone(), &snapshots).map_err(Into::into)
-            }
-            Machine::OnDisk(store) => store.open(node, &log, &snapshots),
-        };
-        let position = position.map_err(explain_storage_error)?;
-        log.check_covered_by(position.index())
-            .map_err(with_remedy)?;
-        let applier = Applier::new(machine, position, pending, snapshots.clone(), log.clone());
-        Ok((log, snapshots, applier))
-    })
-    .await
-}
-
-/// Tells a failure of the machine from corrupt data.
-fn explain_storage_error(error: StartError) -> StartError {
-    let StartError::Storage(error) = error else {
-        return error;
-    };
-    match MachineFailure::of(&error) {
-        Some(failure @ (MachineFailure::Restore(_) | MachineFailure::Disk { .. })) => {
-            StartError::Failed(NodeFailure::Machine(failure.clone()))
-        }
-        _ => with_remedy(error).into(),
-    }
+    Ok(node)
 }
 
 async fn start_raft(

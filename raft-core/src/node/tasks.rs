@@ -1,0 +1,187 @@
+//! The tasks that run beside openraft. They end with the node, and the node fails if one of them panics.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::{mpsc, watch};
+
+use super::RaftNode;
+use super::watchdog::watch_main_loop;
+use crate::cluster::free_space::watch_free_space;
+use crate::cluster::moved_members::follow_moved_members;
+use crate::cluster::peer_requests::PeerRequests;
+use crate::cluster::rolled_back_follower::watch_for_rollbacks;
+use crate::cluster::self_membership::{SelfMembership, State};
+use crate::config::Config;
+use crate::consensus::apply::SnapshotEstimate;
+use crate::consensus::gauges::update_gauges;
+use crate::consensus::leader_proposer::{Proposer, QueuedProposal};
+use crate::consensus::log_retention::limit_log;
+use crate::consensus::reads::{Ask, answer_reads};
+use crate::liveness::task::LivenessTask;
+use crate::machine::Stamper;
+use crate::network::{
+    Acceptor, AddressResolver, NetworkFactory, Silence, SpareKeeper, serve_peers,
+};
+use crate::storage::snapshots::SnapshotStore;
+
+/// What only the tasks need. They share the rest with the node.
+pub(super) struct Tasks {
+    pub stamper: Box<dyn Stamper>,
+    pub proposals: mpsc::Receiver<QueuedProposal>,
+    pub read_queue: mpsc::Receiver<Ask>,
+    pub applied_bytes: Arc<AtomicU64>,
+    pub snapshots: SnapshotStore,
+    pub snapshot_estimate: SnapshotEstimate,
+    pub acceptor: Acceptor,
+    pub addresses: AddressResolver,
+    pub network: NetworkFactory,
+    pub member: SelfMembership,
+    pub leading_term: watch::Sender<Option<u64>>,
+    pub is_empty: bool,
+}
+
+impl Tasks {
+    pub fn list(self, node: &RaftNode, config: Config) -> Vec<BoxFuture<'static, ()>> {
+        let (raft, coordinator) = (|| node.raft.clone(), || node.coordinator.clone());
+        let (divergence, bootstrap) = (|| node.divergence.clone(), || node.bootstrap.clone());
+        let (dialer, network) = (node.coordinator.dialer.clone(), self.network);
+        let (keeper, spares) = SpareKeeper::new(&self.acceptor, dialer.clone(), self.addresses);
+        let requests = peer_requests(node, self.snapshots);
+        let serve = move |member| requests.clone().serve(member);
+        let viewer = coordinator();
+
+        let mut tasks = vec![
+            // On the leader, turns the proposals into log entries.
+            proposer(node, self.proposals, self.stamper).run().boxed(),
+            // Gets the read index for linearizable reads.
+            answer_reads(raft(), network.links, self.read_queue).boxed(),
+            // Starts snapshots, and purges the log.
+            limit_log(
+                raft(),
+                node.log.clone(),
+                self.applied_bytes,
+                network.transfers,
+                config.snapshot_after_bytes,
+                config.keep_entries,
+            )
+            .boxed(),
+            // Keeps a spare connection to each member.
+            keeper.run().boxed(),
+            // Accepts the connections of peers, and serves their requests.
+            serve_peers(self.acceptor, dialer, bootstrap(), spares, serve).boxed(),
+            // Begins a new term when a follower has lost entries.
+            watch_for_rollbacks(coordinator(), network.lost_entries).boxed(),
+            // Hashes the state at each checkpoint.
+            node.coordinator
+                .checkpoints
+                .hashes
+                .clone()
+                .hash_states()
+                .boxed(),
+            // On the leader, appends the checkpoints.
+            divergence().append_checkpoints().boxed(),
+            // Compares each hash with those of the other members.
+            divergence().check_hashes().boxed(),
+            // Stops this node if it has diverged.
+            divergence().stop_when_found(bootstrap()).boxed(),
+            // Exports the results of the comparisons.
+            divergence().update_gauge().boxed(),
+            // Collects the health and the delay of each member.
+            node.coordinator.health.clone().run().boxed(),
+            // Fails this node if openraft's main loop hangs.
+            watchdog(node).boxed(),
+            // Joins the cluster, updates this node's addresses, and detects its removal.
+            self.member.run().boxed(),
+            // Finds members that have moved while there is no leader.
+            follow_moved_members(coordinator(), bootstrap()).boxed(),
+            // Rejects proposals while the disks are nearly full.
+            watch_free_space(
+                coordinator(),
+                config.data_directory,
+                config.free_space_floor_bytes,
+                self.snapshot_estimate,
+            )
+            .boxed(),
+            // Exports the node's state as metrics, and logs its changes.
+            update_gauges(node.router.clone(), node.log.backlog(), move || {
+                viewer.view()
+            })
+            .boxed(),
+            // Starts elections, and lets an unhealthy leader step down.
+            liveness(node, network.silence, self.leading_term)
+                .run()
+                .boxed(),
+        ];
+        if self.is_empty && node.bootstrap.identity().joined.is_none() {
+            // Lets a new cluster begin with the command version of its members, and then ends.
+            tasks.push(coordinator().raise_version_of_new_cluster().boxed());
+        }
+        tasks
+    }
+}
+
+fn proposer(
+    node: &RaftNode,
+    queue: mpsc::Receiver<QueuedProposal>,
+    stamper: Box<dyn Stamper>,
+) -> Proposer {
+    let (liveness, metrics) = (node.liveness.clone(), node.raft.metrics());
+    Proposer {
+        raft: node.raft.clone(),
+        queue,
+        log: node.log.backlog(),
+        timing: node.liveness.timing.clone(),
+        has_quorum: Box::new(move || !liveness.has_lost_quorum(&metrics.borrow_watched())),
+        applied: node.router.applied.clone(),
+        stamper,
+        leading_term: None,
+        election: None,
+        stalls: 0,
+        machine: node.coordinator.machine.clone(),
+        opened_term: Arc::default(),
+        failure: node.machine_failure.clone(),
+    }
+}
+
+fn peer_requests(node: &RaftNode, snapshots: SnapshotStore) -> Arc<PeerRequests> {
+    Arc::new(PeerRequests {
+        coordinator: node.coordinator.clone(),
+        snapshots,
+        tracer: node.tracer.clone(),
+        log: node.log.clone(),
+        divergence: node.divergence.clone(),
+        questions: node.questions.clone(),
+    })
+}
+
+fn watchdog(node: &RaftNode) -> impl Future<Output = ()> + use<> {
+    let (raft, health) = (node.raft.clone(), node.coordinator.health.clone());
+    let ask = move || {
+        let raft = raft.clone();
+        async move { raft.with_raft_state(|_| ()).await }
+    };
+    watch_main_loop(ask, move || health.is_writing(), node.task_failure.clone())
+}
+
+fn liveness(
+    node: &RaftNode,
+    silence: Silence,
+    leading_term: watch::Sender<Option<u64>>,
+) -> LivenessTask {
+    let (coordinator, state) = (node.coordinator.clone(), node.self_membership.clone());
+    LivenessTask {
+        raft: node.raft.clone(),
+        liveness: node.liveness.clone(),
+        health: node.coordinator.health.clone(),
+        view: Box::new(move || coordinator.view()),
+        is_removed: Box::new(move || matches!(*state.borrow(), State::Removed(_))),
+        names: node.coordinator.dialer.names.clone(),
+        silence,
+        leading_term,
+        news: node.news.clone(),
+    }
+}
