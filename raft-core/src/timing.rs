@@ -1,8 +1,11 @@
-//! Derives every time limit between nodes from the settings, and from how slow the disks and the network are now.
+//! Derives the time limits between nodes from the settings, and from how slow the disks and the network are now.
 //!
 //! Each limit is a time for fast machines, plus a few *delays*. A delay is one sync and one round trip, of the
 //! fastest majority that could take over from the leader. So a slow cluster is patient, a slow member that no majority
 //! needs delays nobody, and nobody has to tune it. Only a limit for the answer of one member follows that member too.
+//!
+//! Limits that follow neither are constants beside their code: those of a node's start, of sockets and unknown callers,
+//! and the long ones for transferring and comparing whole states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -119,15 +122,29 @@ pub(crate) struct Timing {
     /// A connection is replaced if a request is unanswered and the peer sends no reply for this long.
     pub dead_connection_timeout: Duration,
 
+    // Connections, and rare requests.
+    /// The limit for each of the three round trips that open a connection: TCP, TLS and the handshake. It does not follow
+    /// the delay, because nothing is known of the network before the first connection.
+    pub connect_step_timeout: Duration,
+    /// The limit for the handshake on a spare connection. After this time, the next spare connection is tried.
+    pub spare_timeout: Duration,
+    /// A member that does not answer within this time has not confirmed its command version.
+    pub version_timeout: Duration,
+    /// How long the commit of a checkpoint may take.
+    pub checkpoint_timeout: Duration,
+    /// How long a node waits for a change of its own membership.
+    pub own_change_timeout: Duration,
+    /// How long a node has to connect to the others, and to ask whether it was removed.
+    pub removal_check_timeout: Duration,
+
     // The end of a leadership.
     /// A leader that no quorum answers for this long ends the tasks that run on the leader.
     pub leader_tasks_timeout: Duration,
     /// How long a transfer of the leadership may take.
     pub handover_timeout: Duration,
-    /// Within this time, a healthy majority notices that its leader is gone, and elects another.
+    /// Within this time, a healthy majority notices that its leader is gone, and elects another. So a leader that steps
+    /// down sends nothing for this long.
     pub failover_timeout: Duration,
-    /// How long a leader that steps down sends nothing.
-    pub step_down_duration: Duration,
     /// If no other node has taken over, an unhealthy leader steps down again after this time.
     pub step_down_interval: Duration,
 
@@ -211,10 +228,16 @@ impl Timing {
             quick_question_timeout: ms(500) + round_trips,
             dead_connection_timeout: ms(2_000) + delays,
 
+            connect_step_timeout: ms(1_500).max(delay_cap),
+            spare_timeout: ms(800) + round_trips,
+            version_timeout: ms(1_000) + delays,
+            checkpoint_timeout: ms(2_000) + delays,
+            own_change_timeout: ms(10_000) + delays,
+            removal_check_timeout: ms(1_000) + 2 * round_trips,
+
             leader_tasks_timeout: silence.max(2 * election_max) + delays,
             handover_timeout: ms(3_000) + delays,
             failover_timeout,
-            step_down_duration: failover_timeout,
             step_down_interval: 10 * failover_timeout,
 
             entry_spacing: delay.total() / 3,

@@ -30,8 +30,6 @@ use crate::types::{NodeId, Proposal, StateHash, TypeConfig};
 
 /// How long a node waits for a member to apply a checkpoint and hash its state.
 pub(super) const HASH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time limit for committing a checkpoint.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of [`RaftNode::compare_states`](crate::RaftNode::compare_states).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +67,7 @@ impl Checkpoints {
             return Err(CompareError::Unsupported);
         }
         let written = self.raft.client_write(Proposal::checkpoint());
-        let limit = self.links.timing().plus_delays(CHECKPOINT_TIMEOUT);
+        let limit = self.links.timing().checkpoint_timeout;
         match tokio::time::timeout(limit, written).await {
             Ok(Ok(written)) => Ok(written.log_id.index),
             Ok(Err(_)) | Err(_) => Err(CompareError::NoLeader),
@@ -132,7 +130,7 @@ impl Checkpoints {
         if leader == *self.raft.node_id() {
             return self.append().await;
         }
-        let limit = 2 * self.links.timing().plus_delays(CHECKPOINT_TIMEOUT);
+        let limit = 2 * self.links.timing().checkpoint_timeout;
         match self
             .links
             .call_apart(leader, &Request::Checkpoint, limit)

@@ -23,8 +23,6 @@ use crate::membership::{MembershipError, MembershipRequest};
 use crate::network::{Reply, Request};
 use crate::types::{Callback, FIRST_COMMAND_VERSION, Member, NodeId, Proposal, TypeConfig};
 
-/// A member that does not answer within this time has not confirmed its version.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the members have to confirm a version and compare their states.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a new cluster tries to begin with the version of its members.
@@ -206,10 +204,7 @@ impl MembershipCoordinator {
                 address,
                 Some(node),
                 &request,
-                self.dialer
-                    .timing
-                    .for_member(node)
-                    .plus_delays(ANSWER_TIMEOUT),
+                self.dialer.timing.for_member(node).version_timeout,
             );
             match reply.await {
                 Ok(Reply::CommandVersion(version)) => Some(version),

@@ -27,8 +27,6 @@ use crate::types::Member;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The same interval while the node is joining.
 const JOINING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a removed node waits for its disk before it reports the removal.
 const MARK_TIMEOUT: Duration = Duration::from_millis(250);
 /// How often the only member of a new cluster checks that its peers are not in a different cluster.
@@ -290,7 +288,7 @@ impl SelfMembership {
         &self,
         change: MembershipChange,
     ) -> Result<Membership, MembershipError> {
-        let deadline = Instant::now() + self.coordinator.timing().plus_delays(ASK_TIMEOUT);
+        let deadline = Instant::now() + self.coordinator.timing().own_change_timeout;
         let asked = self.coordinator.request_change(change, None, deadline);
         asked.await
     }
@@ -306,7 +304,7 @@ impl SelfMembership {
         };
         let mut outcome = MembershipError::NoLeader;
         for address in self.bootstrap.members_to_join() {
-            let deadline = Instant::now() + self.coordinator.timing().plus_delays(ASK_TIMEOUT);
+            let deadline = Instant::now() + self.coordinator.timing().own_change_timeout;
             let asked = self
                 .coordinator
                 .call(None, &address, what.clone(), deadline, true);
@@ -353,8 +351,7 @@ impl SelfMembership {
             .filter(|(node, _)| **node != me)
             .map(|(node, member)| (Some(*node), member.peer_address.clone()))
             .chain(given.into_iter().map(|address| (None, address)));
-        // The time to connect, and the time to ask.
-        let limit = timing.plus_round_trips(timing.plus_round_trips(REMOVAL_TIMEOUT));
+        let limit = timing.removal_check_timeout;
         // One answer is enough, so a silent member does not delay it.
         let mut answers: FuturesUnordered<_> = asked
             .map(|member| ask_for_memberships(&self.coordinator.dialer, [member], limit))

@@ -275,14 +275,13 @@ impl Rules {
         let gives_up = sickness.is_some() && may_step_down(timing.step_down_interval);
         // The voters that still hear this leader reject candidates, and the others may need their votes. It is silent
         // for half of the time, in case its quorum comes back.
-        let frees_minority = !has_quorum
-            && leader.hears_another_voter
-            && may_step_down(2 * timing.step_down_duration);
+        let frees_minority =
+            !has_quorum && leader.hears_another_voter && may_step_down(2 * timing.failover_timeout);
         if gives_up || frees_minority {
             self.stepped_down = Some((term, now));
             decision.actions.push(Action::StepDown {
                 term,
-                silence: timing.step_down_duration,
+                silence: timing.failover_timeout,
                 sickness,
             });
         }

@@ -37,13 +37,8 @@ use crate::types::{ClusterId, NodeId};
 
 /// The maximum number of frames that wait to be written to one connection.
 const WRITE_QUEUE: usize = 1024;
-/// The time limit for each of the three round trips that open a connection: TCP, TLS and the handshake. It is fixed,
-/// because nothing is known of the network before the first connection.
-const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long this node tries to open its own connection before it also tries the peer's spare connection.
 const SPARE_DELAY: Duration = Duration::from_millis(200);
-/// The time limit for the handshake on a spare connection. After this time, the next spare connection is tried.
-const SPARE_TIMEOUT: Duration = Duration::from_millis(800);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
@@ -208,7 +203,7 @@ impl Dialer {
         route: Route,
         is_spare: bool,
     ) -> io::Result<Established> {
-        let step = STEP_TIMEOUT.max(self.timing.get().delay_cap);
+        let step = self.timing.get().connect_step_timeout;
         let open = async |address: &str, route: Route| {
             let connect = self.channel.connect(address, &self.names);
             let stream = within(2 * step, connect).await?;
@@ -235,10 +230,10 @@ impl Dialer {
     }
 
     fn spare_timeout(&self, to: NodeId) -> Duration {
-        self.timing.for_member(to).plus_round_trips(SPARE_TIMEOUT)
+        self.timing.for_member(to).spare_timeout
     }
 
-    /// Like [`use_spare`](Self::use_spare), but fails after [`SPARE_TIMEOUT`].
+    /// Like [`use_spare`](Self::use_spare), but fails after the spare timeout.
     pub(super) async fn try_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
         timeout(self.spare_timeout(to), self.use_spare(address, to)).await?
     }

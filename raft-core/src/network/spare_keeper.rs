@@ -18,7 +18,7 @@ use crate::types::{Member, NodeId};
 
 /// How often a spare connection is replaced. Replacing shows whether new connections can still be opened. It is also
 /// needed because firewalls forget idle connections.
-const REPLACE_INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const REPLACE_INTERVAL: Duration = Duration::from_secs(3);
 /// The time until the next attempt if a connection could not be opened, or ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Faults that end within this time are not logged. The restart of a node takes less time.

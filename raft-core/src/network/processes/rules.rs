@@ -17,12 +17,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::network::messages::{Process, ProcessId, Rejection};
+use crate::network::spare_keeper::REPLACE_INTERVAL;
 use crate::timing::Timing;
 
 /// How many rejected processes are tracked for each member.
 const MAX_REJECTED: usize = 16;
-/// For this long, a response at the address outweighs another peer's rejection. Spare connections renew it every 3 s.
-const ADDRESS_LIFETIME: Duration = Duration::from_secs(5);
+/// For this long, a response at the address outweighs another peer's rejection. Each new spare connection renews it.
+const ADDRESS_LIFETIME: Duration = REPLACE_INTERVAL.saturating_add(Duration::from_secs(2));
 /// Delayed handshakes of a process that has exited arrive within this time of each other.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// A clone is reported for this long after its last handshake.
