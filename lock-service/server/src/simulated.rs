@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::Dispatch;
 
 use crate::cluster_clock::ClusterClock;
-use crate::connections::client_connections::{Accepted, Activity, Listener};
+use crate::connections::client_connections::{Accepted, Listener};
+use crate::connections::open_connections::Activity;
 use crate::connections::tcp_state::ConnectionState;
 pub use crate::offline::restore::restore;
 pub use crate::offline::survivor::back_up;

@@ -3,6 +3,7 @@
 pub mod certificate;
 pub mod client_connections;
 mod handshake_queue;
+pub mod open_connections;
 pub mod plain_request;
 pub mod presence;
 pub mod refused_callers;

@@ -167,7 +167,8 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::*;
-    use crate::connections::client_connections::{Activity, ClientListener};
+    use crate::connections::client_connections::ClientListener;
+    use crate::connections::open_connections::Activity;
     use crate::service::tests::PATIENCE;
 
     const MAX_CONNECTIONS: usize = 8;

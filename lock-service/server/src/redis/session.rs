@@ -20,7 +20,7 @@ use super::subscriptions::Subscriptions;
 use super::transaction::{Request, Transaction};
 use super::unanswered::UnansweredLeases;
 use crate::auth::{Auth, Caller, Role};
-use crate::connections::client_connections::Activity;
+use crate::connections::open_connections::Activity;
 use crate::connections::presence::Presence;
 use crate::connections::refused_callers::RefusedCallers;
 use crate::http::problem::Failure;

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::{App, Shared};
 use crate::auth::{Caller, Rejection, Role};
-use crate::connections::client_connections::Activity;
+use crate::connections::open_connections::Activity;
 use crate::http::problem::{Failure, refused};
 use crate::service::invalid_token;
 
