@@ -142,7 +142,7 @@ impl Listener for ClientListener {
             }
             // At the limit, close other connections. If none can be closed, reject the new connection.
             if connections.open.len() >= self.max_connections {
-                let why = format!(
+                let why = format_args!(
                     "all {} are in use; increase the open file limit (LimitNOFILE in systemd)",
                     self.max_connections
                 );

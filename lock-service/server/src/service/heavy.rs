@@ -48,11 +48,17 @@ impl Service {
         command: &Command,
         deadline: Instant,
     ) -> Result<Option<CommandTurn>, Failure> {
-        let work = self.read(|table| table.work_of(&command.operation));
+        let (work, is_routine) = self.read(|table| {
+            let work = table.work_of(&command.operation);
+            (
+                work,
+                !is_heavy(work) && table.is_routine(&command.operation),
+            )
+        });
+        if is_routine {
+            self.routine.join(deadline).await;
+        }
         if !is_heavy(work) {
-            if self.read(|table| table.is_routine(&command.operation)) {
-                self.routine.join(deadline).await;
-            }
             return Ok(None);
         }
         let throttle = match &command.operation {

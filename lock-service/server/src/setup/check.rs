@@ -21,7 +21,7 @@ use crate::cluster_clock::unix_ms;
 use crate::files::file_owner::existing_part;
 use crate::replica::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::settings::config::{ServeArgs, ServeConfig};
-use crate::status::file_checks::{Finding, check_named_files};
+use crate::status::file_checks::{Finding, check_named_files, dry_run};
 
 /// How long a peer's machine may take to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -137,7 +137,7 @@ fn check_files(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
         .map_err(anyhow::Error::from);
     report.add(&format!("data directory {}", directory.display()), writable)?;
     report.add("disk space", check_disk_space(existing, config))?;
-    for (what, finding) in check_named_files(config) {
+    for (what, finding) in dry_run(|| check_named_files(config)) {
         report.add(what, finding)?;
     }
     Ok(())

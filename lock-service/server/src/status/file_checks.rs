@@ -31,26 +31,24 @@ pub fn dry_run<T>(load: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Returns the name and the result of each check that applies to these settings.
+/// Returns the name and the result of each check that applies to these settings. Call it in a [`dry_run`].
 pub fn check_named_files(config: &ServeConfig) -> Vec<(&'static str, Finding)> {
     let (mut findings, member) = (Vec::new(), &config.node.member);
-    dry_run(|| {
-        if let Some((chain, key)) = &config.http_certificate {
-            let finding = check_http_certificate(chain, key, &member.service_address);
-            findings.push((HTTP_CERTIFICATE, finding));
-        }
-        if let PeerSecurity::MutualTls(tls) = &config.node.security {
-            let finding = check_peer_certificate(tls, &member.peer_address);
-            findings.push(("certificate for peers", finding));
-        }
-        if let Some(path) = &config.auth_file {
-            let auth = Auth::open(Some(path), config.initial_admin);
-            findings.push(("access tokens", auth.map(|_| None)));
-        }
-        if let Err(error) = config.issuer_access.check_files() {
-            findings.push(("files for issuers", Err(error)));
-        }
-    });
+    if let Some((chain, key)) = &config.http_certificate {
+        let finding = check_http_certificate(chain, key, &member.service_address);
+        findings.push((HTTP_CERTIFICATE, finding));
+    }
+    if let PeerSecurity::MutualTls(tls) = &config.node.security {
+        let finding = check_peer_certificate(tls, &member.peer_address);
+        findings.push(("certificate for peers", finding));
+    }
+    if let Some(path) = &config.auth_file {
+        let auth = Auth::open(Some(path), config.initial_admin);
+        findings.push(("access tokens", auth.map(|_| None)));
+    }
+    if let Err(error) = config.issuer_access.check_files() {
+        findings.push(("files for issuers", Err(error)));
+    }
     findings
 }
 
