@@ -32,6 +32,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// A connection is closed if the client reads none of its pending data for this long. The kernel's `TCP_USER_TIMEOUT`
 /// is not used, because it also closes the connections of clients that are only paused.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
+/// A node that has failed, is removed or is cut off learns no more outcomes. It has this long to send the responses
+/// that it has.
+pub const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// After so many new connections, the other tasks get a turn, and so does one handshake. Otherwise, when thousands of
 /// clients reconnect, the node only accepts connections, and completes neither handshakes nor renewals.
 const ACCEPTS_PER_TURN: usize = 8;

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Commands in progress have this long to finish. The node is unlikely to learn their outcome.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+use crate::connections::client_connections::FAILED_DRAIN_TIMEOUT;
+
 const LISTEN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Opens the port. It is called again after its previous listener was dropped.
@@ -46,7 +46,7 @@ impl<L> Port<L> {
                 _ = is_unavailable.wait_for(|it| *it) => close.cancel(),
             }
             tracing::warn!("closing the Redis port until this node can serve again");
-            if timeout(DRAIN_TIMEOUT, serving).await.is_err() {
+            if timeout(FAILED_DRAIN_TIMEOUT, serving).await.is_err() {
                 tracing::debug!("closed Redis connections with commands in progress");
             }
             let reopened = stop.run_until_cancelled(reopen(&mut self.listen, &mut is_unavailable));

@@ -18,7 +18,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::auth::Auth;
 use crate::cluster_clock::ClusterClock;
 use crate::connections::certificate::Certificate;
-use crate::connections::client_connections::{ClientListener, Listener, max_connections};
+use crate::connections::client_connections::{
+    ClientListener, FAILED_DRAIN_TIMEOUT, Listener, max_connections,
+};
 use crate::events::EventBroadcaster;
 use crate::http::http_server;
 use crate::redis::{self, Listen, Port, TtlPolicy};
@@ -47,8 +49,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 /// When the server stops, open requests have this long to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A failed or removed node learns no more outcomes. It has this long to send the answers that it has.
-const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// HTTP connections are closed after this long without a request. A load balancer that keeps idle connections for
 /// longer sometimes answers with 502. nginx and AWS keep them for one minute, Google Cloud for ten minutes.
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
