@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     let role = std::env::args_os().nth(1).unwrap_or_default();
     match role.to_str() {
         Some(lock::watchdog::ROLE) => return watchdog::run(lock::watchdog::main),
-        Some(lock::witness::ROLE) => return lock::witness::main(),
+        Some(lock::decoy::ROLE) => return lock::decoy::main(),
         Some(sidecar::watchdog::ROLE) => return watchdog::run(sidecar::watchdog::main),
         _ => {}
     }

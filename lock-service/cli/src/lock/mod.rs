@@ -2,14 +2,15 @@
 //!
 //! ```text
 //! palisade ─┬─ watchdog ── command ── its descendants
-//!           └─ witness
+//!           └─ decoy
 //! ```
 //!
 //! `supervisor` keeps the lock while the command runs, and stops the command if the lock is
-//! lost. `watchdog` does so if this process cannot. `relay` passes signals on. `witness` detects those
+//! lost. `watchdog` does so if this process cannot. `relay` passes signals on. `decoy` detects those
 //! that the whole group got. `job` names the run, and records the result.
 
 pub(crate) mod arguments;
+pub(crate) mod decoy;
 mod interpreter;
 mod job;
 mod leftovers;
@@ -18,7 +19,6 @@ mod supervisor;
 mod terminal;
 mod value_file;
 pub(crate) mod watchdog;
-pub(crate) mod witness;
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //! | systemd | by default (`KillMode=control-group`) all processes, otherwise only palisade |
 //! | any other process | palisade's process group (`kill %1`), or only palisade |
 //!
-//! Where the sender does not decide it, the [`Witness`] does.
+//! Where the sender does not decide it, the [`Decoy`] does.
 
 use std::io;
 use std::time::Duration;
@@ -16,20 +16,20 @@ use lock_client::BootTime;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getpgrp};
 
-use super::witness::Witness;
+use super::decoy::Decoy;
 use crate::process::signals::{END, Sender};
 use crate::process::work::Work;
 
 /// How long to wait for proof that a signal has reached others too.
-const WITNESS_WAIT: Duration = Duration::from_millis(250);
+const DECOY_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct Relay {
     command: Pid,
     /// Whether the command was started in palisade's process group.
     shares_group: bool,
-    witness: Witness,
-    /// Signals that are not passed on yet, each with the end of the wait for the witness.
+    decoy: Decoy,
+    /// Signals that are not passed on yet, each with the end of the wait for the decoy.
     undecided: Vec<(Signal, Sender, BootTime)>,
 }
 
@@ -38,20 +38,20 @@ impl Relay {
         Ok(Self {
             command,
             shares_group,
-            witness: Witness::start()?,
+            decoy: Decoy::start()?,
             undecided: Vec::new(),
         })
     }
 
     /// Notes a signal for [`Relay::pass_on`].
     pub(super) fn receive(&mut self, signal: Signal, sender: Sender) {
-        let needs_witness = match sender {
+        let needs_decoy = match sender {
             Sender::Terminal => false,
             Sender::ServiceManager => true,
             Sender::Other => self.shares_group,
         };
-        let wait = if needs_witness {
-            WITNESS_WAIT
+        let wait = if needs_decoy {
+            DECOY_WAIT
         } else {
             Duration::ZERO
         };
@@ -71,15 +71,15 @@ impl Relay {
     /// Passes on the signals for which it is known who has already got them.
     pub(super) fn pass_on(&mut self, work: &Work) {
         for (signal, sender, wait_end) in std::mem::take(&mut self.undecided) {
-            let has_reached_group = sender == Sender::Terminal || self.witness.has_seen(signal);
+            let has_reached_group = sender == Sender::Terminal || self.decoy.has_seen(signal);
             if !has_reached_group && !wait_end.is_reached() {
                 self.undecided.push((signal, sender, wait_end));
                 continue;
             }
-            self.witness.forget(signal);
+            self.decoy.forget(signal);
             let is_missed = |group: Pid| match sender {
                 _ if !has_reached_group => true,
-                Sender::ServiceManager => !self.witness.shares_cgroup_with(self.command),
+                Sender::ServiceManager => !self.decoy.shares_cgroup_with(self.command),
                 Sender::Terminal | Sender::Other => group != getpgrp(),
             };
             work.signal_groups(signal, |group| {

@@ -65,13 +65,13 @@ def raise_at_shutdown() -> Iterator[None]:
 
     The work's own task cannot tell this: timeout libraries and task groups cancel it too.
     """
-    witness = asyncio.ensure_future(asyncio.Event().wait())
+    decoy = asyncio.ensure_future(asyncio.Event().wait())
     try:
         yield
     finally:
-        if witness.cancelled():
+        if decoy.cancelled():
             raise asyncio.CancelledError
-        witness.cancel()
+        decoy.cancel()
 
 
 async def cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:

@@ -1,5 +1,5 @@
-//! The witness: an idle process in palisade's process group and control group. A signal does not say who else has got
-//! it. If the witness has got it too, it was sent to one of these groups, and the command may not need it from palisade.
+//! The decoy: an idle process in palisade's process group and control group. A signal does not say who else has got
+//! it. If the decoy has got it too, it was sent to one of these groups, and the command may not need it from palisade.
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -14,9 +14,9 @@ use crate::process::{signals, watchdog};
 pub(crate) const ROLE: &str = "__witness";
 
 #[derive(Debug)]
-pub(super) struct Witness(Child);
+pub(super) struct Decoy(Child);
 
-impl Witness {
+impl Decoy {
     pub(super) fn start() -> io::Result<Self> {
         watchdog::command(ROLE)
             // `pkill -f palisade` must not look like a signal for the whole group.
@@ -28,20 +28,20 @@ impl Witness {
             .map(Self)
     }
 
-    /// Whether the witness has received this signal. It blocks signals, so they stay pending.
+    /// Whether the decoy has received this signal. It blocks signals, so they stay pending.
     pub(super) fn has_seen(&self, signal: Signal) -> bool {
         signals::is_in_set("ShdPnd", self.0.id(), signal as i32)
     }
 
-    /// Makes the witness discard this signal, so that the next one can be detected.
+    /// Makes the decoy discard this signal, so that the next one can be detected.
     pub(super) fn forget(&self, signal: Signal) {
         if let Some(mut pipe) = self.0.stdin.as_ref() {
-            // Without a witness, the command may get a signal twice.
+            // Without a decoy, the command may get a signal twice.
             let _ = pipe.write_all(&[signal as u8]);
         }
     }
 
-    /// Whether a process is in the same control group as the witness. True if that process has ended.
+    /// Whether a process is in the same control group as the decoy. True if that process has ended.
     pub(super) fn shares_cgroup_with(&self, other: Pid) -> bool {
         let cgroup = |pid: u32| std::fs::read(format!("/proc/{pid}/cgroup"));
         cgroup(other.as_raw().cast_unsigned()).map_or(true, |other| {
@@ -50,9 +50,9 @@ impl Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for Decoy {
     fn drop(&mut self) {
-        // This fails if somebody has killed the witness, and `work::reap` has reaped it.
+        // This fails if somebody has killed the decoy, and `work::reap` has reaped it.
         if let Ok(None) = self.0.try_wait() {
             let _ = self.0.kill();
             let _ = self.0.wait();
@@ -60,7 +60,7 @@ impl Drop for Witness {
     }
 }
 
-/// The main function of the witness. Each byte of standard input is a signal to discard.
+/// The main function of the decoy. Each byte of standard input is a signal to discard.
 pub(crate) fn main() -> ExitCode {
     let discard = |byte: io::Result<u8>| -> io::Result<()> {
         let signal = SigSet::from(Signal::try_from(i32::from(byte?))?);
