@@ -59,9 +59,9 @@ use crate::network::Listener;
 use crate::runtime::blocking;
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
+use crate::storage::file_check::FileCheck;
 use crate::storage::log::LogStore;
 use crate::storage::position::Position;
-use crate::storage::presence::Presence;
 use crate::timing::Delay;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
@@ -108,7 +108,7 @@ pub struct RaftNode {
     divergence: Arc<Divergence>,
     bootstrap: Arc<BootstrapState>,
     questions: Arc<Questions>,
-    presence: Arc<Presence>,
+    files: Arc<FileCheck>,
     stops: DropGuard,
     /// Aborted when dropped.
     tasks: tokio::sync::Mutex<JoinSet<()>>,
@@ -329,7 +329,7 @@ impl RaftNode {
     /// Whether the data directory, or a part of it, was deleted or replaced since the start. Takes 200 ms at most.
     #[doc(hidden)]
     pub fn has_lost_data(&self) -> BoxFuture<'_, bool> {
-        Box::pin(self.presence.is_lost())
+        Box::pin(self.files.is_lost())
     }
 
     /// Asks the program on another member. `None` if it gives no answer within `limit`. Cancellation safe.

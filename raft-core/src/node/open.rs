@@ -21,8 +21,8 @@ use crate::network::{Acceptor, Channel, Dialer, Listener};
 use crate::simulated_host::random;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::diverged_builds;
+use crate::storage::file_check::FileCheck;
 use crate::storage::log::{LogStore, with_remedy};
-use crate::storage::presence::Presence;
 use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{SharedTiming, Timing};
 use crate::types::{NodeId, NodeIdentity};
@@ -34,7 +34,7 @@ pub(super) struct Opened {
     pub dialer: Dialer,
     pub log: LogStore,
     pub snapshots: SnapshotStore,
-    pub presence: Arc<Presence>,
+    pub files: Arc<FileCheck>,
     /// Whether the node has neither a log nor a snapshot.
     pub is_empty: bool,
     pub machine: Arc<dyn AnyMachine>,
@@ -77,7 +77,7 @@ pub(super) async fn open(
     );
     let (log, snapshots, mut applier) = storage.await?;
     let path = config.data_directory.clone();
-    let presence = Arc::new(run_blocking(move || Ok(Presence::new(path)?)).await?);
+    let files = Arc::new(run_blocking(move || Ok(FileCheck::new(path)?)).await?);
     let timing = Timing::new(config.heartbeat_interval, config.election_timeout);
     applier.timing = SharedTiming::new(timing);
     bootstrap
@@ -106,7 +106,7 @@ pub(super) async fn open(
         dialer,
         log,
         snapshots,
-        presence,
+        files,
         is_empty,
         machine: machine.any(),
         build,

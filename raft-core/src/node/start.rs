@@ -216,7 +216,7 @@ async fn start_parts(
         divergence: Arc::new(divergence),
         bootstrap,
         questions: Arc::default(),
-        presence: opened.presence,
+        files: opened.files,
         stops,
         tasks: opened.tasks.into(),
     };

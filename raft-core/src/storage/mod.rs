@@ -9,9 +9,9 @@ pub(crate) mod data_directory;
 pub(crate) mod diverged_builds;
 pub(crate) mod durable_fs;
 pub(crate) mod erased_store;
+pub(crate) mod file_check;
 pub(crate) mod log;
 pub(crate) mod position;
-pub(crate) mod presence;
 pub(crate) mod snapshots;
 pub(crate) mod unfinished_writes;
 

@@ -18,7 +18,7 @@ use crate::runtime::blocking;
 
 const CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub(crate) struct Presence {
+pub(crate) struct FileCheck {
     directory: PathBuf,
     database_id: (u64, u64),
     is_lost: AtomicBool,
@@ -26,7 +26,7 @@ pub(crate) struct Presence {
     checking: Arc<Mutex<()>>,
 }
 
-impl Presence {
+impl FileCheck {
     /// The log must be open. Blocking.
     pub fn new(directory: PathBuf) -> io::Result<Self> {
         Ok(Self {
@@ -40,10 +40,10 @@ impl Presence {
     /// If the disk does not tell in time, returns what the last check has found.
     pub async fn is_lost(self: &Arc<Self>) -> bool {
         let checked = async {
-            let (turn, presence) = (self.checking.clone().lock_owned().await, self.clone());
+            let (turn, files) = (self.checking.clone().lock_owned().await, self.clone());
             blocking(move || {
                 let _turn = turn;
-                presence.check()
+                files.check()
             })
             .await
         };
