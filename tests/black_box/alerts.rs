@@ -268,7 +268,7 @@ async fn alerts_fire_only_for_their_outage() {
         healthy
             .plus(FINDINGS, r#"topic="network""#)
             .with_first("palisade_verdict_from_leader", 0.0)
-            .test("a node that judges alone", ""),
+            .test("a node that assesses alone", ""),
     ];
 
     cluster.kill9(cluster.leader().await);

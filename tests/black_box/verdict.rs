@@ -137,7 +137,7 @@ async fn scrape_does_not_wait_for_a_leader_that_hangs() {
     let [follower, _] = others(cluster.leader().await);
     until_topics(&cluster, &[]).await;
     cluster.stop_others(follower);
-    until("the follower judges by itself", async || {
+    until("the follower assesses by itself", async || {
         let scrape = Scrape::of(&cluster.http(follower)).await;
         scrape.get("palisade_verdict_from_leader", &[]) == Some(0.0)
     })

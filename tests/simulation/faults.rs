@@ -92,14 +92,14 @@ impl Nemesis {
         }
     }
 
-    /// Tells the judge that the waiters at these nodes may be overtaken during `trouble`.
+    /// Tells the oracle that the waiters at these nodes may be overtaken during `trouble`.
     pub async fn excuse<T>(&self, nodes: &[usize], trouble: impl Future<Output = T>) -> T {
         for node in nodes {
-            self.world.judge().queue_order.begin_trouble(*node);
+            self.world.oracle().queue_order.begin_trouble(*node);
         }
         let result = trouble.await;
         for node in nodes {
-            self.world.judge().queue_order.end_trouble(*node);
+            self.world.oracle().queue_order.end_trouble(*node);
         }
         result
     }
@@ -156,7 +156,7 @@ impl Nemesis {
         let add = json!({"name": self.user, "sha256": TokenHash::of(&token), "role": "lock"});
         if !self.administer("/v1/tokens", add).await {
             self.world
-                .judge()
+                .oracle()
                 .fail("a new access token is refused".to_owned());
         }
         *self.world.token_file.lock() = token;
@@ -179,12 +179,12 @@ impl Nemesis {
     }
 
     async fn force_release(&mut self) {
-        let holds = self.world.judge().named_holds();
+        let holds = self.world.oracle().named_holds();
         if holds.is_empty() {
             return;
         }
         let ((lock, token, lease_id), is_now) = (random::one_of(&holds), chance(0.3));
-        self.world.judge().force_release(&lease_id, is_now);
+        self.world.oracle().force_release(&lease_id, is_now);
         let body = json!({"lock": lock, "token": token, "lease_id": lease_id, "now": is_now});
         if self.administer("/v1/locks/force-release", body).await {
             self.world.reach(RareState::AdministratorEndsHold);

@@ -174,11 +174,11 @@ impl HttpClient {
                     shorten(&response.body)
                 ));
                 if let Some(position) = response.position("position") {
-                    self.world.judge().record_position(position);
+                    self.world.oracle().record_position(position);
                 }
                 if matches!(response.status, 400 | 500) {
                     self.world
-                        .judge()
+                        .oracle()
                         .fail(format!("{path} {body} is answered with {response:?}"));
                 }
                 Some(response)

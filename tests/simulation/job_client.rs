@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::habits::Habits;
 use super::http::{HttpClient, Response};
-use super::judge::{Hold, Mode};
+use super::oracle::{Hold, Mode};
 use super::runs::Fact;
 use super::world::{NODES, RareState, World};
 
@@ -42,7 +42,7 @@ impl JobClient {
                 sleep(self.habits.rest_time()).await;
             }
             self.world
-                .judge()
+                .oracle()
                 .record_success(format!("c{}", self.number));
             sleep(random::millis(0..1_000)).await;
         }
@@ -58,8 +58,8 @@ impl JobClient {
         let answer = self.http.send_until_answered("/v1/start", &start).await;
         match (answer.status, answer.text("code")) {
             (200, _) => return self.attempt(run, &start["lease"], &answer).await,
-            (_, "run_done") => self.world.judge().record_run(run, Fact::Done),
-            (_, "run_failed") => self.world.judge().fail(format!("run {run} is given up")),
+            (_, "run_done") => self.world.oracle().record_run(run, Fact::Done),
+            (_, "run_failed") => self.world.oracle().fail(format!("run {run} is given up")),
             _ => {}
         }
         answer.text("code") == "run_done"
@@ -67,7 +67,7 @@ impl JobClient {
 
     async fn attempt(&mut self, run: u64, lease: &Value, grant: &Response) -> bool {
         let token = grant.number("token");
-        self.world.judge().record_run(run, Fact::Granted(token));
+        self.world.oracle().record_run(run, Fact::Granted(token));
         if grant.local_deadline() <= now() {
             return false;
         }
@@ -80,7 +80,7 @@ impl JobClient {
             grant: Some((token, grant.text("lease_id").to_owned())),
             until: grant.local_deadline(),
         };
-        self.world.judge().begin_hold(self.number, hold);
+        self.world.oracle().begin_hold(self.number, hold);
         let work = if chance(0.1) {
             // The result arrives as the lease ends.
             TTL + random::millis(0..200) - Duration::from_millis(100)
@@ -88,7 +88,7 @@ impl JobClient {
             self.habits.rest_time()
         };
         sleep(work).await;
-        self.world.judge().end_hold(self.number);
+        self.world.oracle().end_hold(self.number);
         let has_died = chance(0.05);
         !has_died && self.finish(run, lease, token, chance(0.8)).await
     }
@@ -98,7 +98,9 @@ impl JobClient {
         let result = if is_success { "succeeded" } else { "failed" };
         let finish = json!({"lock": LOCK, "lease": lease, "token": token, "result": result});
         if is_success {
-            self.world.judge().record_run(run, Fact::SuccessSent(token));
+            self.world
+                .oracle()
+                .record_run(run, Fact::SuccessSent(token));
         }
         let answer = self.http.send_until_answered("/v1/finish", &finish).await;
         let fact = match (answer.status, answer.text("code")) {
@@ -107,7 +109,7 @@ impl JobClient {
             (200, _) if is_success => Fact::Recorded(token),
             _ => Fact::NotRecorded(token),
         };
-        self.world.judge().record_run(run, fact);
+        self.world.oracle().record_run(run, fact);
         fact == Fact::Recorded(token)
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, HttpClient, PROXY_TIMEOUT, Response};
-use super::judge::{Hold, Mode};
+use super::oracle::{Hold, Mode};
 use super::queue_order::Request;
 use super::world::{NODES, RareState, World};
 
@@ -193,7 +193,7 @@ impl LockClient {
 
     /// Records a grant, or the timeout of a wait.
     fn record_answer(&self, acquire: &Acquire, answer: &Response) {
-        let mut judge = self.world.judge();
+        let mut oracle = self.world.oracle();
         let is_granted = answer.status == 200;
         let is_own = |field: &&str| {
             acquire
@@ -202,7 +202,7 @@ impl LockClient {
                 .is_none_or(|sent| *sent == answer.body[field])
         };
         if is_granted && !["lock", "lease", "request_id"].iter().all(is_own) {
-            judge.fail(format!("{} is answered with {answer:?}", acquire.body));
+            oracle.fail(format!("{} is answered with {answer:?}", acquire.body));
         }
         let request = Request {
             client: self.number,
@@ -219,13 +219,13 @@ impl LockClient {
             answered_at: answer.position("position").unwrap(),
         };
         let is_down = |node: &usize| self.world.raft(*node).is_none();
-        if judge.queue_order.was_connected(&request)
+        if oracle.queue_order.was_connected(&request)
             && now() > acquire.began + LOST_AFTER
             && NODES.iter().any(is_down)
         {
             self.world.reach(RareState::WaiterOutlastsLostNode);
         }
-        judge.record_answer(request);
+        oracle.record_answer(request);
     }
 
     async fn cancel(&mut self, acquire: &Acquire) {
@@ -257,10 +257,10 @@ impl LockClient {
                 until: deadline,
             };
             note(format_args!("c{} holds {hold:?}", self.number));
-            self.world.judge().begin_hold(self.number, hold);
+            self.world.oracle().begin_hold(self.number, hold);
             let hold_time = self.habits.hold_time(acquire.was_interrupted);
             self.keep_lock(grant, hold_time, deadline).await;
-            self.world.judge().end_hold(self.number);
+            self.world.oracle().end_hold(self.number);
         }
         let release = json!({"lease": grant.body["lease"], "token": grant.body["token"]});
         // If this times out, the lease has ended anyway.
@@ -280,10 +280,10 @@ impl LockClient {
             match timeout(deadline.saturating_sub(now()), self.renew(grant)).await {
                 Ok(Some(later)) if now() < deadline => {
                     deadline = deadline.max(later);
-                    self.world.judge().extend_hold(self.number, deadline);
+                    self.world.oracle().extend_hold(self.number, deadline);
                 }
                 Ok(None) => {
-                    self.world.judge().lose_hold(self.number);
+                    self.world.oracle().lose_hold(self.number);
                     renews = false;
                 }
                 _ => renews = false,

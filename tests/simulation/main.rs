@@ -11,12 +11,12 @@
 //! scripted                             the cluster and the clients, as scripts see them
 //! campaign, run                        many seeds; one seed
 //! faults, clones                       what goes wrong in the random search
-//! lock_client, session_client,         the clients, which tell the judge what they were told
+//! lock_client, session_client,         the clients, which tell the oracle what they were told
 //! redis_client, job_client,
 //! reader, settings
 //! http, redis, habits                  what the clients share
 //! node                                 `palisaded` on a simulated host
-//! world, judge, queue_order, runs      what all share; the promises
+//! world, oracle, queue_order, runs      what all share; the promises
 //! system_calls                         the testbed's time, and seeded randomness, for all code
 //! ```
 
@@ -28,9 +28,9 @@ mod faults;
 mod habits;
 mod http;
 mod job_client;
-mod judge;
 mod lock_client;
 mod node;
+mod oracle;
 mod progress;
 mod queue_order;
 mod reader;

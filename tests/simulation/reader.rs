@@ -17,7 +17,7 @@ pub async fn read_fences(world: Arc<World>, node: usize) {
     loop {
         sleep(random::millis(1..100)).await;
         let which = rand::random_range(0..LOCKS.len());
-        let (lock, before) = (LOCKS[which], world.judge().knowledge());
+        let (lock, before) = (LOCKS[which], world.oracle().knowledge());
         // Ask for the newest fencing token, or for the one of last time, which may be superseded now.
         if asked[which].is_none() || random::chance(0.5) {
             asked[which] = before.newest_token(lock);
@@ -36,13 +36,13 @@ pub async fn read_fences(world: Arc<World>, node: usize) {
         if let Ok(Some(response)) = read.await
             && response.body["verdict"].is_string()
         {
-            world.judge().record_success(format!("n{node}"));
+            world.oracle().record_success(format!("n{node}"));
             let (verdict, position) = (
                 response.text("verdict"),
                 response.position("position").unwrap(),
             );
             world
-                .judge()
+                .oracle()
                 .check_fence(&before, lock, token, verdict, position);
         }
     }

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, may_run_late, until_none_may_run_late};
-use super::judge::{Hold, Mode};
+use super::oracle::{Hold, Mode};
 use super::redis::{OBTAIN, RELEASE, RedisConnection};
 use super::world::{NODES, RareState, World};
 
@@ -122,7 +122,7 @@ impl RedisClient {
             return false;
         };
         if reply == ":2" && self.has_released {
-            self.world.judge().find_released_lock(self.number, &LOCK);
+            self.world.oracle().find_released_lock(self.number, &LOCK);
         } else if reply == ":2" {
             self.world.reach(RareState::RedisLockIsObtainedAgain);
         }
@@ -152,7 +152,7 @@ impl RedisClient {
             until: deadline,
         };
         note(format_args!("c{} holds {hold:?}", self.number));
-        self.world.judge().begin_hold(self.number, hold);
+        self.world.oracle().begin_hold(self.number, hold);
         let done_at = now() + hold_time;
         let (value, ttl_ms) = (self.value.clone(), self.ttl_ms());
         let extend = ["EVAL", EXTEND, "1", LOCK, &value, &ttl_ms];
@@ -169,15 +169,15 @@ impl RedisClient {
             match extended.await {
                 Ok((reply, sent)) if reply == ":1" && now() < deadline => {
                     deadline = self.local_deadline(sent);
-                    self.world.judge().extend_hold(self.number, deadline);
+                    self.world.oracle().extend_hold(self.number, deadline);
                 }
                 _ => {
-                    self.world.judge().lose_hold(self.number);
+                    self.world.oracle().lose_hold(self.number);
                     break;
                 }
             }
         }
-        self.world.judge().end_hold(self.number);
+        self.world.oracle().end_hold(self.number);
         if chance(0.3) {
             self.choose_next_node();
         }

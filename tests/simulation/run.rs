@@ -29,17 +29,17 @@ pub fn run(seed: u64, clients: impl AsyncFnOnce(Arc<World>) + 'static) -> Outcom
     world.testbed.run(
         async move { clients(shared).await },
         |host| program(world.clone(), host),
-        || world.judge().violation.is_some(),
+        || world.oracle().violation.is_some(),
     );
     let mut reached = world.reached.lock().clone();
     reached.insert(
         RareState::RequestArrivesAfterClientGaveUp,
         world.testbed.network.late_requests(),
     );
-    let judge = world.judge();
+    let oracle = world.oracle();
     Outcome {
-        violation: judge.violation.clone(),
-        holds: judge.hold_count,
+        violation: oracle.violation.clone(),
+        holds: oracle.hold_count,
         reached: reached
             .into_iter()
             .map(|(state, count)| (<&str>::from(state).to_owned(), count))

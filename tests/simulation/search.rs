@@ -58,7 +58,7 @@ pub async fn search(world: Arc<World>, faults: Option<Faults>) {
         world.start(node, settings);
     }
     if timeout(TIME_LIMIT, drive(&world, faults)).await.is_err() {
-        world.judge().fail(format!(
+        world.oracle().fail(format!(
             "no recovery: an administrator's request has no answer after {TIME_LIMIT:?}"
         ));
     }
@@ -109,7 +109,7 @@ async fn drive(world: &Arc<World>, faults: Faults) {
     let end = now() + Duration::from_secs(random::one_of(&SECONDS_OF_FAULTS));
     let longest_rest_ms = random::one_of(&[1_000, 5_000]);
     let rest = async || {
-        let goes_on = now() < end && world.judge().hold_count < MAX_HOLDS;
+        let goes_on = now() < end && world.oracle().hold_count < MAX_HOLDS;
         sleep(random::millis(0..longest_rest_ms)).await;
         goes_on
     };
@@ -179,9 +179,9 @@ async fn check_recovery(world: &World) {
         .chain(locks)
         .chain(NODES.map(|node| format!("n{node}")))
     {
-        while !world.judge().has_succeeded_since(&who, healed) {
+        while !world.oracle().has_succeeded_since(&who, healed) {
             if now() > healed + RECOVERY_LIMIT {
-                return world.judge().fail(format!(
+                return world.oracle().fail(format!(
                     "no recovery: {who} has no success for {RECOVERY_LIMIT:?}"
                 ));
             }

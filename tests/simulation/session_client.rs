@@ -12,14 +12,14 @@ use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, HttpClient, PROXY_TIMEOUT, Response};
-use super::judge::{Hold, Mode};
+use super::oracle::{Hold, Mode};
 use super::world::{ADMIN_TOKEN, NODES, RareState, World};
 
 const POOL: &str = "pool";
 pub const LOCKS: [&str; 3] = ["s", "t", POOL];
 const TTL_MS: u64 = 20_000;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The judge knows each hold by a number. Those of one client are this far apart.
+/// The oracle knows each hold by a number. Those of one client are this far apart.
 const HOLD_NUMBERS_APART: usize = 100;
 
 pub struct SessionClient {
@@ -82,7 +82,7 @@ impl SessionClient {
         for list in ["holds", "waits"] {
             let shown = &renewal.body[list];
             if shown.as_array().is_some_and(|all| !all.is_empty()) {
-                self.world.judge().find_released_lock(self.number, shown);
+                self.world.oracle().find_released_lock(self.number, shown);
             }
         }
         renewal.status == 200
@@ -143,7 +143,7 @@ impl SessionClient {
                 until: grant.local_deadline(),
             };
             note(format_args!("c{number} holds {hold:?}"));
-            self.world.judge().begin_hold(number, hold);
+            self.world.oracle().begin_hold(number, hold);
         }
         if self.has_repeated {
             self.world.reach(RareState::BusyLeaseRepeatsRequest);
@@ -154,7 +154,7 @@ impl SessionClient {
             sleep(self.habits.hold_time(false)).await;
         }
         for number in numbers.take(locks.len()) {
-            self.world.judge().end_hold(number);
+            self.world.oracle().end_hold(number);
         }
     }
 
@@ -171,10 +171,10 @@ impl SessionClient {
         let path = format!("/v1/locks?name={}", granted["lock"].as_str().unwrap());
         let lock = self.reader.send_until_answered(&path, &Value::Null).await;
         let mut holders = lock.body["holders"].as_array().unwrap().iter();
-        let mut judge = self.world.judge();
+        let mut oracle = self.world.oracle();
         match holders.find(|holder| holder["lease_id"] == grant.body["lease_id"]) {
-            Some(holder) => judge.check_value(&path, &value, &holder["value"]),
-            None => judge.lose_hold(self.number),
+            Some(holder) => oracle.check_value(&path, &value, &holder["value"]),
+            None => oracle.lose_hold(self.number),
         }
     }
 }

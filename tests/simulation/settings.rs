@@ -49,7 +49,7 @@ impl Administrator {
         if let Some(acknowledged) = self.acknowledged.clone() {
             let read = &self.ask(&Value::Null).await[self.part][self.field];
             self.world
-                .judge()
+                .oracle()
                 .check_value(self.field, &acknowledged, read);
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub use lock_service::simulated::{HTTP_PORT, REDIS_PORT};
 pub use raft_core::testbed::hosts::NODES;
 
-use super::judge::Judge;
+use super::oracle::Oracle;
 
 pub const ADMIN_TOKEN: &str = "the access token of the administrator";
 
@@ -73,14 +73,14 @@ pub struct NodeState {
     pub may_fail: bool,
     /// Why the node has failed.
     pub failure: Option<String>,
-    /// For aiming faults and for counting rare states. The judge never looks inside a node.
+    /// For aiming faults and for counting rare states. The oracle never looks inside a node.
     pub raft: Weak<Node<LockMachine>>,
 }
 
 #[derive(Default)]
 pub struct World {
     pub testbed: Arc<Testbed>,
-    judge: Mutex<Judge>,
+    oracle: Mutex<Oracle>,
     nodes: [Mutex<NodeState>; MACHINES],
     /// The newest access token of the clients. They read it like a file.
     pub token_file: Mutex<String>,
@@ -90,8 +90,8 @@ pub struct World {
 }
 
 impl World {
-    pub fn judge(&self) -> MutexGuard<'_, Judge> {
-        self.judge.lock()
+    pub fn oracle(&self) -> MutexGuard<'_, Oracle> {
+        self.oracle.lock()
     }
 
     pub fn node(&self, node: usize) -> MutexGuard<'_, NodeState> {
@@ -116,7 +116,7 @@ impl World {
     pub fn record_failure(&self, node: usize, why: String) {
         let mut state = self.node(node);
         if !state.may_fail {
-            self.judge().fail(format!("n{node}: {why}"));
+            self.oracle().fail(format!("n{node}: {why}"));
         }
         state.failure = Some(why);
         self.host(node).wanted = Wanted::Killed;

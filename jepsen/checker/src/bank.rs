@@ -223,7 +223,7 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock_checks::tests::{history, judge_cases};
+    use crate::lock_checks::tests::{check_cases, history};
 
     const TRANSFER: &str = "1 transfer bank/0 {:from 1, :to 2, :amount 4} -> nil\n";
 
@@ -241,13 +241,13 @@ mod tests {
                 2 read bank/0 nil -> {1 -1, 2 21}
             # no read => unknown
         ";
-        let judge = |lines: &str| bank(&history(&[TRANSFER, lines].concat())).unwrap();
-        judge_cases(cases, &[&judge]);
+        let check = |lines: &str| bank(&history(&[TRANSFER, lines].concat())).unwrap();
+        check_cases(cases, &[&check]);
     }
 
     #[test]
     fn lost_transfers_finds_a_forgotten_transfer() {
-        // Each case is judged twice: first with `sees_newest` false, then with `sees_newest` true.
+        // Each case is checked twice: first with `sees_newest` false, then with `sees_newest` true.
         let cases = r#"
             # a read that has it
                 heal-all
@@ -260,13 +260,13 @@ mod tests {
                 heal-all
                 2 read bank/0 nil -> {"1" 10, "2" 10}
         "#;
-        let judge = |lines: &str, sees_newest| {
+        let check = |lines: &str, sees_newest| {
             let history = history(&[TRANSFER, lines].concat());
             lost_transfers(&history, "heal-all", sees_newest)
         };
-        let of_old = |lines: &str| judge(lines, false);
-        let of_newest = |lines: &str| judge(lines, true);
-        judge_cases(cases, &[&of_old, &of_newest]);
+        let of_old = |lines: &str| check(lines, false);
+        let of_newest = |lines: &str| check(lines, true);
+        check_cases(cases, &[&of_old, &of_newest]);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub fn lost_elements(history: &History, healed: &str) -> CheckReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock_checks::tests::{history, judge_cases};
+    use crate::lock_checks::tests::{check_cases, history};
 
     #[test]
     fn lost_elements_are_missing_from_the_last_read() {
@@ -62,10 +62,10 @@ mod tests {
                 heal-all
                 2 read set/1 nil -> []
         ";
-        let judge = |lines: &str| {
+        let check = |lines: &str| {
             let lines = format!("1 add set/0 7 -> nil\n{lines}");
             lost_elements(&history(&lines), "heal-all")
         };
-        judge_cases(cases, &[&judge]);
+        check_cases(cases, &[&check]);
     }
 }

@@ -1,11 +1,11 @@
-//! `palisade-jepsen` runs real clusters, injects faults, records what clients see, and judges that history.
+//! `palisade-jepsen` runs real clusters, injects faults, records what clients see, and checks that history.
 //!
 //! The layers, from the top. Each layer uses the layers below it:
 //!
 //! ```text
 //! run, self_test, check, report, list, new_adapter    the subcommands
 //! clients                                tests client libraries through programs that use them
-//! judge                                  turns a recorded run into a verdict
+//! analysis                               turns a recorded run into a verdict
 //! nemesis                                injects faults
 //! workload                               what clients do
 //! cluster                                processes of nodes, and the network between them
@@ -16,6 +16,7 @@
 //! The harness starts built programs and never links what it tests. Linearizability and most other properties are
 //! checked by the crate `jepsen-checker`.
 
+mod analysis;
 mod arguments;
 mod check;
 mod children;
@@ -24,7 +25,6 @@ mod cluster;
 mod command;
 mod gap;
 mod history;
-mod judge;
 mod list;
 mod nemesis;
 mod new_adapter;

@@ -12,7 +12,7 @@
 //!   cluster.jsonl        the nodes' status over time           ClusterSample
 //!   commands.log         what the user's --fault and --heal printed
 //!   events.jsonl         what subscriptions received
-//!   checked.jsonl        the history as the lock models judged it, if the system has no log
+//!   checked.jsonl        the history as the lock models checked it, if the system has no log
 //!   nodes/NAME/log       what the node printed
 //!   nodes/NAME/applied.jsonl  the replicated log, as the node applied it
 //!   nodes/NAME/data      its data, unless the run is valid
@@ -26,7 +26,7 @@
 //! `nemesis` logs `F` when the fault `F` begins, `heal-F` when it ends, and `heal-all` when everything is healed.
 //!
 //! **The checked history** has one operation for each request, however often it was sent. It shows a cancel as a
-//! release, and each holder that a read returned as a failed acquire. To judge it again: `palisade-jepsen check --model
+//! release, and each holder that a read returned as a failed acquire. To check it again: `palisade-jepsen check --model
 //! lease-lock --fail observation checked.jsonl`.
 
 use std::fs::File;
@@ -55,7 +55,7 @@ pub(crate) const CHECKED: &str = "checked.jsonl";
 pub(crate) const COMMANDS_LOG: &str = "commands.log";
 pub(crate) const NODES: &str = "nodes";
 
-// The checks that judge the run itself, and not the answers.
+// The checks that concern the run itself, and not the answers.
 pub(crate) const ADAPTER_CHECK: &str = "adapter";
 pub(crate) const COVERAGE_CHECK: &str = "coverage";
 pub(crate) const NODES_CHECK: &str = "nodes";

@@ -20,7 +20,7 @@ use crate::run_directory::{RESULTS, Results, RunDirectory, RunVerdict};
 
 /// The output of `--version` contains this text if the build has planted bugs.
 const VERSION_MARKER: &str = "PLANTED BUGS";
-/// How long a run may take in addition to its `--time`, for recovery, judging and the report.
+/// How long a run may take in addition to its `--time`, for recovery, checking and the report.
 const RUN_GRACE: Duration = Duration::from_secs(300);
 const SOUND_RUNS: usize = 3;
 

@@ -35,7 +35,7 @@ pub struct AppliedLog {
     commands: BTreeMap<(u64, u32), Vec<(String, AppliedCommand)>>,
     /// How many commands were applied, summed over all nodes.
     pub applied: usize,
-    /// The first record that this build cannot parse, as from a newer build. If this is set, the log cannot be judged.
+    /// The first record that this build cannot parse, as from a newer build. If this is set, the log cannot be checked.
     pub unknown: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Lets `palisade-jepsen` judge the key-value stores.
+//! Lets `palisade-jepsen` check the key-value stores.
 
 use std::process::Command;
 

@@ -26,7 +26,7 @@ pub async fn hold_leases(world: &Arc<World>, cluster: &Cluster, plan: &Plan) {
         tokio::spawn(async move {
             let loss = guard.lost().await;
             let why = format!("lease is lost: {}: {loss}", guard.name());
-            world.judge().fail(why);
+            world.oracle().fail(why);
         });
     };
     let numbers = stream::iter(0..plan.leases.count);
@@ -43,7 +43,7 @@ pub async fn hold_key(world: &Arc<World>, cluster: &Cluster, plan: &Plan) {
         for node in NODES.into_iter().cycle().skip(first) {
             if let Ok(reply) = extend_key(&world, node, ttl).await {
                 let why = format!("key is lost: PEXPIRE replies {reply}");
-                return world.judge().fail(why);
+                return world.oracle().fail(why);
             }
         }
     });

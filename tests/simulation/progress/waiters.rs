@@ -51,7 +51,7 @@ pub async fn check_queue(world: &World, cluster: &Cluster, plan: &Plan) {
     let (left, all) = (queue_length(cluster).await, plan.waiters.count);
     if left < all {
         let why = format!("place is lost: {left} of {all} waiters are left");
-        world.judge().fail(why);
+        world.oracle().fail(why);
     }
 }
 
@@ -91,10 +91,10 @@ fn start_waiter(world: &Arc<World>, plan: &Plan, name: String, mut body: Value, 
             let lock = &answer.body["locks"][0]["lock"];
             let what = if lock == KEY { "key" } else { "place" };
             let why = format!("{what} is lost: {name} gets {lock}");
-            world.judge().fail(why);
+            world.oracle().fail(why);
         } else if now() < ends_at {
             let why = format!("place is lost: {name} gets {}", answer.text("code"));
-            world.judge().fail(why);
+            world.oracle().fail(why);
         }
     });
 }

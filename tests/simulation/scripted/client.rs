@@ -1,4 +1,4 @@
-//! The HTTP clients of a script. They tell the judge about their grants, renewals and releases.
+//! The HTTP clients of a script. They tell the oracle about their grants, renewals and releases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{Acquire, Value, eventually, holder, json, millis, until};
 use crate::http::{HttpClient, Response};
-use crate::judge::{Hold, Mode};
+use crate::oracle::{Hold, Mode};
 use crate::world::{ADMIN_TOKEN, World};
 
 #[derive(Clone, Debug)]
@@ -115,10 +115,10 @@ impl Client {
     }
 
     fn report_grant(&self, request: &Acquire, response: &Response) {
-        let mut judge = self.world.judge();
+        let mut oracle = self.world.oracle();
         if response.status == 200
             && response.local_deadline() > now()
-            && !judge.has_hold(request.holder)
+            && !oracle.has_hold(request.holder)
         {
             let lease_id = response.text("lease_id").to_owned();
             let hold = Hold {
@@ -127,7 +127,7 @@ impl Client {
                 grant: Some((response.number("token"), lease_id)),
                 until: response.local_deadline(),
             };
-            judge.begin_hold(request.holder, hold);
+            oracle.begin_hold(request.holder, hold);
         }
     }
 
@@ -177,12 +177,12 @@ impl Client {
     pub async fn renew(&self, grant: &Grant) -> Response {
         let body = json!({"lease": grant.lease});
         let response = self.repeat(path::RENEW, &body).await;
-        let (mut judge, holder) = (self.world.judge(), grant.request.holder);
+        let (mut oracle, holder) = (self.world.oracle(), grant.request.holder);
         let mut holds = response.body["holds"].as_array().into_iter().flatten();
         if holds.any(|hold| hold["token"] == grant.token) {
-            judge.extend_hold(holder, response.local_deadline());
+            oracle.extend_hold(holder, response.local_deadline());
         } else {
-            judge.lose_hold(holder);
+            oracle.lose_hold(holder);
         }
         response
     }
@@ -194,9 +194,9 @@ impl Client {
         self.repeat(path::RELEASE, &body).await.expect(200)
     }
 
-    /// Tells the judge, but not the cluster, that the holder no longer uses its lock.
+    /// Tells the oracle, but not the cluster, that the holder no longer uses its lock.
     pub fn give_up(&self, grant: &Grant) {
-        self.world.judge().end_hold(grant.request.holder);
+        self.world.oracle().end_hold(grant.request.holder);
     }
 
     /// A linearizable read of a lock.

@@ -85,7 +85,7 @@ impl Cluster {
         Client::new(self.world.clone(), nodes.into_iter().collect())
     }
 
-    /// A new connection to the Redis port of a node. The judge is not told of its locks.
+    /// A new connection to the Redis port of a node. The oracle is not told of its locks.
     pub async fn redis(&self, node: usize) -> RedisConnection {
         let connection = RedisConnection::open(&self.world, "client", node);
         connection.await.unwrap()

@@ -13,7 +13,7 @@
 //! }
 //! ```
 //!
-//! All times are virtual, so a script can assert how long something takes. It fails, too, if the judge objects to what
+//! All times are virtual, so a script can assert how long something takes. It fails, too, if the oracle objects to what
 //! its clients were told, or if a node fails that was not expected to.
 
 mod client;

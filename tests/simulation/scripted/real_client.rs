@@ -17,7 +17,7 @@ use crate::http::{HttpClient, Response, Traffic};
 use crate::world::ADMIN_TOKEN;
 
 impl Cluster {
-    /// A client with the default settings, which knows all running nodes. The judge is not told of its locks.
+    /// A client with the default settings, which knows all running nodes. The oracle is not told of its locks.
     pub fn real_client(&self) -> lock_client::Client {
         self.counted_client(Arc::default())
     }

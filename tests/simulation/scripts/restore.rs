@@ -15,7 +15,7 @@ fn restored_cluster_grants_nothing_while_old_locks_can_last() {
             .await
             .expect(200);
         let backup = cluster.back_up(cluster.leader().await);
-        // The backup does not know this hold. The judge does.
+        // The backup does not know this hold. The oracle does.
         let old = client
             .granted(&Acquire::new("job").with("ttl_ms", 35_000))
             .await;

@@ -23,7 +23,7 @@ async fn take_job(cluster: &Cluster, owner: &str, later_entries: usize) -> Grant
     grant
 }
 
-/// Kills all nodes while alice holds a lock that a majority will forget. The judge then only checks the fencing tokens.
+/// Kills all nodes while alice holds a lock that a majority will forget. The oracle then only checks the fencing tokens.
 async fn kill_all_after_a_grant(cluster: &Cluster) {
     let alice = take_job(cluster, "alice", 10).await;
     cluster.at(0).give_up(&alice);

@@ -100,9 +100,9 @@ fn check_tokens_rise(record: &GrantHistory<'_>, scope: TokenScope, report: &mut 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock_checks::tests::{history, judge_cases};
+    use crate::lock_checks::tests::{check_cases, history};
 
-    /// Each case is judged twice: with [`TokenScope::Lock`], and with [`TokenScope::Cluster`].
+    /// Each case is checked twice: with [`TokenScope::Lock`], and with [`TokenScope::Cluster`].
     const CASES: &str = "
         # rising tokens
             1 acquire a nil -> 7
@@ -140,10 +140,10 @@ mod tests {
 
     #[test]
     fn fencing_wants_tokens_that_rise() {
-        let judge =
+        let check =
             |lines: &str, scope| fencing(&GrantHistory::read(&history(lines)).unwrap(), scope);
-        let of_lock = |lines: &str| judge(lines, TokenScope::Lock);
-        let of_cluster = |lines: &str| judge(lines, TokenScope::Cluster);
-        judge_cases(CASES, &[&of_lock, &of_cluster]);
+        let of_lock = |lines: &str| check(lines, TokenScope::Lock);
+        let of_cluster = |lines: &str| check(lines, TokenScope::Cluster);
+        check_cases(CASES, &[&of_lock, &of_cluster]);
     }
 }

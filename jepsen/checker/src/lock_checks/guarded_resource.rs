@@ -165,7 +165,7 @@ pub(super) fn token(operation: &Operation) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock_checks::tests::{history, judge_cases};
+    use crate::lock_checks::tests::{check_cases, history};
 
     const GUARDED: &str = "
         # successive writes => 2
@@ -193,8 +193,8 @@ mod tests {
 
     #[test]
     fn guarded_resource_loses_no_update() {
-        let judge = |lines: &str| guarded_resource(&history(lines)).unwrap();
-        judge_cases(GUARDED, &[&judge]);
+        let check = |lines: &str| guarded_resource(&history(lines)).unwrap();
+        check_cases(GUARDED, &[&check]);
     }
 
     #[test]
@@ -206,8 +206,8 @@ mod tests {
                 1 unguarded-write u {:saw nil, :wrote 10} -> nil
                 2 unguarded-write u {:saw nil, :wrote 20} -> nil
         ";
-        let judge = |lines: &str| unguarded_resource(&history(lines)).unwrap();
-        judge_cases(cases, &[&judge]);
+        let check = |lines: &str| unguarded_resource(&history(lines)).unwrap();
+        check_cases(cases, &[&check]);
     }
 
     #[test]

@@ -272,9 +272,9 @@ fn must_exclude(one: &Hold<'_>, other: &Hold<'_>, current: &[Hold<'_>]) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock_checks::tests::{history, judge_cases};
+    use crate::lock_checks::tests::{check_cases, history};
 
-    /// Each case is judged twice: by `early_expiry`, and by `holder_overlap`.
+    /// Each case is checked twice: by `early_expiry`, and by `holder_overlap`.
     const CASES: &str = "
         # a release, and then an expiry => 3
             1 acquire a nil -> 1
@@ -350,11 +350,11 @@ mod tests {
 
     #[test]
     fn holds_end_before_others_are_granted() {
-        let judge = |lines: &str, judge: fn(&GrantHistory<'_>) -> CheckReport| {
-            judge(&GrantHistory::read(&history(lines)).unwrap())
+        let run = |lines: &str, check: fn(&GrantHistory<'_>) -> CheckReport| {
+            check(&GrantHistory::read(&history(lines)).unwrap())
         };
-        let early = |lines: &str| judge(lines, early_expiry);
-        judge_cases(CASES, &[&early, &|lines| judge(lines, holder_overlap)]);
+        let early = |lines: &str| run(lines, early_expiry);
+        check_cases(CASES, &[&early, &|lines| run(lines, holder_overlap)]);
     }
 
     #[test]
@@ -371,8 +371,8 @@ mod tests {
             1 fail lost";
         let both = format!("{paused}\n1 check a {{:token 5}} -> nil");
         let cases = format!("# paused\n{paused}\n# both => went to process 2 by\n{both}");
-        let judge = |lines: &str| confirmed_overlap(&GrantHistory::read(&history(lines)).unwrap());
-        judge_cases(&cases, &[&judge]);
+        let check = |lines: &str| confirmed_overlap(&GrantHistory::read(&history(lines)).unwrap());
+        check_cases(&cases, &[&check]);
     }
 
     #[test]

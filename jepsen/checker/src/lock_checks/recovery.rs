@@ -179,9 +179,9 @@ fn describe_last_success(history: &History, function: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock_checks::tests::{history, judge_cases};
+    use crate::lock_checks::tests::{check_cases, history};
 
-    /// Each case begins 200 ms after the faults were healed. It is judged without and with `knows_all_outcomes`.
+    /// Each case begins 200 ms after the faults were healed. It is checked without and with `knows_all_outcomes`.
     const CASES: &str = "
         # works => 2
             3 acquire a nil -> 1
@@ -225,7 +225,7 @@ mod tests {
     ";
 
     #[test]
-    fn recovery_judges_what_begins_after_healing() {
+    fn recovery_checks_what_begins_after_healing() {
         let rules = Recovery {
             healed: "heal-all",
             within_ms: 100,
@@ -233,7 +233,7 @@ mod tests {
             least_of_each: 1,
             knows_all_outcomes: false,
         };
-        let judge = |lines: &str| recovery(&history(lines), rules);
+        let check = |lines: &str| recovery(&history(lines), rules);
         let before = "1 acquire a nil
             1 info
             heal-all
@@ -247,10 +247,10 @@ mod tests {
             };
             recovery(&history(&format!("{before}\n{lines}")), rules)
         };
-        judge_cases(
+        check_cases(
             CASES,
             &[&|lines| after(lines, false), &|lines| after(lines, true)],
         );
-        judge_cases("# nothing is healed => unknown\n", &[&judge]);
+        check_cases("# nothing is healed => unknown\n", &[&check]);
     }
 }

@@ -1,4 +1,4 @@
-//! Helpers that build histories and judge test cases for the checks.
+//! Helpers that build histories and check test cases for the checks.
 
 use std::collections::HashMap;
 
@@ -75,18 +75,18 @@ pub(crate) fn history(lines: &str) -> History {
     History::new(events, FailMeaning::Observation).unwrap()
 }
 
-/// Runs each case through all `judges`. A case is a line `# NAME => EXPECTED`, followed by the lines of a history.
+/// Runs each case through all `checks`. A case is a line `# NAME => EXPECTED`, followed by the lines of a history.
 /// `EXPECTED` is `unknown`, the number that a passing check examined, or parts of the findings separated by ` | `.
-/// Without `EXPECTED`, the check must pass. ` / ` separates different expectations for different judges.
+/// Without `EXPECTED`, the check must pass. ` / ` separates different expectations for different checks.
 #[track_caller]
-pub(crate) fn judge_cases(cases: &str, judges: &[&dyn Fn(&str) -> CheckReport]) {
+pub(crate) fn check_cases(cases: &str, checks: &[&dyn Fn(&str) -> CheckReport]) {
     for case in cases.split("# ").skip(1) {
         let (title, lines) = case.split_once('\n').unwrap();
         let expected = title
             .split_once(" => ")
             .map_or("pass", |(_, expected)| expected);
-        for (judge, expected) in judges.iter().zip(expected.split(" / ").cycle()) {
-            let report = judge(lines);
+        for (check, expected) in checks.iter().zip(expected.split(" / ").cycle()) {
+            let report = check(lines);
             let is_right = match &report.conclusion {
                 Conclusion::Pass => expected == "pass" || expected == report.examined.to_string(),
                 Conclusion::Unknown(_) => expected == "unknown",

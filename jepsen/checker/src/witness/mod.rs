@@ -77,9 +77,9 @@ pub fn witness<M: Model>(
         .iter()
         .map(|part| model.problem(history, &part.operations))
         .collect::<Result<Vec<_>, _>>()?;
-    let judged = claims::find_order(history, log, &problems, &mut report)
+    let checked = claims::find_order(history, log, &problems, &mut report)
         .and_then(|places| replay::replay(history, problems, &places));
-    if let Err(verdict) = judged {
+    if let Err(verdict) = checked {
         report.verdict = verdict;
     }
     Ok(report)

@@ -37,7 +37,7 @@ const SHARED_AFTER_MS: &str =
     c: 3 acquire a {:mode :shared, :ttl_ms 1000, :lease :z} -> {:token 5} @3.0";
 
 /// Returns the verdict as text. `log` lists positions and request ids. The prefix `late` makes the dump start at index 4.
-fn judge(model: &str, lines: &str, log: &str) -> String {
+fn check(model: &str, lines: &str, log: &str) -> String {
     let (first_index, entries) = match log.strip_prefix("late ") {
         Some(entries) => (4, entries),
         None => (1, log),
@@ -71,16 +71,16 @@ const CLAIMS: &str = "
     @4.0 =>                        | 4.0 b, 4.1 a        | carries no position";
 
 #[test]
-fn witness_judges_the_claimed_order() {
+fn witness_checks_the_claimed_order() {
     for row in CLAIMS.trim().lines() {
         let cells: Vec<&str> = row.split(" | ").map(str::trim).collect();
         let (from, to) = cells[0].split_once("=>").unwrap();
         let lines = TWO_WRITES_AND_A_READ.replace(from.trim(), to.trim());
-        let found = judge("cas-register", &lines, cells[1]);
+        let found = check("cas-register", &lines, cells[1]);
         assert!(found.contains(cells[2]), "{row}: {found}");
     }
     let across_objects = "a: 1 write x 1 -> 1 @9.0\nb: 1 write y 1 -> 1 @8.0";
-    let found = judge("cas-register", across_objects, "8.0 b, 9.0 a");
+    let found = check("cas-register", across_objects, "8.0 b, 9.0 a");
     assert!(found.contains("position 9.0, after its 8.0"), "{found}");
 }
 
@@ -91,7 +91,7 @@ fn witness_decides_unknown_outcomes_by_the_log() {
         ("5.0 b", "at position 7.0 the state is 2, "),
         ("late 5.0 a", "does not begin with the first entry"),
     ] {
-        let found = judge("cas-register", TWO_OPEN_WRITES_AND_A_READ, log);
+        let found = check("cas-register", TWO_OPEN_WRITES_AND_A_READ, log);
         assert!(found.contains(words), "{log}: {found}");
     }
 }
@@ -113,7 +113,7 @@ fn witness_lets_leases_expire_between_positions() {
         (after(SHARED_AFTER_MS, "2000"), granted, None),
         (after(SHARED_AFTER_MS, "500"), granted, Some("3.0")),
     ] {
-        let found = judge("lease-lock", &lines, log);
+        let found = check("lease-lock", &lines, log);
         let expected = refused_at
             .map(|at| format!("no linearization: at position {at} "))
             .unwrap_or("valid: ".to_owned());

@@ -1,4 +1,4 @@
-//! `palisade-jepsen check`: judges recorded histories.
+//! `palisade-jepsen check`: checks recorded histories.
 
 mod detect;
 mod doubts;
@@ -30,12 +30,12 @@ pub(crate) fn run(arguments: &CheckArguments) -> u8 {
     let mut worst = command::VALID;
     for file in &arguments.files {
         let name = file.display().to_string();
-        let result = judge(arguments, file);
-        let verdict = result.as_ref().map(|judged| judged.decision.verdict());
+        let result = check_file(arguments, file);
+        let verdict = result.as_ref().map(|checked| checked.decision.verdict());
         let status = verdict.map_or(command::FAILED, |verdict| verdict as u8);
         worst = command::worst(worst, status);
-        if let (Ok(judged), Some(page)) = (&result, &arguments.html)
-            && let Err(problem) = write_page(judged, &name, page)
+        if let (Ok(checked), Some(page)) = (&result, &arguments.html)
+            && let Err(problem) = write_page(checked, &name, page)
         {
             message(&error_text(problem));
             worst = command::worst(worst, command::FAILED);
@@ -74,7 +74,7 @@ enum Decision {
     Bank(CheckReport),
 }
 
-struct Judged {
+struct Checked {
     history: History,
     decision: Decision,
     /// The format and the model: `format edn (guessed), model kv`.
@@ -106,7 +106,7 @@ impl Decision {
     }
 }
 
-fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged> {
+fn check_file(arguments: &CheckArguments, file: &Path) -> Result<Checked> {
     let started = Instant::now();
     let limit = MemoryLimit::new(arguments.memory_mib);
     let input = read(file, limit)?;
@@ -115,12 +115,12 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged> {
         None => detect::format(&input)?,
     };
     limit.refuse_more(format.memory_bytes_for(&input))?;
-    let mut judged = judge_in_order(arguments, &input, format, arguments.order, started)?;
-    if let Some(OrderDoubt { order, evidence }) = &judged.order_doubt {
+    let mut checked = check_in_order(arguments, &input, format, arguments.order, started)?;
+    if let Some(OrderDoubt { order, evidence }) = &checked.order_doubt {
         // Even Jepsen's times contradict its index now and then. That is harmless if the verdict is the same.
-        let by_time = judge_in_order(arguments, &input, format, Some(Order::Time), Instant::now());
-        let verdict = judged.decision.verdict();
-        let by_time = by_time.map(|judged| judged.decision.verdict()).ok();
+        let by_time = check_in_order(arguments, &input, format, Some(Order::Time), Instant::now());
+        let verdict = checked.decision.verdict();
+        let by_time = by_time.map(|checked| checked.decision.verdict()).ok();
         if by_time != Some(verdict) {
             let by_time = by_time.map_or("unusable", |verdict| verdict.into_str());
             bail!(
@@ -130,18 +130,18 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged> {
                 verdict.into_str()
             );
         }
-        judged.read_as += &format!(", the same verdict by {order} and by time");
+        checked.read_as += &format!(", the same verdict by {order} and by time");
     }
-    Ok(judged)
+    Ok(checked)
 }
 
-fn judge_in_order(
+fn check_in_order(
     arguments: &CheckArguments,
     input: &[u8],
     format: Format,
     order: Option<Order>,
     started: Instant,
-) -> Result<Judged> {
+) -> Result<Checked> {
     let fail = arguments.fail.unwrap_or(format.fail_meaning());
     let read = |unit| format.read_with(input, fail, unit, order);
     let Reading {
@@ -226,7 +226,7 @@ fn judge_in_order(
     for note in notes {
         read_as = format!("{read_as}, {note}");
     }
-    Ok(Judged {
+    Ok(Checked {
         history,
         decision,
         read_as,
@@ -281,38 +281,38 @@ fn read_log(file: &Path, limit: MemoryLimit) -> Result<LogDump> {
 }
 
 /// Prints one line with the result for a file. If only one file is checked, also prints the explanation.
-fn print(arguments: &CheckArguments, name: &str, result: &Result<Judged>) -> std::io::Result<()> {
+fn print(arguments: &CheckArguments, name: &str, result: &Result<Checked>) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     match result {
-        Ok(judged) => {
+        Ok(checked) => {
             if let (RunVerdict::Invalid, Some(model)) =
-                (judged.decision.verdict(), &judged.guessed_model)
+                (checked.decision.verdict(), &checked.guessed_model)
             {
                 message(&format!(
                     "{name}: the model {model} is only guessed. If the system has different guarantees, the following \
                      verdict is wrong: specify the model with --model"
                 ));
             }
-            let verdict = judged.decision.verdict().into_str();
-            let read_as = &judged.read_as;
-            let (count, seconds) = (judged.history.operations().len(), judged.seconds);
+            let verdict = checked.decision.verdict().into_str();
+            let read_as = &checked.read_as;
+            let (count, seconds) = (checked.history.operations().len(), checked.seconds);
             writeln!(
                 out,
                 "{name}: {verdict}, {count} operations, {read_as}, {seconds:.3} s"
             )?;
             if arguments.files.len() == 1 {
-                let text = match &judged.decision {
-                    Decision::Search(report) => explain::report_text(&judged.history, report),
+                let text = match &checked.decision {
+                    Decision::Search(report) => explain::report_text(&checked.history, report),
                     Decision::Witness(report) => report.to_string(),
                     Decision::Bank(report) => bank_text(report),
                     Decision::Transactions(report, isolation) => {
-                        explain::transactions_text(&judged.history, report, *isolation)
+                        explain::transactions_text(&checked.history, report, *isolation)
                     }
                 };
                 for line in text.trim_end().lines() {
                     writeln!(out, "{}", printable(&abbreviate(line)))?;
                 }
-                let operations = judged.history.operations();
+                let operations = checked.history.operations();
                 if operations
                     .iter()
                     .all(|operation| operation.answer().is_none())
@@ -358,15 +358,15 @@ fn abbreviate(line: &str) -> String {
     format!("{head} … {tail}")
 }
 
-fn write_page(judged: &Judged, name: &str, page: &Path) -> Result<()> {
-    let Decision::Search(report) = &judged.decision else {
+fn write_page(checked: &Checked, name: &str, page: &Path) -> Result<()> {
+    let Decision::Search(report) = &checked.decision else {
         bail!("--html does not draw transactions or banks");
     };
     let facts = [
-        ("operations", judged.history.operations().len().to_string()),
-        ("read as", judged.read_as.clone()),
-        ("decided in", format!("{:.3} s", judged.seconds)),
+        ("operations", checked.history.operations().len().to_string()),
+        ("read as", checked.read_as.clone()),
+        ("decided in", format!("{:.3} s", checked.seconds)),
     ];
-    std::fs::write(page, html::page(name, &judged.history, report, &facts))
+    std::fs::write(page, html::page(name, &checked.history, report, &facts))
         .with_context(|| format!("the page {} cannot be written", page.display()))
 }

@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::limits::{Limits, Phase, RECOVERY};
 use super::{Plan, limit_start};
+use crate::analysis::{Recorded, check_trial};
 use crate::cluster::Cluster;
 use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
-use crate::judge::{Recorded, check_trial};
 use crate::run_directory::{FaultRecord, HISTORY, RunDirectory};
 use crate::system::client_process::{ClientHandle, ClientProcess, HANGS};
 use crate::workload::trials::{self, Agenda};
@@ -162,15 +162,15 @@ impl Clients {
         let until = healed_by.min(Instant::now() + for_long_ttl + EXTENSION_LIMIT) + RECOVERY;
         tokio::time::sleep(RECOVERY).await;
         tokio::time::sleep_until(until.min(Instant::now() + for_long_ttl)).await;
-        // If the history is unusable, the judge says so.
+        // If the history is unusable, the analysis says so.
         let needs_more = async || {
             let (scope, recorder) = (
                 plan.scope(&self.shared, faults, &self.agenda),
                 self.shared.recorder.clone(),
             );
-            let judge = move || anyhow::Ok(scope.needs_more_requests(&recorder.history()?)?);
-            let judged = timeout_at(until - EXTENSION_STEP, tokio::task::spawn_blocking(judge));
-            matches!(judged.await, Ok(Ok(Ok(true))))
+            let check = move || anyhow::Ok(scope.needs_more_requests(&recorder.history()?)?);
+            let checked = timeout_at(until - EXTENSION_STEP, tokio::task::spawn_blocking(check));
+            matches!(checked.await, Ok(Ok(Ok(true))))
         };
         // While a probe waits, the history does not show that its lock may be stuck.
         let is_waiting =

@@ -9,11 +9,11 @@ use super::clients::{Clients, clear_progress};
 use super::interrupt::Interrupt;
 use super::limits::Phase;
 use super::{Plan, limit_start};
+use crate::analysis::Recorded;
 use crate::cluster::{Cluster, Sampler};
 use crate::command::{error_text, message};
 use crate::gap::{Gap, GapKind};
 use crate::history::Recorder;
-use crate::judge::Recorded;
 use crate::nemesis::{Fault, Nemesis};
 use crate::run_directory::{CLUSTER, LinesWriter, NEMESIS, RunDirectory};
 

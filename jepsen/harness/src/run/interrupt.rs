@@ -1,4 +1,4 @@
-//! The signals that end a run early. The run still heals its faults, and is judged.
+//! The signals that end a run early. The run still heals its faults, and is checked.
 
 use anyhow::{Context, Result};
 use futures::FutureExt;

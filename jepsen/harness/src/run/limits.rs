@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use tokio::time::Instant;
 
+use crate::analysis::RECOVERY_WITHIN;
 use crate::arguments::RunArguments;
 use crate::command::{self, message};
-use crate::judge::RECOVERY_WITHIN;
 
 /// How long clients continue after everything is healed. Operations after [`RECOVERY_WITHIN`] must work again.
 pub(super) const RECOVERY: Duration = RECOVERY_WITHIN.saturating_add(Duration::from_secs(4));
@@ -138,7 +138,7 @@ impl Limits {
     }
 
     /// Ends the program when the time of the whole run is over, unless the result is dropped before. This covers work
-    /// that cannot be cancelled, such as judging. The kernel then kills all nodes and clients.
+    /// that cannot be cancelled, such as checking. The kernel then kills all nodes and clients.
     pub(super) fn start_watchdog(&self) -> SyncSender<()> {
         let (alive, dropped) = sync_channel(0);
         let total = self.total();

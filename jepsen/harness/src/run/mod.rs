@@ -1,7 +1,7 @@
 //! `palisade-jepsen run`: tests a system under faults, and says whether it kept its promises.
 //!
 //! A [`Plan`] follows from the arguments and from what the system supports. `drive` starts a cluster, the clients and the
-//! nemesis, and records what happens. `remote` does so for a cluster that already runs. Then [`judge`] decides, and
+//! nemesis, and records what happens. `remote` does so for a cluster that already runs. Then [`analyze`] decides, and
 //! [`report`] writes the page. Everything is written to a [`RunDirectory`], and `limits` bounds how long it all takes.
 
 mod chosen_faults;
@@ -28,10 +28,10 @@ use rand::seq::SliceRandom;
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::analysis::{Reach, Recorded, RunRecord, Scope, analyze};
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
 use crate::command::{duration_argument, message, random_seed};
-use crate::judge::{Reach, Recorded, RunRecord, Scope, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
 use crate::run_directory::{
@@ -62,7 +62,7 @@ pub(crate) async fn run(arguments: &RunArguments) -> Result<u8> {
     drop(watchdog);
     let _watchdog = plan.limits.start_watchdog();
     let (began, began_unix_ms) = (Instant::now(), unix_ms());
-    let results = run_and_judge(arguments, &plan).await;
+    let results = run_and_check(arguments, &plan).await;
     if let Some(warning) = clock_jump::describe(began_unix_ms, unix_ms(), began.elapsed()) {
         message(&warning);
     }
@@ -513,7 +513,7 @@ fn default_folder(plan: &Plan) -> String {
     format!("{}-{}-{}-{now}", plan.system.name, plan.workload, plan.seed)
 }
 
-async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results> {
+async fn run_and_check(arguments: &RunArguments, plan: &Plan) -> Result<Results> {
     let directory = RunDirectory::create_out(arguments.out.as_deref(), &default_folder(plan))?;
     let in_folder = || directory.root().display().to_string();
     let mut description = plan.describe(arguments);
@@ -545,7 +545,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
         }
     };
 
-    // Save the recorded data before judging it.
+    // Save the recorded data before checking it.
     let ended_unix_ms = unix_ms();
     let duration_ms = recorded.recorder.now_ns() / 1_000_000;
     description.ended_unix_ms = Some(ended_unix_ms);
@@ -560,8 +560,8 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
         _ => None,
     };
     let samples = directory.read_lines(CLUSTER).with_context(in_folder)?;
-    // Judge the history, the logs of the nodes, and whether the faults happened.
-    let judged = judge(&RunRecord {
+    // Check the history, the logs of the nodes, and whether the faults happened.
+    let analysis = analyze(&RunRecord {
         history: &history,
         recorded: &recorded,
         applied: applied.as_ref(),
@@ -574,16 +574,16 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results>
     })
     .context("the history cannot be checked")?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.
-    if let Some(locks) = &judged.locks {
+    if let Some(locks) = &analysis.locks {
         write_file(&directory, CHECKED, |out| write_json_lines(locks, out))?;
     }
     if !recorded.streams.is_empty() {
         write_events(&directory, &recorded.streams)?;
     }
-    if let Some(page) = &judged.violation {
+    if let Some(page) = &analysis.violation {
         std::fs::write(directory.path(VIOLATION), page).with_context(in_folder)?;
     }
-    let results = judged.results;
+    let results = analysis.results;
     directory.write(RESULTS, &results).with_context(in_folder)?;
     match report::write(&directory) {
         Ok(page) => message(&format!("report: {}", page.display())),

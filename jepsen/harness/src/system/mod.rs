@@ -1,5 +1,5 @@
 //! Starts the nodes of the system under test, and sends requests to them. This module reports the answers and never
-//! judges them. Each call makes one attempt, without retries.
+//! checks them. Each call makes one attempt, without retries.
 //!
 //! [`palisade`] has all code that is specific to Palisade. Every other system needs an [`adapter`].
 

@@ -1,4 +1,4 @@
-//! The list of workloads: their names, the features that they need, and how they are judged.
+//! The list of workloads: their names, the features that they need, and how they are checked.
 
 use anyhow::{Result, bail};
 use itertools::Itertools;
@@ -75,7 +75,7 @@ impl Workload {
             .find(|feature| !features.contains(feature))
     }
 
-    /// Returns how the workload's data is judged, or `None` for a workload on locks.
+    /// Returns how the workload's data is checked, or `None` for a workload on locks.
     pub(crate) fn data_check(self) -> Option<DataCheck> {
         Some(DataCheck::Linearizable(match self {
             Workload::Register => DataType::Register,

@@ -10,7 +10,7 @@ use super::grant::{Grant, TTL_MS};
 
 pub(super) const LONGEST_CONTROL: Duration = Duration::from_secs(45);
 
-/// Whether the history of the workload can be judged.
+/// Whether the history of the workload can be checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LongHoldsOutcome {
     Usable,

@@ -623,7 +623,7 @@ const BANKS: &str = "
 ";
 
 #[test]
-fn check_judges_the_total_of_a_bank() {
+fn check_verifies_the_total_of_a_bank() {
     for cells in rows(BANKS) {
         let read = |answer| edn(0, "invoke", "read", "nil") + &edn(0, "ok", "read", answer);
         let transfer = ["invoke", "ok"].map(|kind| edn(0, kind, "transfer", "nil"));

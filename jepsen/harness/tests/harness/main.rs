@@ -128,7 +128,7 @@ impl Run {
 }
 
 #[test]
-fn run_judges_palisade_under_kills_until_ctrl_c() {
+fn run_checks_palisade_under_kills_until_ctrl_c() {
     let run = Watched::of("--workload lock --nemesis kill-one --time 1h --seed 17");
     run.until_recorded("nemesis.jsonl", 1, is_installed);
     run.until_further_grants();
@@ -141,7 +141,7 @@ fn run_judges_palisade_under_kills_until_ctrl_c() {
 }
 
 #[test]
-fn run_judges_a_restore_without_the_log() {
+fn run_checks_a_restore_without_the_log() {
     let run = Watched::of("--workload long-waits --nemesis restore --time 1h --seed 1");
     run.until_further_grants();
     run.until_recorded("history.jsonl", 1, |event| {
@@ -416,7 +416,7 @@ impl Watched {
         self.signal("-INT", &format!("-{}", self.harness.id()));
     }
 
-    /// Presses Ctrl-C. The harness judges what has happened so far, and must find nothing invalid.
+    /// Presses Ctrl-C. The harness checks what has happened so far, and must find nothing invalid.
     fn interrupt(self) -> Run {
         self.press_ctrl_c();
         self.must_be_unknown_as("the run was interrupted")

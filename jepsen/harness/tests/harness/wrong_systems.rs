@@ -63,7 +63,7 @@ fn run_waits_for_a_node_that_opens_other_ports_first() {
 }
 
 #[test]
-fn run_judges_data_beside_renewals() {
+fn run_checks_data_beside_renewals() {
     let arguments = "--workload mixed --search 1s --nemesis none --time 1h --nodes 1 --clients 14";
     let run = begin("nothing", arguments);
     run.until_recorded("history.jsonl", 1, |event| event["f"] == "renew");

@@ -13,7 +13,7 @@ pub(super) const CRASH_WINDOW_MS: u64 = 600_000;
 /// Such a member counts as working again when it has run for this long.
 const STABLE_AFTER_MS: u64 = 60_000;
 
-/// What the judging node knows, besides its view of the members.
+/// What the assessing node knows, besides its view of the members.
 #[derive(Debug, Clone, Default)]
 pub struct NodeFacts {
     /// Why a member would refuse an ordinary new lock before a proposal, or the lock table after it.

@@ -2,7 +2,7 @@
 //! may stop. The leader makes it. `palisade status`, `palisade members may-stop`, the console and the metrics show it.
 
 mod facts;
-mod judge;
+mod rules;
 #[cfg(test)]
 mod tests;
 

@@ -7,9 +7,9 @@ type Change = fn(&mut ClusterResponse, &mut NodeFacts);
 
 const A: NodeId = NodeId(0xa);
 
-/// Judges a cluster that `a` leads and answers for. Each word is a member, from `a` on: how it is, or `-` and the members
+/// Assesses a cluster that `a` leads and answers for. Each word is a member, from `a` on: how it is, or `-` and the members
 /// to which it cannot connect.
-fn judge(members: &str, change: Change) -> Verdict {
+fn assess(members: &str, change: Change) -> Verdict {
     let id = |name: char| format!("00000000000{name}");
     let members = Vec::from_iter(('a'..).zip(members.split(' ')).map(|(name, state)| {
         let blocked = state.strip_prefix('-').unwrap_or_default().chars().map(id);
@@ -108,7 +108,7 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("ok ok ok", |_, it| of(it, 0xb).failing_issuers = [("x".into(), "404".into())].into(), true, 1, &["issuer b cannot fetch the signing keys of x: 404"]),
     ];
     for (members, change, can_grant, may_fail, beginnings) in table {
-        let verdict = judge(members, change);
+        let verdict = assess(members, change);
         let found = (verdict.can_grant, verdict.may_fail, verdict.findings.len());
         assert_eq!(found, (can_grant, may_fail, beginnings.len()), "{members}: {verdict:?}");
         for (finding, beginning) in verdict.findings.iter().zip(beginnings) {
@@ -149,7 +149,7 @@ fn member_may_stop_if_a_majority_works_without_it_and_leases_survive() {
         ("ok ok ok", long_lease, true, "the default TTL may expire"),
     ];
     for (members, change, may_stop, words) in table {
-        let stop = &judge(members, change).stops[0];
+        let stop = &assess(members, change).stops[0];
         assert!(stop.may_stop == may_stop && stop.reason.contains(words), "{members}: {stop:?}");
     }
 }

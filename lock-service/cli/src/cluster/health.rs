@@ -59,7 +59,7 @@ pub(crate) async fn check(
     Ok(best.unwrap_or(first))
 }
 
-/// Nodes of older builds neither ask for the leader's verdict nor send theirs. So a follower that has judged by itself may
+/// Nodes of older builds neither ask for the leader's verdict nor send theirs. So a follower that has assessed by itself may
 /// blame a member that only it cannot reach.
 async fn ask_leader_directly(
     seen: &ClusterResponse,

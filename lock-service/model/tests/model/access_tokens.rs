@@ -2,8 +2,8 @@
 
 use lock_model::*;
 
+use crate::checked::next_entry;
 use crate::commands::{Words, command};
-use crate::judged::next_entry;
 
 fn hash(number: u32) -> TokenHash {
     let mut hash = [0; 32];

@@ -4,8 +4,8 @@
 use data_encoding::HEXLOWER;
 use lock_model::{Command, ModelVersion, StoredCommand};
 
+use crate::checked::encode;
 use crate::commands::{Words, command};
-use crate::judged::encode;
 use crate::scripts::Runner;
 
 /// Every command, in the order of the variants, and its encoding. `07x16` means the byte 07, repeated 16 times.
@@ -118,7 +118,7 @@ fn encoding_of_snapshots_does_not_change() {
             let said = runner.run(line).join("\n");
             assert!(!said.contains("refused"), "{line}: {said}");
         }
-        HEXLOWER.encode(&encode(&runner.judged.table))
+        HEXLOWER.encode(&encode(&runner.checked.table))
     };
     let written = [
         snapshot_after(&[

@@ -14,7 +14,7 @@ fn history_keeps_its_last_holds_and_runs_and_its_last_success() {
         let started = runner.run(&format!("now={now} start A job as=r once=v{number}"));
         assert!(started[0].contains("Granted"), "{started:?}");
         runner.run(&format!("finish A job {token} {result}"));
-        let history = runner.judged.table.history(&lock("job")).unwrap().clone();
+        let history = runner.checked.table.history(&lock("job")).unwrap().clone();
         (history, runner.run("start B job as=r once=v0").remove(0))
     };
     run(0, "succeeded");

@@ -1,12 +1,12 @@
-//! Tests of the lock model. Most apply [scripts] or random commands to a [`judged::Judged`] table.
+//! Tests of the lock model. Most apply [scripts] or random commands to a [`checked::Checked`] table.
 #![cfg(test)]
 
 mod access_tokens;
+mod checked;
 mod commands;
 mod encoding;
 mod fuzzing;
 mod history;
-mod judged;
 mod memory;
 mod queue;
 mod random_logs;

@@ -7,8 +7,8 @@ use lock_model::{
     Acquire, Command, EventKind, LeaseId, Limit, LockTable, Operation, Refusal, Response,
 };
 
+use crate::checked::next_entry;
 use crate::commands::{Words, command, lock};
-use crate::judged::next_entry;
 
 static ACQUIRE: LazyLock<Acquire> =
     LazyLock::new(|| match run("acquire A job as=r wait=60000").operation {

@@ -9,7 +9,7 @@ use lock_model::{
 };
 use test_support::properties::{cases, seed};
 
-use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
+use crate::checked::{Checked, encode, next_entry, through_a_snapshot};
 use crate::reads::check_reads;
 use crate::workload::Workload;
 
@@ -72,20 +72,20 @@ const REFUSALS: &str = "
 fn run(
     mut workload: Workload,
     steps: u64,
-    mut see: impl FnMut(&Judged, Entry, &StoredCommand, &EntryOutcome),
+    mut see: impl FnMut(&Checked, Entry, &StoredCommand, &EntryOutcome),
 ) {
-    let mut judged = Judged::default();
-    let mut apply = |judged: &mut Judged, entry: Entry, command: &StoredCommand| {
-        let outcome = judged.apply(entry, command);
-        see(judged, entry, command, &outcome);
+    let mut checked = Checked::default();
+    let mut apply = |checked: &mut Checked, entry: Entry, command: &StoredCommand| {
+        let outcome = checked.apply(entry, command);
+        see(checked, entry, command, &outcome);
     };
     for _ in 0..steps {
-        let (entry, command) = workload.next(&judged.table);
-        apply(&mut judged, entry, &command);
+        let (entry, command) = workload.next(&checked.table);
+        apply(&mut checked, entry, &command);
     }
     // Ending a lease can grant its locks to waiters. Each request is granted at most once, so the loop ends.
     for _ in 0..10_000 {
-        let table = &judged.table;
+        let table = &checked.table;
         let endless = table.leases(None).next().map(|lease| lease.lease);
         let (now, command) = match (table.next_deadline(), endless) {
             (Some(now), _) => (now.max(table.clock()), StoredCommand::Tick),
@@ -96,9 +96,9 @@ fn run(
             (None, None) => break,
         };
         let entry = next_entry(table, now.0);
-        apply(&mut judged, entry, &command);
+        apply(&mut checked, entry, &command);
     }
-    let left = judged.table.counts();
+    let left = checked.table.counts();
     let left = [left.leases, left.locks, left.waits, left.tombstones];
     assert_eq!(left, [0; 4], "something never ends");
 }
@@ -121,7 +121,7 @@ fn apply_answers_random_logs_as_specified() {
         run(
             new(seed.wrapping_add(log)),
             STEPS_PER_LOG,
-            |judged, entry, command, outcome| {
+            |checked, entry, command, outcome| {
                 coverage.count(&outcome.response);
                 outcome
                     .events
@@ -129,13 +129,13 @@ fn apply_answers_random_logs_as_specified() {
                     .for_each(|event| coverage.count(&event.kind));
                 // Without an expiry, a new lock delay is a postponed grant.
                 let before =
-                    std::mem::replace(&mut delays, judged.table.counts().delays.lock_delay);
+                    std::mem::replace(&mut delays, checked.table.counts().delays.lock_delay);
                 let is_expiry = |event: &Event| matches!(event.kind, EventKind::Expired { .. });
                 postponed += u64::from(delays > before && !outcome.events.iter().any(is_expiry));
                 if entry.index % 16 == 0 {
-                    check_reads(judged).unwrap();
+                    check_reads(checked).unwrap();
                 }
-                let tokens = judged.table.access_tokens();
+                let tokens = checked.table.access_tokens();
                 let all: BTreeSet<&Principal> = tokens
                     .iter()
                     .chain(tokens_before.iter())
@@ -153,7 +153,7 @@ fn apply_answers_random_logs_as_specified() {
                 let again = restored.apply(entry, &command.clone().into());
                 assert_eq!(again, *outcome, "a restored state answers differently");
                 if is_restored {
-                    assert_eq!(encode(&restored), encode(&judged.table));
+                    assert_eq!(encode(&restored), encode(&checked.table));
                 }
             },
         );

@@ -3,15 +3,15 @@
 use lock_model::{LeaseId, LockName, LockTable, Position, Timestamp};
 use lock_specification::Specification;
 
-use crate::judged::Judged;
+use crate::checked::Checked;
 use crate::scripts::Runner;
 
 fn ensure(holds: bool, what: &str) -> Result<(), String> {
     holds.then_some(()).ok_or(format!("other {what}"))
 }
 
-pub fn check_reads(judged: &Judged) -> Result<(), String> {
-    let (table, expected) = (&judged.table, &judged.specification);
+pub fn check_reads(checked: &Checked) -> Result<(), String> {
+    let (table, expected) = (&checked.table, &checked.specification);
     ensure(table.cluster_id() == expected.cluster_id, "cluster id")?;
     let version = table.model_version().map_or(0, u32::from);
     ensure(version == expected.model_version, "model version")?;
@@ -118,9 +118,9 @@ fn held_ms_and_longest_wait_ms_count_until_the_end() {
     ] {
         runner.run(line);
     }
-    let oldest = runner.judged.table.oldest_holds(2);
+    let oldest = runner.checked.table.oldest_holds(2);
     let ages = |runner: &Runner| {
-        let table = &runner.judged.table;
+        let table = &runner.checked.table;
         let held_ms = oldest.iter().map(|lock| table.held_ms(lock));
         (held_ms.collect::<Vec<_>>(), table.longest_wait_ms())
     };

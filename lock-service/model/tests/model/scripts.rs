@@ -16,13 +16,13 @@ use lock_model::*;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::checked::{Checked, encode, next_entry, through_a_snapshot};
 use crate::commands::{Words, command, lease, lock};
-use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 
 /// Runs the lines of a script on one state.
 #[derive(Default)]
 pub struct Runner {
-    pub judged: Judged,
+    pub checked: Checked,
     now: u64,
 }
 
@@ -42,7 +42,7 @@ impl Runner {
     }
 
     fn apply(&mut self, index: Option<u64>, command: &StoredCommand) -> Vec<String> {
-        let table = &mut self.judged.table;
+        let table = &mut self.checked.table;
         let mut entry = next_entry(table, self.now);
         entry.index = index.unwrap_or(entry.index);
         let outcome = if entry.index < table.last_position().index {
@@ -51,9 +51,9 @@ impl Runner {
             assert_eq!(encode(table), before);
             refused
         } else {
-            self.judged.apply(entry, command)
+            self.checked.apply(entry, command)
         };
-        through_a_snapshot(&self.judged.table);
+        through_a_snapshot(&self.checked.table);
         let response = match &outcome.response {
             Response::Refused(refusal @ Refusal::LockHeld { reason, .. }) => {
                 format!("refused: {refusal}: {}", words(reason))
@@ -72,7 +72,7 @@ impl Runner {
     }
 
     fn run_query(&mut self, plain: &[&str]) -> Vec<String> {
-        let table = &self.judged.table;
+        let table = &self.checked.table;
         let lines: Vec<String> = match plain {
             ["locks", prefix @ ..] => {
                 let prefix = prefix.first().copied().unwrap_or_default();
@@ -122,7 +122,7 @@ impl Runner {
                 Err(oldest) => vec![format!("too old, the oldest is {oldest}")],
             },
             ["restore"] => {
-                self.judged.table = through_a_snapshot(table);
+                self.checked.table = through_a_snapshot(table);
                 vec!["restored".to_owned()]
             }
             _ => panic!("not a command: {plain:?}"),

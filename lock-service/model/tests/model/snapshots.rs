@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use test_support::properties::{config, damaged, split};
 
+use crate::checked::encode;
 use crate::fuzzing::check_lock_table;
-use crate::judged::encode;
 use crate::workload::Workload;
 
 fn any_snapshot() -> impl Strategy<Value = Vec<u8>> {

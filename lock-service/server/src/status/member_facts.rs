@@ -1,4 +1,4 @@
-//! Keeps what each member says about itself. Every node asks, so that a new leader can judge at once.
+//! Keeps what each member says about itself. Every node asks, so that a new leader can assess at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

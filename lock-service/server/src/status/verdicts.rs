@@ -1,5 +1,5 @@
 //! Gets the one verdict on the cluster. The leader makes it, and the other nodes ask the leader for it. A node that is
-//! cut off from the leader asks through another member. Only if no leader answers does a node judge by itself.
+//! cut off from the leader asks through another member. Only if no leader answers does a node assess by itself.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,7 +84,7 @@ impl Verdicts {
 
     async fn describe_alone(&self, service: &Service) -> Result<ClusterResponse, Failure> {
         let view = service.node().view();
-        self.judge(service, &Checked { index: None, view }, None)
+        self.assess(service, &Checked { index: None, view }, None)
             .await
     }
 
@@ -93,14 +93,14 @@ impl Verdicts {
         service: &Service,
         deadline: Instant,
     ) -> Result<ClusterResponse, Failure> {
-        // A member that does not answer in time is judged by its last facts.
+        // A member that does not answer in time is assessed by its last facts.
         let asked = timeout_at(deadline.into(), self.members.ask_others(service.node()));
         let (checked, _) = tokio::join!(self.commit_check.run(service, deadline), asked);
-        self.judge(service, &checked, Some(checked.index.is_some()))
+        self.assess(service, &checked, Some(checked.index.is_some()))
             .await
     }
 
-    async fn judge(
+    async fn assess(
         &self,
         service: &Service,
         checked: &Checked,
@@ -140,12 +140,12 @@ impl Verdicts {
         };
         let (node, limit) = (service.node(), Duration::from_millis(timeout_ms.into()));
         let cluster = if node.leader() == Some(node.id()) {
-            let judged = if asking.tests_commit {
+            let cluster = if asking.tests_commit {
                 self.check_alone(service, Instant::now() + limit).await
             } else {
                 self.describe_alone(service).await
             };
-            Some(judged.map_err(|failure| anyhow!(failure.0.detail))?)
+            Some(cluster.map_err(|failure| anyhow!(failure.0.detail))?)
         } else if asking.may_forward {
             ask_leader(
                 node,

@@ -1,6 +1,6 @@
 //! Gives a run keys, locks and lists that nobody else uses, not even an earlier run with the same seed.
 //!
-//! Names are changed only on the way to the system and back. Workloads, the history and the judge see `lock/7`.
+//! Names are changed only on the way to the system and back. Workloads, the history and the checks see `lock/7`.
 
 use jepsen_checker::Value;
 

@@ -1,4 +1,4 @@
-//! Judges whether the system serves again after all faults are healed, and whether it is to blame if not.
+//! Checks whether the system serves again after all faults are healed, and whether it is to blame if not.
 
 use std::collections::BTreeMap;
 

@@ -49,8 +49,8 @@ mod tests {
             ),
             (5, 6, json!({"value": {"lease": "y"}}), granted(2)),
         ]);
-        let judge =
+        let check =
             |history: &History| early_expiry(&GrantHistory::read(history).unwrap()).conclusion;
-        assert_eq!(judge(&fill_in(&recorded).unwrap()), Conclusion::Pass);
+        assert_eq!(check(&fill_in(&recorded).unwrap()), Conclusion::Pass);
     }
 }

@@ -1,4 +1,4 @@
-//! Judges the checks of fencing tokens by what other clients had been told, without the log.
+//! Verifies the checks of fencing tokens by what other clients had been told, without the log.
 
 use itertools::Itertools;
 use jepsen_checker::lock_checks::GrantHistory;

@@ -1,4 +1,4 @@
-//! Judges the reads of a lock's holders, for systems without a log.
+//! Checks the reads of a lock's holders, for systems without a log.
 
 use itertools::Itertools;
 use jepsen_checker::lock_checks::GrantHistory;

@@ -1,4 +1,4 @@
-//! Judges workloads on data: registers, collections, banks and transactions.
+//! Checks workloads on data: registers, collections, banks and transactions.
 
 use jepsen_checker::bank::{bank, lost_transfers};
 use jepsen_checker::explain::{anomaly_text, transactions_text};
@@ -82,10 +82,10 @@ fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, 
     let verdict = RunVerdict::from(&report.conclusion(isolation));
     let promise = "transactions that run at the same time disturb each other no more than their isolation allows";
     let explanation = transactions_text(history, &report, isolation);
-    let mut judged = CheckResult::new("transactions", promise, verdict, explanation);
+    let mut checked = CheckResult::new("transactions", promise, verdict, explanation);
     let findings = forbidden
         .take(CheckReport::MOST_FINDINGS)
         .map(|anomaly| new_finding(history, anomaly_text(history, anomaly), &anomaly.operations));
-    judged.findings = findings.collect();
-    Ok(judged)
+    checked.findings = findings.collect();
+    Ok(checked)
 }

@@ -1,4 +1,4 @@
-//! The list of checks, and the rule for all of them: **a check that had nothing to judge has not passed.**
+//! The list of checks, and the rule for all of them: **a check that had nothing to examine has not passed.**
 //!
 //! Each check needs *cases*, in which a wrong system would have shown itself. Without any, its verdict is unknown, and so
 //! is the run's. But if the run has none of the workloads that bring about such cases, the check does not count.

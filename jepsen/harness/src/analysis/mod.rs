@@ -1,5 +1,5 @@
-//! Judges a run: runs the checks that apply, and combines their conclusions. The [`quick`] checks come first, then those of
-//! Palisade's [`log`], or the searches. A run is valid only if each check of the [`catalog`] had something to judge, and
+//! Checks a run: runs the checks that apply, and combines their conclusions. The [`quick`] checks come first, then those of
+//! Palisade's [`log`], or the searches. A run is valid only if each check of the [`catalog`] had something to examine, and
 //! if the run has its [`coverage`].
 
 mod catalog;
@@ -99,15 +99,15 @@ pub(crate) struct RunRecord<'a> {
     pub(crate) search_until: Instant,
 }
 
-pub(crate) struct Judged {
+pub(crate) struct Analysis {
     pub(crate) results: Results,
-    /// The history that the lock models judged. `None` if they were not used.
+    /// The history that the lock models checked. `None` if they were not used.
     pub(crate) locks: Option<History>,
     /// A page that shows the first illegal step, if the history is not linearizable.
     pub(crate) violation: Option<String>,
 }
 
-pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
+pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
     let started = Instant::now();
     let (history, recorded) = (&chosen_ids::fill_in(run.history)?, run.recorded);
     let (scope, faults) = (&recorded.scope, &recorded.scope.faults);
@@ -128,7 +128,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     }
     let mut locks = None;
     match (scope.keep_locks(history)?, run.applied) {
-        // A restore begins a new log, and forgets leases and requests. So only what clients were told can be judged.
+        // A restore begins a new log, and forgets leases and requests. So only what clients were told can be checked.
         _ if scope.may_have_had(Fault::Restore) => {}
         (None, _) => {}
         (Some(history), Some(applied)) => checks.extend(check_log(run, &history, applied)?),
@@ -138,10 +138,10 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
             locks = Some(searched);
         }
     }
-    let judges_answers = checks.iter().any(|check| check.counts);
+    let checks_answers = checks.iter().any(|check| check.counts);
     // The checks of what clients saw stay before these, because they interest readers most.
     checks.extend(of_cluster);
-    if !judges_answers {
+    if !checks_answers {
         let why = "no check of the responses applies at this isolation level or under these faults";
         cut_short.push(Gap::new(GapKind::NoCheck, why));
     }
@@ -186,7 +186,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         trials: recorded.trials,
         judged_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
     };
-    Ok(Judged {
+    Ok(Analysis {
         results,
         locks,
         violation: searches.violation_page,
@@ -221,7 +221,7 @@ fn check_log(
 ) -> Result<Vec<CheckResult>, Malformed> {
     let scope = &run.recorded.scope;
     let workloads = scope.contended_workloads();
-    let [specification, answers] = log::judge_log(history, applied)?;
+    let [specification, answers] = log::check(history, applied)?;
     let record = |check: Check, report| check.record(history, &report, &workloads);
     let order = queue_order::check(history, &scope.faults, run.samples)?;
     let mut checks = vec![
@@ -237,7 +237,7 @@ fn check_log(
     Ok(checks)
 }
 
-/// Searches for an order that explains all answers about locks. Also returns the history that the lock model judged.
+/// Searches for an order that explains all answers about locks. Also returns the history that the lock model checked.
 fn search_locks(
     scope: &Scope,
     history: &History,

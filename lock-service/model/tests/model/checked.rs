@@ -5,12 +5,12 @@ use lock_specification::{Specification, difference};
 
 /// A lock table and a specification that have applied the same commands.
 #[derive(Default)]
-pub struct Judged {
+pub struct Checked {
     pub table: LockTable,
     pub specification: Specification,
 }
 
-impl Judged {
+impl Checked {
     /// Applies a command. The outcome must be as specified, and the table must keep its invariants. A node must store
     /// the command in the same form.
     pub fn apply(&mut self, entry: Entry, command: &StoredCommand) -> EntryOutcome {

@@ -1,4 +1,4 @@
-//! Judges requests for one of several locks by what their clients were told.
+//! Checks requests for one of several locks by what their clients were told.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! Judges a run by what its clients were told. It knows neither the log nor the lock model, so a wrong command of a
+//! Checks a run by what its clients were told. It knows neither the log nor the lock model, so a wrong command of a
 //! node cannot make a wrong result look right.
 //!
 //! - Until a holder's local deadline, nobody else gets its lock, and the holder is not told that the lock is lost. Only
@@ -72,7 +72,7 @@ impl Knowledge {
 }
 
 #[derive(Default)]
-pub struct Judge {
+pub struct Oracle {
     /// The first broken promise.
     pub violation: Option<String>,
     /// The hold of each client that has one, and whether an administrator has tried to end it.
@@ -87,7 +87,7 @@ pub struct Judge {
     pub hold_count: u64,
 }
 
-impl Judge {
+impl Oracle {
     pub fn fail(&mut self, why: String) {
         self.violation.get_or_insert(why);
     }
@@ -273,41 +273,41 @@ mod tests {
     }
 
     /// Returns the promise that is broken if `steps` follow an exclusive hold of client 0, with fencing token 5.
-    fn broken_promise(steps: impl FnOnce(&mut Judge) + Send + 'static) -> Option<String> {
+    fn broken_promise(steps: impl FnOnce(&mut Oracle) + Send + 'static) -> Option<String> {
         let run = move || {
-            let mut judge = Judge::default();
-            judge.knowledge.tokens.insert("a", 5);
-            judge.begin_hold(0, hold(5, Mode::Exclusive));
-            steps(&mut judge);
-            Some(judge.violation?.split(':').next()?.to_owned())
+            let mut oracle = Oracle::default();
+            oracle.knowledge.tokens.insert("a", 5);
+            oracle.begin_hold(0, hold(5, Mode::Exclusive));
+            steps(&mut oracle);
+            Some(oracle.violation?.split(':').next()?.to_owned())
         };
         std::thread::spawn(run).join().unwrap()
     }
 
     #[test]
     fn begin_hold_waits_for_deadline_release_or_force() {
-        let after = |step: fn(&mut Judge)| {
-            broken_promise(move |judge| {
-                step(judge);
-                judge.begin_hold(1, hold(6, Mode::Shared));
+        let after = |step: fn(&mut Oracle)| {
+            broken_promise(move |oracle| {
+                step(oracle);
+                oracle.begin_hold(1, hold(6, Mode::Shared));
             })
         };
         assert_eq!(after(|_| {}).unwrap(), "two holders");
         assert_eq!(
-            after(|judge| judge.force_release("", false)).unwrap(),
+            after(|oracle| oracle.force_release("", false)).unwrap(),
             "two holders"
         );
-        assert_eq!(after(|judge| judge.force_release("", true)), None);
-        assert_eq!(after(|judge| judge.end_hold(0)), None);
+        assert_eq!(after(|oracle| oracle.force_release("", true)), None);
+        assert_eq!(after(|oracle| oracle.end_hold(0)), None);
         assert_eq!(after(|_| advance_clock(SECOND)), None);
     }
 
     #[test]
     fn begin_hold_counts_permits() {
         let beside_two = |permits| {
-            broken_promise(move |judge| {
-                judge.end_hold(0);
-                judge.begin_hold(
+            broken_promise(move |oracle| {
+                oracle.end_hold(0);
+                oracle.begin_hold(
                     1,
                     hold(
                         7,
@@ -317,7 +317,7 @@ mod tests {
                         },
                     ),
                 );
-                judge.begin_hold(2, hold(6, Mode::Permits { permits, limit: 3 }));
+                oracle.begin_hold(2, hold(6, Mode::Permits { permits, limit: 3 }));
             })
         };
         assert_eq!(beside_two(1), None);
@@ -326,9 +326,9 @@ mod tests {
 
     #[test]
     fn begin_hold_needs_a_larger_fencing_token() {
-        let same_token = broken_promise(|judge| {
-            judge.end_hold(0);
-            judge.begin_hold(1, hold(5, Mode::Shared));
+        let same_token = broken_promise(|oracle| {
+            oracle.end_hold(0);
+            oracle.begin_hold(1, hold(5, Mode::Shared));
         });
         assert_eq!(same_token.unwrap(), "fencing token does not rise");
     }
@@ -336,12 +336,12 @@ mod tests {
     #[test]
     fn lose_hold_is_wrong_only_before_the_deadline() {
         assert_eq!(
-            broken_promise(|judge| judge.lose_hold(0)).unwrap(),
+            broken_promise(|oracle| oracle.lose_hold(0)).unwrap(),
             "hold ends early"
         );
-        let late = broken_promise(|judge| {
+        let late = broken_promise(|oracle| {
             advance_clock(SECOND);
-            judge.lose_hold(0);
+            oracle.lose_hold(0);
         });
         assert_eq!(late, None);
     }
@@ -349,9 +349,9 @@ mod tests {
     #[test]
     fn check_fence_compares_with_what_clients_knew() {
         let is_wrong = |token, verdict, index| {
-            broken_promise(move |judge| {
-                judge.record_position((7, 0));
-                judge.check_fence(&judge.knowledge(), "a", token, verdict, (index, 0));
+            broken_promise(move |oracle| {
+                oracle.record_position((7, 0));
+                oracle.check_fence(&oracle.knowledge(), "a", token, verdict, (index, 0));
             })
             .is_some()
         };

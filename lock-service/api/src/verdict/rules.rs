@@ -15,7 +15,7 @@ impl Verdict {
         let mut members = Vec::from_iter(&cluster.members);
         members.sort_by_key(|member| &member.name);
         let voters = select(&members, |member| member.voter);
-        let judge = Judge {
+        let health = Health {
             cluster,
             facts,
             majority: majority_of(voters.len()),
@@ -23,33 +23,33 @@ impl Verdict {
             voters,
             members,
         };
-        let mut findings = judge.find_outages();
+        let mut findings = health.find_outages();
         // A restart is how a node gets more memory, so a full lock table keeps no member from stopping.
         let is_up = findings.is_empty();
         let refusal = facts.refusal.as_ref();
         findings.extend(refusal.map(|why| outage("locks", format!("rejected: {why}"))));
         let can_grant = findings.is_empty();
-        findings.extend(judge.find_clones());
-        findings.extend(judge.find_troubled_members());
-        findings.extend(judge.find_crashes());
-        findings.extend(judge.find_problems_with_files());
-        findings.extend(judge.find_wrong_clocks());
-        findings.extend(judge.find_tls_errors());
-        findings.extend(judge.find_blocked_connections());
-        findings.extend(judge.find_open_members());
-        findings.extend(judge.find_failing_issuers());
-        findings.extend(judge.find_other_warnings());
+        findings.extend(health.find_clones());
+        findings.extend(health.find_troubled_members());
+        findings.extend(health.find_crashes());
+        findings.extend(health.find_problems_with_files());
+        findings.extend(health.find_wrong_clocks());
+        findings.extend(health.find_tls_errors());
+        findings.extend(health.find_blocked_connections());
+        findings.extend(health.find_open_members());
+        findings.extend(health.find_failing_issuers());
+        findings.extend(health.find_other_warnings());
         Self {
             made_by: Some(cluster.answered_by),
             can_grant,
-            may_fail: judge.count_spare_voters() as u32,
-            voters: judge.voters.len() as u32,
-            working_voters: judge.working.len() as u32,
+            may_fail: health.count_spare_voters() as u32,
+            voters: health.voters.len() as u32,
+            working_voters: health.working.len() as u32,
             findings,
-            stops: judge
+            stops: health
                 .members
                 .iter()
-                .map(|member| judge.judge_stop(member, is_up))
+                .map(|member| health.check_stop(member, is_up))
                 .collect(),
         }
     }
@@ -61,7 +61,7 @@ enum MayStop {
     No(String),
 }
 
-struct Judge<'a> {
+struct Health<'a> {
     cluster: &'a ClusterResponse,
     facts: &'a NodeFacts,
     /// Sorted by name, as are the next two.
@@ -71,7 +71,7 @@ struct Judge<'a> {
     majority: usize,
 }
 
-impl Judge<'_> {
+impl Health<'_> {
     /// What a member has said about itself, if it still answers.
     fn facts_of(&self, member: &MemberView) -> Option<&MemberFacts> {
         self.facts
@@ -440,7 +440,7 @@ impl Judge<'_> {
         (1..=by_number).take_while(survives).count()
     }
 
-    fn judge_stop(&self, member: &MemberView, is_up: bool) -> StopVerdict {
+    fn check_stop(&self, member: &MemberView, is_up: bool) -> StopVerdict {
         let (may_stop, reason) = match self.may_stop(member, is_up) {
             MayStop::Yes(reason) => (true, reason),
             MayStop::No(reason) => (false, reason),
@@ -478,7 +478,7 @@ impl Judge<'_> {
             "without {name}, {} of {all} voters are healthy (quorum is {majority})",
             left.len()
         );
-        self.judge_ttl(member, enough)
+        self.check_ttl(member, enough)
     }
 
     /// Returns why the working voters that are `left` would grant no locks without `member`.
@@ -520,7 +520,7 @@ impl Judge<'_> {
     }
 
     /// Decides whether the leases survive the stop of `member`. `enough` says that the other voters suffice.
-    fn judge_ttl(&self, member: &MemberView, enough: String) -> MayStop {
+    fn check_ttl(&self, member: &MemberView, enough: String) -> MayStop {
         let needed_ms = self.facts.needed_ttl_ms.get(&member.node_id);
         // The cluster does without a member that is down already.
         let Some(&needed_ms) = needed_ms.filter(|_| member.reachable) else {

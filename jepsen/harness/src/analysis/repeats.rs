@@ -158,8 +158,8 @@ mod tests {
             text += &format!("{invoke}\n{complete}\n");
         }
         let history = Format::JsonLines.read(text.as_bytes(), FailMeaning::Observation);
-        let judged = lock_history(&merge_repeats(&history.unwrap()).unwrap()).unwrap();
-        let report = AnyModel::Locks(Locks::LeaseLock).check(&judged, &Budget::GENEROUS);
+        let checked = lock_history(&merge_repeats(&history.unwrap()).unwrap()).unwrap();
+        let report = AnyModel::Locks(Locks::LeaseLock).check(&checked, &Budget::GENEROUS);
         report.unwrap().verdict.is_valid()
     }
 

@@ -1,4 +1,4 @@
-//! Judges Palisade by the log that its nodes applied.
+//! Checks Palisade by the log that its nodes applied.
 //!
 //! The specification replays the log, and computes the outcome of each command. Each answer that a client received has
 //! a position in the log, and must agree with the outcome there. The positions must also agree with real time. If all
@@ -23,7 +23,7 @@ use crate::system::LockEvent;
 use crate::system::palisade::applied_log::{lock_event, position};
 
 /// Checks that all nodes applied the same log as specified, and that the answers to clients agree with it.
-pub(super) fn judge_log(
+pub(super) fn check(
     history: &History,
     applied: &AppliedLog,
 ) -> Result<[CheckReport; 2], Malformed> {
@@ -389,7 +389,7 @@ mod tests {
         record
     }
 
-    fn judge(records: &[&str], operations: &[(&str, Value, &str)]) -> [CheckReport; 2] {
+    fn check_log(records: &[&str], operations: &[(&str, Value, &str)]) -> [CheckReport; 2] {
         let mut applied = AppliedLog::default();
         for (node, record) in ["n1", "n2"].iter().zip(records) {
             applied.add(node, record);
@@ -406,7 +406,7 @@ mod tests {
             }
         }
         let history = History::new(events, FailMeaning::Observation).unwrap();
-        judge_log(&history, &applied).unwrap()
+        check(&history, &applied).unwrap()
     }
 
     fn granted(token: u64) -> Value {
@@ -420,19 +420,19 @@ mod tests {
     }
 
     #[test]
-    fn judge_log_accepts_explained_answers() {
+    fn check_accepts_explained_answers() {
         let answers = [
             ("acquire", granted(5), "2.0"),
             ("read", holders(5), "2.1"),
             ("fence", Value::text("current"), "2.1"),
         ];
-        let reports = judge(&[&record(&["a"]), &record(&["a"])], &answers);
+        let reports = check_log(&[&record(&["a"]), &record(&["a"])], &answers);
         let passed = reports.map(|report| (report.conclusion, report.examined));
         assert_eq!(passed, [(Conclusion::Pass, 4), (Conclusion::Pass, 3)]);
     }
 
     #[test]
-    fn judge_log_finds_unexplained_answers() {
+    fn check_finds_unexplained_answers() {
         for (answers, words) in [
             (vec![("acquire", granted(6), "2.0")], "something else at 2"),
             (vec![("read", holders(5), "1.0")], "something else at 1"),
@@ -452,15 +452,15 @@ mod tests {
                 "1.0 was returned to a request that was sent after 2.0 was",
             ),
         ] {
-            let [_, report] = judge(&[&record(&["a"])], &answers);
+            let [_, report] = check_log(&[&record(&["a"])], &answers);
             assert!(report.findings[0].words.contains(words), "{report:?}");
         }
     }
 
     #[test]
-    fn judge_log_finds_a_grant_of_another_lock() {
+    fn check_finds_a_grant_of_another_lock() {
         // The log grants the lock `r` to this request, with this fencing token. The answer is about `a`.
-        let [_, report] = judge(&[&record(&["r"])], &[("acquire", granted(5), "2.0")]);
+        let [_, report] = check_log(&[&record(&["r"])], &[("acquire", granted(5), "2.0")]);
         assert_eq!(report.conclusion, Conclusion::Fail, "{report:?}");
     }
 
@@ -494,22 +494,22 @@ mod tests {
     }
 
     #[test]
-    fn judge_log_ignores_logs_of_newer_builds() {
+    fn check_ignores_logs_of_newer_builds() {
         let record = record(&["a"]).replace("Acquire\"", "Lend\"");
-        let reports = judge(&[&record], &[]);
+        let reports = check_log(&[&record], &[]);
         let [why, _] = reports.map(|report| format!("{:?}", report.conclusion));
         assert!(why.contains("not checked") && why.contains("Lend"), "{why}");
     }
 
     #[test]
-    fn judge_log_finds_nodes_that_differ() {
+    fn check_finds_nodes_that_differ() {
         let record = record(&["a"]);
         for (from, to, words) in [
             ("\"token\":5", "\"token\":6", "n2 applied entry 2"),
             ("\"owner\":\"\"", "\"owner\":\"x\"", "n2 applied Acquire"),
         ] {
             let other = record.replace(from, to);
-            let [report, _] = judge(&[&record, &other], &[]);
+            let [report, _] = check_log(&[&record, &other], &[]);
             assert!(report.findings[0].words.contains(words), "{report:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! Prepares a history of locks for the lock models, which judge systems without a log.
+//! Prepares a history of locks for the lock models, which check systems without a log.
 
 use jepsen_checker::{
     Event, EventIndex, EventKind, FailMeaning, History, Malformed, OperationOutcome, Process, Value,
@@ -70,10 +70,10 @@ mod tests {
 {"process":1,"type":"ok","f":"read","key":"a","value":[{"lease":"LEASE"}],"time":6}
 "#.replace("LEASE", reader);
             let history = Format::JsonLines.read(text.as_bytes(), FailMeaning::Observation);
-            let judged = lock_history(&history.unwrap()).unwrap();
-            assert_eq!(judged.operations().len(), 2);
+            let checked = lock_history(&history.unwrap()).unwrap();
+            assert_eq!(checked.operations().len(), 2);
             let model = AnyModel::Locks(Locks::LeaseLock);
-            let report = model.check(&judged, &Budget::GENEROUS).unwrap();
+            let report = model.check(&checked, &Budget::GENEROUS).unwrap();
             let verdict = report.verdict;
             assert_eq!(verdict.is_valid(), is_valid, "{verdict:?}");
         }

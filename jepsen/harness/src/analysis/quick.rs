@@ -1,5 +1,5 @@
 //! The checks that need only the history, and no search. They also run while the clients still work, to see whether each
-//! has had something to judge.
+//! has had something to examine.
 
 use std::collections::{HashMap, HashSet};
 
@@ -108,7 +108,7 @@ impl Scope {
             .collect()
     }
 
-    /// Returns the history of all workloads on locks, which are judged together, or `None` if the run has none.
+    /// Returns the history of all workloads on locks, which are checked together, or `None` if the run has none.
     pub(super) fn keep_locks(&self, history: &History) -> Result<Option<History>, Malformed> {
         let workloads = self.workloads_on_locks();
         // Like `long-holds`, `handoffs` requests a longer TTL than usual.

@@ -1,4 +1,4 @@
-//! Judges runs by what their candidates were told.
+//! Checks runs by what their candidates were told.
 
 use std::collections::{BTreeMap, HashMap};
 
