@@ -38,8 +38,8 @@ struct Acquire {
     is_shared: bool,
     body: Value,
     began: Duration,
-    attempts: usize,
-    /// Whether an attempt has ended with an error other than `still_waiting`, or without an answer.
+    deliveries: usize,
+    /// Whether a delivery has ended with an error other than `still_waiting`, or without an answer.
     was_interrupted: bool,
 }
 
@@ -63,7 +63,7 @@ impl Acquire {
             is_shared,
             body,
             began: now(),
-            attempts: 0,
+            deliveries: 0,
             was_interrupted: false,
         }
     }
@@ -109,9 +109,9 @@ impl LockClient {
     /// Returns the grant. Returns `None` if the request is refused, or cannot be repeated.
     async fn acquire(&mut self, acquire: &mut Acquire) -> Option<Response> {
         loop {
-            self.count_old_attempts(acquire);
-            acquire.attempts += 1;
-            let response = self.send_attempt(acquire).await;
+            self.count_old_deliveries(acquire);
+            acquire.deliveries += 1;
+            let response = self.send_delivery(acquire).await;
             match &response {
                 Some(grant) if grant.status == 200 => {
                     self.record_answer(acquire, grant);
@@ -131,17 +131,17 @@ impl LockClient {
                 acquire.was_interrupted = true;
                 self.http.choose_next_node();
             }
-            if acquire.attempts.is_multiple_of(NODES.len()) {
+            if acquire.deliveries.is_multiple_of(NODES.len()) {
                 sleep(random::millis(0..300)).await;
             }
         }
     }
 
     /// Sends the acquire to one node, and waits for as long as this node seems to be alive.
-    async fn send_attempt(&self, acquire: &Acquire) -> Option<Response> {
+    async fn send_delivery(&self, acquire: &Acquire) -> Option<Response> {
         let (mut http, body) = (self.http.clone(), acquire.body.clone());
         http.time_limit = chance(0.2).then(|| random::millis(200..2_000));
-        let mut attempt = Box::pin(async move { http.send("/v1/acquire", &body).await });
+        let mut delivery = Box::pin(async move { http.send("/v1/acquire", &body).await });
         let node_hangs = async {
             loop {
                 sleep(HEALTH_CHECK_INTERVAL).await;
@@ -152,12 +152,12 @@ impl LockClient {
             }
         };
         tokio::select! {
-            response = &mut attempt => return response,
+            response = &mut delivery => return response,
             () = node_hangs => {}
         }
         if chance(0.7) {
             // The client leaves, but the node does not notice.
-            tokio::spawn(timeout(PROXY_TIMEOUT, attempt));
+            tokio::spawn(timeout(PROXY_TIMEOUT, delivery));
         }
         None
     }
@@ -178,14 +178,14 @@ impl LockClient {
         }
     }
 
-    fn count_old_attempts(&self, acquire: &Acquire) {
+    fn count_old_deliveries(&self, acquire: &Acquire) {
         let Ok(secret) = serde_json::from_value::<LeaseSecret>(acquire.body["lease"].clone())
         else {
             return;
         };
         let raft = self.world.raft(self.http.node);
         if raft.is_some_and(|raft| {
-            raft.read(|it| it.table.open_attempts(secret.id()).next().is_some())
+            raft.read(|it| it.table.open_deliveries(secret.id()).next().is_some())
         }) {
             self.world.reach(RareState::RepeatMeetsOldAttempt);
         }
@@ -209,7 +209,7 @@ impl LockClient {
             lock: acquire.lock,
             is_shared: acquire.is_shared,
             began: acquire.began,
-            only_node: (acquire.attempts == 1).then_some(self.http.node),
+            only_node: (acquire.deliveries == 1).then_some(self.http.node),
             grant: is_granted.then(|| {
                 (
                     answer.number("token"),

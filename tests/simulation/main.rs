@@ -2,7 +2,7 @@
 //! seed gives the same run, to the last byte.
 //!
 //! The nodes are the production code, from their settings and their start on: HTTP and Redis protocol, routes, access
-//! tokens, waiters, attempts, the lock model, and `raft-core` with its peer protocol, bootstrap and snapshots. Not
+//! tokens, waiters, deliveries, the lock model, and `raft-core` with its peer protocol, bootstrap and snapshots. Not
 //! included are TLS and the limits of connections.
 //!
 //! ```text

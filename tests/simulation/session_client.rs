@@ -115,12 +115,12 @@ impl SessionClient {
     async fn acquire(&mut self, request: &Value) -> Option<Response> {
         for _ in 0..rand::random_range(1..8) {
             let (http, body) = (self.http.clone(), request.clone());
-            let mut attempt = Box::pin(async move { http.send("/v1/acquire", &body).await });
-            match timeout(ANSWER_TIMEOUT, &mut attempt).await {
+            let mut delivery = Box::pin(async move { http.send("/v1/acquire", &body).await });
+            match timeout(ANSWER_TIMEOUT, &mut delivery).await {
                 Ok(Some(response)) if response.is_final() => return Some(response),
                 // The client leaves, but the node does not notice.
-                Err(_) if chance(0.5) => drop(tokio::spawn(timeout(PROXY_TIMEOUT, attempt))),
-                _ => drop(attempt),
+                Err(_) if chance(0.5) => drop(tokio::spawn(timeout(PROXY_TIMEOUT, delivery))),
+                _ => drop(delivery),
             }
             self.has_repeated = true;
             self.http.choose_next_node();

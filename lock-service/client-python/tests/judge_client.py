@@ -26,7 +26,7 @@ from typing import Any, Callable, TypeVar
 import aiohttp
 
 import palisade
-from palisade import _attempt, _lease, _renewal
+from palisade import _delivery, _lease, _renewal
 from palisade._background import now
 from palisade._lease import Lease
 
@@ -391,7 +391,7 @@ def plant(bug: str) -> None:
         "renews-too-late": (Lease, {"_times": long_times}),
         "forgets-to-cancel": (Lease, {"ending": end_what_is_decided}),
         "believes-late-answers": (Lease, {"check": check_without_deadline, "begin_renewal": renew_after_deadline}),
-        "believes-any-answer": (_attempt, {"is_answer_to": lambda *_: True}),
+        "believes-any-answer": (_delivery, {"is_answer_to": lambda *_: True}),
         "ignores-holds": (_lease, {"_has_all": lambda *_: True}),
     }
     if bug == "believes-any-answer":

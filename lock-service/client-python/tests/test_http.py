@@ -30,7 +30,7 @@ import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _attempt, _call
+from palisade import _call, _delivery
 from test_retries import GRANT, LEASE, Nodes, complete
 
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
@@ -177,7 +177,7 @@ class Both:
             return response(VIEW)
 
         server, began = RawServer(self, answer), time.monotonic()
-        with mock.patch.object(_attempt, "LONGEST_BODY", PATIENCE):
+        with mock.patch.object(_delivery, "LONGEST_BODY", PATIENCE):
             self.holders(server.url)
         self.assertLess(time.monotonic() - began, PATIENCE)
 

@@ -20,7 +20,7 @@ import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _attempt, _keeper
+from palisade import _delivery, _keeper
 from test_retries import GRANT, Nodes, Request
 
 TOKEN = os.urandom(16).hex()
@@ -160,7 +160,7 @@ class Secrets(unittest.TestCase):
 
         blocking, in_task = self.client().lock("a"), self.client(palisade.AsyncClient).lock("a")
         for call in (blocking.acquire, lambda: asyncio.run(in_task.acquire())):
-            with mock.patch.object(_attempt.Attempt, "parse", parse):
+            with mock.patch.object(_delivery.Delivery, "parse", parse):
                 error = raised_by(call)
             self.assertIs(last_frame(error).f_code, parse.__code__)
             self.assertIsInstance(error.__context__, KeyError)

@@ -329,7 +329,7 @@ export class Cluster {
     const node =
       left.find(({ avoidUntil }) => avoidUntil <= time) ?? left.sort((a, b) => a.avoidUntil - b.avoidUntil)[0];
     if (!node) throw new TypeError("all nodes were asked");
-    node.beginAttempt();
+    node.beginDelivery();
     return node;
   }
 

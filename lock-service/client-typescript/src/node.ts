@@ -23,9 +23,9 @@ const MAX_AVOID_TIME = 5000;
 const HEALTH_CHECK = { path: "/healthz", limit: HEALTH_CHECK_INTERVAL };
 const MAX_ANSWER_LENGTH = 16 * 1024 * 1024;
 
-/** An attempt failed: the node gave no answer, or an answer that is not final. */
+/** A delivery failed: the node gave no answer, or an answer that is not final. */
 export class NoAnswer extends Error {
-  /** How long the node asked the client to wait before the next attempt. */
+  /** How long the node asked the client to wait before the next delivery. */
   pause = 0;
   /** Set if the node rejected the access token. The node may accept it later. */
   refusal: RefusedError | undefined;
@@ -100,7 +100,7 @@ export class Node {
   private failures = 0;
   private failedAt = -Infinity;
   /** The requests that wait for a lock at this node. */
-  private readonly waits = new Set<Attempt>();
+  private readonly waits = new Set<Delivery>();
   private isCheckingHealth = false;
 
   constructor(
@@ -129,8 +129,8 @@ export class Node {
     this.avoidUntil = Math.max(this.avoidUntil, now() + milliseconds);
   }
 
-  /** If the node has failed before, only this attempt tests whether it works again. Meanwhile, other calls avoid it. */
-  beginAttempt(): void {
+  /** If the node failed before, only this delivery tests whether it works again. Meanwhile, other calls avoid it. */
+  beginDelivery(): void {
     if (this.failures > 0) this.avoidFor(2 * CONNECT_TIMEOUT);
   }
 
@@ -141,9 +141,9 @@ export class Node {
 
   /** Sends a request and reads the whole answer. */
   async request(request: Request): Promise<{ status: number; reply: Json }> {
-    const attempt = new Attempt(request.signal, request.isBackground);
-    const response = await this.send(request, attempt);
-    const reply = await this.readReply(response, attempt);
+    const delivery = new Delivery(request.signal, request.isBackground);
+    const response = await this.send(request, delivery);
+    const reply = await this.readReply(response, delivery);
     if (request.question && !request.question.isAnsweredBy(reply)) {
       response.discard(); // The true answer may still arrive on this connection.
       const isFromPalisade = "position" in reply || "code" in reply || "granted" in reply;
@@ -154,19 +154,19 @@ export class Node {
 
   /** Opens a stream of events. It may take any time, as long as it never pauses for `maxSilence`. */
   async openEvents(request: Request, maxSilence: number): Promise<EventsResponse> {
-    const attempt = new Attempt(request.signal);
-    const response = await this.send(request, attempt);
-    if (response.status === 200) return { text: this.readStream(response, attempt, maxSilence) };
-    return { status: response.status, reply: await this.readReply(response, attempt) };
+    const delivery = new Delivery(request.signal);
+    const response = await this.send(request, delivery);
+    if (response.status === 200) return { text: this.readStream(response, delivery, maxSilence) };
+    return { status: response.status, reply: await this.readReply(response, delivery) };
   }
 
   /** Sends a request, and returns as soon as the response begins. */
-  private async send(request: Request, attempt: Attempt): Promise<HttpResponse> {
+  private async send(request: Request, delivery: Delivery): Promise<HttpResponse> {
     const { path, body, headers, limit, maxLimit = limit, isWait, isBackground } = request;
-    attempt.allow(Math.min(limit, CONNECT_TIMEOUT));
-    if (isWait) this.startHealthChecks(attempt);
+    delivery.allow(Math.min(limit, CONNECT_TIMEOUT));
+    if (isWait) this.startHealthChecks(delivery);
     try {
-      if (attempt.abortReason) throw attempt.abortReason;
+      if (delivery.abortReason) throw delivery.abortReason;
       const response = await this.transport.send({
         path: this.pathPrefix + path,
         headers: {
@@ -179,11 +179,11 @@ export class Node {
         body,
         isBackground,
         onAbort: (abort) => {
-          attempt.abortRequest = abort;
+          delivery.abortRequest = abort;
         },
         onConnected: () => {
-          attempt.isConnected = true;
-          attempt.allow(Math.max(limit, Math.min(limit + this.slack.value, maxLimit)));
+          delivery.isConnected = true;
+          delivery.allow(Math.max(limit, Math.min(limit + this.slack.value, maxLimit)));
         },
       });
       // Idle clients stay spread over the nodes.
@@ -192,48 +192,48 @@ export class Node {
       else if (response.leader !== undefined && !isRoutine) this.onFollowing?.();
       return response;
     } catch (error) {
-      this.endAttempt(attempt);
-      throw toNoAnswer(error, attempt.isConnected);
+      this.endDelivery(delivery);
+      throw toNoAnswer(error, delivery.isConnected);
     }
   }
 
-  private async readReply(response: HttpResponse, attempt: Attempt): Promise<Json> {
+  private async readReply(response: HttpResponse, delivery: Delivery): Promise<Json> {
     try {
       return parseObject(await readText(response.body));
     } catch (error) {
-      throw new NoAnswer(`no response (${describeError(attempt.abortReason ?? error)})`, true);
+      throw new NoAnswer(`no response (${describeError(delivery.abortReason ?? error)})`, true);
     } finally {
-      this.endAttempt(attempt);
+      this.endDelivery(delivery);
     }
   }
 
-  private async *readStream(response: HttpResponse, attempt: Attempt, maxSilence: number): AsyncGenerator<string> {
+  private async *readStream(response: HttpResponse, delivery: Delivery, maxSilence: number): AsyncGenerator<string> {
     const decoder = new TextDecoder();
     try {
-      attempt.allow(maxSilence);
+      delivery.allow(maxSilence);
       for await (const piece of response.body) {
         // The program may be slow, or never ask for the next event. Neither is the node's silence.
-        attempt.allow(Infinity);
+        delivery.allow(Infinity);
         yield decoder.decode(piece as Uint8Array, { stream: true });
-        attempt.allow(maxSilence);
+        delivery.allow(maxSilence);
       }
     } catch (error) {
-      throw new NoAnswer(`no response (${describeError(attempt.abortReason ?? error)})`, true);
+      throw new NoAnswer(`no response (${describeError(delivery.abortReason ?? error)})`, true);
     } finally {
-      this.endAttempt(attempt);
+      this.endDelivery(delivery);
     }
   }
 
-  private endAttempt(attempt: Attempt): void {
-    attempt.end();
-    this.waits.delete(attempt);
+  private endDelivery(delivery: Delivery): void {
+    delivery.end();
+    this.waits.delete(delivery);
   }
 
   /**
    * Aborts a waiting request if the node stops answering `/healthz`. A node that hangs keeps its connections open, so
    * the request would not fail soon by itself.
    */
-  private startHealthChecks(wait: Attempt): void {
+  private startHealthChecks(wait: Delivery): void {
     this.waits.add(wait);
     if (this.isCheckingHealth) return;
     this.isCheckingHealth = true;
@@ -256,7 +256,7 @@ export class Node {
 }
 
 /** One request to one node. It is aborted when its time is up, or when the caller's signal is aborted. */
-class Attempt {
+class Delivery {
   /** Whether the request has had a connection, so that the node may have received it. */
   isConnected = false;
   abortReason: Error | undefined;

@@ -349,7 +349,7 @@ impl<'a> Call<'a> {
                 let waits = self.waits().then_some(&mut self.turn);
                 let reply = self
                     .transport
-                    .attempt(endpoint, &self.request, local, server, waits)
+                    .deliver(endpoint, &self.request, local, server, waits)
                     .await;
                 self.delayed += self.now().saturating_since(sent + local);
                 // Return if this answer decides the call.

@@ -451,7 +451,7 @@ impl Transport {
     /// Sends the request to one endpoint and reads the whole answer, within `limit`. Asks the server to answer within
     /// `server_limit`. For a request that can wait in a queue, `waits` has the call's permit, which is released after
     /// [`QUEUED_AFTER`].
-    pub(crate) async fn attempt(
+    pub(crate) async fn deliver(
         &self,
         endpoint: usize,
         request: &WireRequest,

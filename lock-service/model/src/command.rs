@@ -95,7 +95,7 @@ pub enum Operation {
     },
     /// Cancels an acquire: removes it from its queues, or releases its locks if it has been granted.
     /// If the acquire has not arrived yet, it will be refused. Only the owner of the lease may ask for this. A node
-    /// that gives up on a client reports [`AttemptState::Withdrawn`].
+    /// that gives up on a client reports [`DeliveryState::Withdrawn`].
     Cancel { lease: LeaseId, request: RequestId },
     /// Changes the value that a holder publishes with a lock.
     Update {
@@ -103,11 +103,11 @@ pub enum Operation {
         token: FencingToken,
         value: Option<Value>,
     },
-    /// Reports that attempts are over. If the last attempt of a waiting request is over, the request is skipped in its
+    /// Reports that deliveries are over. If a waiting request's last delivery is over, the request is skipped in its
     /// queues until its client tries again.
-    ReportAttempts {
-        attempts: Vec<Attempt>,
-        state: AttemptState,
+    ReportDeliveries {
+        deliveries: Vec<Delivery>,
+        state: DeliveryState,
     },
     /// Changes locks if all of them are still as the sender has read them. Otherwise changes nothing. This command is
     /// for clients that prove by the value of a lock that they hold it, such as Redis clients.
@@ -251,7 +251,7 @@ pub struct Acquire {
 }
 
 /// What an acquire wants of its locks. `node` is where the client waits. It is `None` if the request does not wait, or
-/// if the cluster does not yet [know the nodes](crate::Rules::knows_nodes_of_attempts) of attempts.
+/// if the cluster does not yet [know the nodes](crate::Rules::knows_nodes_of_deliveries) of deliveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AcquireKind {
     /// All locks together, or none. Their order does not matter, and the setting `locks_per_lease_max` limits their
@@ -327,10 +327,10 @@ pub struct LockRequest {
 
 /// One HTTP request, to any node, by which a client tries to get the response to its acquire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct Delivery {
     pub lease: LeaseId,
     pub request: RequestId,
-    /// The position of the response. It identifies the attempt, because each repeat gets a new position.
+    /// The position of the response. It identifies the delivery, because each repeat gets a new position.
     pub position: Position,
 }
 
@@ -338,16 +338,16 @@ pub struct Attempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeNumber(pub u64);
 
-/// How an attempt has ended.
+/// How a delivery has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AttemptState {
-    /// The attempt has ended without telling the client of a grant.
+pub enum DeliveryState {
+    /// The delivery has ended without telling the client of a grant.
     Ended,
     /// Like `Ended`, but the client has had time to try again. A grant that the client cannot know of is released.
     Abandoned,
-    /// The node of the attempt no longer answers. That node may have told the client of a grant, or may still do so.
+    /// The node of the delivery no longer answers. That node may have told the client of a grant, or may still do so.
     Lost,
-    /// Like `Ended`, but the client cannot try again. If no other attempt is open, a waiting request leaves its queues,
+    /// Like `Ended`, but the client cannot retry. If no other delivery is open, a waiting request leaves its queues,
     /// and a grant that the client cannot know of is released.
     Withdrawn,
 }

@@ -96,13 +96,13 @@ use crate as model;
 
 mod access_tokens;
 mod apply;
-mod attempts;
 mod before_version_8;
 mod command;
 #[cfg(test)]
 #[path = "../tests/model/commands.rs"]
 mod commands;
 mod decided_requests;
+mod deliveries;
 mod event;
 mod formats;
 mod histories;
@@ -131,7 +131,7 @@ pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefus
 pub use apply::WAIT_WITHOUT_CLIENT_MS;
 pub use before_version_8::ONLY_BEFORE_VERSION_8;
 pub use command::{
-    Acquire, AcquireKind, Attempt, AttemptState, BodyHash, Command, ComparedLock, Conditions,
+    Acquire, AcquireKind, BodyHash, Command, ComparedLock, Conditions, Delivery, DeliveryState,
     Entry, LockChange, LockRequest, NodeNumber, ONE_OF_MAX, Operation, SeenHolder,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};

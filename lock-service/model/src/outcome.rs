@@ -86,7 +86,8 @@ pub enum Response {
         /// How much longer the restore hold would have lasted, in milliseconds of the cluster clock; 0 if it was over.
         remaining_ms: u64,
     },
-    AttemptsNoted,
+    #[serde(rename = "AttemptsNoted")] // The JSON of `--record-applied` keeps its released names.
+    DeliveriesNoted,
     TokenLeadSet,
     TokensRaised,
     /// Answers `Finish`: this command or an earlier one has recorded the result.

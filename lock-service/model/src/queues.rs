@@ -136,9 +136,9 @@ impl LockTable {
         }
     }
 
-    /// Changes the attempts of a waiting request. If the client has now gone away or come back, moves the request
+    /// Changes the deliveries of a waiting request. If the client has now gone away or come back, moves the request
     /// between `queue` and `away`, and returns it.
-    pub(crate) fn change_attempts(
+    pub(crate) fn change_deliveries(
         &mut self,
         place: Position,
         change: impl FnOnce(&mut Wait),

@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::state::{Delay, DelayCounts, Held, Hold, Lease, Lock, LockTable, Wait};
 use crate::{
-    Attempt, ClusterId, Event, FencingToken, Grant, LeaseId, LockHeldReason, LockName, LockRequest,
-    Metadata, Mode, ModelVersion, NodeNumber, Origin, Owner, Position, Principal, Quota, RequestId,
-    Settings, Timestamp, Usage, Value,
+    ClusterId, Delivery, Event, FencingToken, Grant, LeaseId, LockHeldReason, LockName,
+    LockRequest, Metadata, Mode, ModelVersion, NodeNumber, Origin, Owner, Position, Principal,
+    Quota, RequestId, Settings, Timestamp, Usage, Value,
 };
 
 /// A lock that is held, waited for or delayed.
@@ -402,22 +402,22 @@ impl LockTable {
         self.origin_of(id) == Some(Origin::Waiting)
     }
 
-    /// The known attempts of this lease that have not ended. They belong to the lease's waiting requests and to its
-    /// last granted request. A renewal clears the attempts of the granted request.
-    pub fn open_attempts(&self, id: LeaseId) -> impl Iterator<Item = Attempt> {
+    /// The known deliveries of this lease that have not ended. They belong to the lease's waiting requests and to its
+    /// last granted request. A renewal clears the deliveries of the granted request.
+    pub fn open_deliveries(&self, id: LeaseId) -> impl Iterator<Item = Delivery> {
         let lease = self.leases.get(&id).into_iter();
         lease.flat_map(move |lease| {
             let waits = lease.waits.iter().filter_map(|waiting| {
                 let wait = self.waits.get(&waiting.queued_position)?;
-                Some((wait.request, &wait.attempts))
+                Some((wait.request, &wait.deliveries))
             });
             let granted = lease
                 .last_grant
                 .iter()
-                .map(|grant| (grant.request, &lease.attempts));
-            waits.chain(granted).flat_map(move |(request, attempts)| {
-                let positions = attempts.open();
-                positions.map(move |position| Attempt {
+                .map(|grant| (grant.request, &lease.deliveries));
+            waits.chain(granted).flat_map(move |(request, deliveries)| {
+                let positions = deliveries.open();
+                positions.map(move |position| Delivery {
                     lease: id,
                     request,
                     position,
@@ -426,23 +426,23 @@ impl LockTable {
         })
     }
 
-    /// The attempts through which clients count as connected, each with its node. Before model version 8, this is the
-    /// last attempt of each waiting request, and its node is not known.
-    pub fn waiting_attempts(&self) -> impl Iterator<Item = (Attempt, Option<NodeNumber>)> {
+    /// The deliveries through which clients count as connected, each with its node. Before model version 8, this is the
+    /// last delivery of each waiting request, and its node is not known.
+    pub fn waiting_deliveries(&self) -> impl Iterator<Item = (Delivery, Option<NodeNumber>)> {
         self.waits.values().flat_map(|wait| {
             let has_node = |last: &Position| wait.connections.iter().any(|(it, _)| it == *last);
-            let without_node = wait.attempts.last_open().filter(|last| !has_node(last));
+            let without_node = wait.deliveries.last_open().filter(|last| !has_node(last));
             wait.connections
                 .iter()
                 .map(|(position, node)| (position, Some(node)))
                 .chain(without_node.map(|position| (position, None)))
                 .map(|(position, node)| {
-                    let attempt = Attempt {
+                    let delivery = Delivery {
                         lease: wait.lease,
                         request: wait.request,
                         position,
                     };
-                    (attempt, node)
+                    (delivery, node)
                 })
         })
     }

@@ -32,10 +32,10 @@ rules! {
     /// A lease that only waits ends when its client is gone.
     V5 ends_waits_without_client;
     V6 has_access_tokens;
-    /// A request whose attempts are all over is skipped in its queues.
-    V7 tracks_attempts;
-    /// An attempt has a node, and this node can withdraw it.
-    V8 knows_nodes_of_attempts;
+    /// A request whose deliveries are all over is skipped in its queues.
+    V7 tracks_deliveries;
+    /// A delivery has a node, and this node can withdraw it.
+    V8 knows_nodes_of_deliveries;
     /// The state has its long holds, its first fencing token, and the lead of its fencing tokens.
     V8 remembers_for_restore;
     /// The same key names another lock in each database of the Redis port.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
-use crate::attempts::{Attempts, Connections};
 use crate::command::Needs;
 use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
+use crate::deliveries::{Connections, Deliveries};
 use crate::memory_use::{MemoryUse, trim};
 use crate::recent_changes::RecentChanges;
 use crate::waiters::{Pool, PoolId, Queue, Waiters};
@@ -140,10 +140,10 @@ pub(crate) struct Lease {
     pub(crate) waits: Vec<WaitingRequest>,
     pub(crate) decided: RecentAnswers,
     pub(crate) last_grant: Option<LastGrant>,
-    /// The attempts of the request that was granted last. A renewal clears them. Snapshots store this field separately,
+    /// The deliveries of the last granted request. A renewal clears them. Snapshots store this field separately,
     /// because older formats do not have it.
     #[serde(skip)]
-    pub(crate) attempts: Attempts,
+    pub(crate) deliveries: Deliveries,
     /// The lease counts against this principal's quota. Snapshots store it separately, as older formats do not have it.
     #[serde(skip)]
     pub(crate) principal: Option<Principal>,
@@ -185,7 +185,7 @@ pub(crate) struct Wait {
     pub(crate) lock_delay_ms: u64,
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
-    pub(crate) attempts: Attempts,
+    pub(crate) deliveries: Deliveries,
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) connections: Connections,
@@ -388,9 +388,9 @@ impl WaitingRequest {
 }
 
 impl Wait {
-    /// Whether the last attempt is over, and the client waits through no earlier attempt.
+    /// Whether the last delivery is over, and the client waits through no earlier delivery.
     pub(crate) fn is_client_away(&self) -> bool {
-        self.attempts.is_last_over() && self.connections.is_empty()
+        self.deliveries.is_last_over() && self.connections.is_empty()
     }
 
     pub(crate) fn request_for(&self, lock: &LockName) -> Option<&LockRequest> {

@@ -20,7 +20,7 @@ pub enum ModelVersion {
     V6 = 6,
     /// A waiting request is passed over (skipped in its queues) while its client is away (not connected).
     V7 = 7,
-    /// Attempts have a node, a node can withdraw a request without cancelling a known grant, the state remembers what
+    /// Deliveries have a node, a node can withdraw a request without cancelling a known grant, the state remembers what
     /// a restore needs, and a new leader raises the fencing tokens. A request can ask for one of several locks.
     V8 = 8,
     /// Finished requests are remembered by time. Outdated commands are refused. Adds jobs.

@@ -2,40 +2,40 @@
 
 use lock_model::{StoredAcquire as Acquire, *};
 
-use crate::attempts::Attempts;
+use crate::deliveries::Deliveries;
 use crate::state::*;
 
-/// A request remembers the nodes of this many attempts, and forgets the oldest first.
+/// A request remembers the nodes of this many deliveries, and forgets the oldest first.
 const CONNECTED_MAX: usize = 9;
 
 impl Wait {
     /// Whether the client of this request is away, so that later requests go first.
     pub fn is_passed_over(&self) -> bool {
-        self.attempts.is_last_over() && self.connected.is_empty()
+        self.deliveries.is_last_over() && self.connected.is_empty()
     }
 }
 
 impl Specification {
-    /// The attempts of a new request, whose response has this position.
-    pub(crate) fn first_attempt(&self, position: Position) -> Attempts {
-        let mut attempts = Attempts::default();
+    /// The deliveries of a new request, whose response has this position.
+    pub(crate) fn first_delivery(&self, position: Position) -> Deliveries {
+        let mut deliveries = Deliveries::default();
         if self.model_version >= 7 {
-            attempts.add(position);
+            deliveries.add(position);
         }
-        attempts
+        deliveries
     }
 
-    /// Adds an attempt to a waiting or granted request that its client has sent again.
-    pub(crate) fn add_attempt(&mut self, acquire: &Acquire, position: Position) {
+    /// Adds a delivery to a waiting or granted request that its client has sent again.
+    pub(crate) fn add_delivery(&mut self, acquire: &Acquire, position: Position) {
         if self.model_version < 7 {
             return;
         }
-        if let Some(attempts) = self.attempts_of(acquire.lease, acquire.request, true) {
-            attempts.add_repeat(position);
+        if let Some(deliveries) = self.deliveries_of(acquire.lease, acquire.request, true) {
+            deliveries.add_repeat(position);
         }
     }
 
-    /// Notes that the client of a waiting request is connected through the attempt at this position.
+    /// Notes that the client of a waiting request is connected through the delivery at this position.
     pub(crate) fn connect(&mut self, acquire: &Acquire, position: Position) {
         if let Some(wait) = self.wait_mut(acquire.lease, acquire.request) {
             wait.connected.insert(position);
@@ -48,7 +48,7 @@ impl Specification {
     /// Since model version 8, a client knows of its grant after any response with a fencing token of its lease.
     pub(crate) fn tell_of_grant(&mut self, id: LeaseId) {
         if let (8.., Some(lease)) = (self.model_version, self.leases.get_mut(&id)) {
-            lease.attempts = Attempts::default();
+            lease.deliveries = Deliveries::default();
         }
     }
 
@@ -58,39 +58,39 @@ impl Specification {
             .find(|wait| (wait.acquire.lease, wait.acquire.request) == (id, request))
     }
 
-    /// The attempts of a waiting request. With `also_granted`, also those of the lease's last granted request.
-    fn attempts_of(
+    /// The deliveries of a waiting request. With `also_granted`, also those of the lease's last granted request.
+    fn deliveries_of(
         &mut self,
         id: LeaseId,
         request: RequestId,
         also_granted: bool,
-    ) -> Option<&mut Attempts> {
+    ) -> Option<&mut Deliveries> {
         let is_it = |wait: &&mut Wait| (wait.acquire.lease, wait.acquire.request) == (id, request);
         if let Some(wait) = self.waits.values_mut().find(is_it) {
-            return Some(&mut wait.attempts);
+            return Some(&mut wait.deliveries);
         }
         let lease = self.leases.get_mut(&id).filter(|_| also_granted)?;
         let last = lease.last_grant.as_ref()?;
-        (last.request == request).then_some(&mut lease.attempts)
+        (last.request == request).then_some(&mut lease.deliveries)
     }
 
-    /// Applies the report of a node about attempts. If a client cannot know of its grant, releases the granted locks.
-    pub(crate) fn report_attempts(
+    /// Applies the report of a node about deliveries. If a client cannot know of its grant, releases the granted locks.
+    pub(crate) fn report_deliveries(
         &mut self,
-        attempts: &[Attempt],
-        state: AttemptState,
+        deliveries: &[Delivery],
+        state: DeliveryState,
     ) -> Response {
-        for attempt in attempts {
-            let (id, request) = (attempt.lease, attempt.request);
-            let is_withdrawn = state == AttemptState::Withdrawn;
-            let may_release = is_withdrawn || state == AttemptState::Abandoned;
-            let Some(attempts) = self.attempts_of(id, request, may_release) else {
+        for delivery in deliveries {
+            let (id, request) = (delivery.lease, delivery.request);
+            let is_withdrawn = state == DeliveryState::Withdrawn;
+            let may_release = is_withdrawn || state == DeliveryState::Abandoned;
+            let Some(deliveries) = self.deliveries_of(id, request, may_release) else {
                 continue;
             };
-            attempts.report(attempt.position, state);
-            let is_unknown_to_client = !attempts.can_have_told();
+            deliveries.report(delivery.position, state);
+            let is_unknown_to_client = !deliveries.can_have_told();
             if let Some(wait) = self.wait_mut(id, request) {
-                wait.connected.remove(&attempt.position);
+                wait.connected.remove(&delivery.position);
                 let place = wait.place;
                 if is_withdrawn && is_unknown_to_client {
                     self.end_wait(place, WaitEnd::Cancelled);
@@ -101,6 +101,6 @@ impl Specification {
                 self.end_if_unused(id);
             }
         }
-        Response::AttemptsNoted
+        Response::DeliveriesNoted
     }
 }

@@ -5,7 +5,7 @@ use lock_model::*;
 use crate::numbers::{NO_DEADLINE, after, left_ms};
 use crate::quotas::check_size;
 use crate::state::*;
-use crate::{Answer, Attempts, ensure};
+use crate::{Answer, Deliveries, ensure};
 
 /// How long a lease that waits for its first grant lives after the last request of its client.
 const WAITS_WITHOUT_CLIENT_MS: u64 = 30_000;
@@ -95,8 +95,8 @@ impl Specification {
             _ => lease.ttl_ms,
         };
         lease.deadline = lease.deadline.max(after(self.clock, lives_ms));
-        // The response tells the client which locks it holds, so the attempts of the last grant no longer matter.
-        lease.attempts = Attempts::default();
+        // The response tells the client which locks it holds, so the deliveries of the last grant no longer matter.
+        lease.deliveries = Deliveries::default();
         Ok(Renewed {
             ttl_ms: lease.ttl_ms,
             remaining_ms: left_ms(self.clock, lease.deadline),

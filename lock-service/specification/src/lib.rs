@@ -13,9 +13,9 @@
 )]
 
 mod access;
-mod attempts;
 mod away_clients;
 mod compare;
+mod deliveries;
 mod jobs;
 mod leases;
 mod locks;
@@ -36,7 +36,7 @@ use lock_model::*;
 use quotas::principal_of;
 use settings::check_settings;
 
-pub use attempts::Attempts;
+pub use deliveries::Deliveries;
 /// The types of commands and responses.
 pub use lock_model::{
     Cancelled, Entry, EntryOutcome, Event, EventKind, LeaseId, LockName, Position, RequestId,
@@ -153,7 +153,7 @@ impl Specification {
             Command::CompareAndChange { owner, locks, .. } => {
                 self.compare_and_change(owner, locks, position)
             }
-            // Later model versions added the minimum hold, and then the node of the attempt.
+            // Later model versions added the minimum hold, and then the node of the delivery.
             Command::AcquireAt {
                 acquire,
                 minimum_hold_ms: hold_ms,
@@ -241,8 +241,8 @@ impl Specification {
                 };
                 Ok(Response::QuotaChanged)
             }
-            Command::ReportAttempts { attempts, state } => {
-                Ok(self.report_attempts(attempts, *state))
+            Command::ReportDeliveries { deliveries, state } => {
+                Ok(self.report_deliveries(deliveries, *state))
             }
             Command::ChangeTokens(change) => self.change_tokens(change, None),
             Command::ChangeTokensWithTerms { change, terms } => {

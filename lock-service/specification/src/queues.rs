@@ -7,7 +7,7 @@ use lock_model::{StoredAcquire as Acquire, *};
 use crate::numbers::{after, left_ms};
 use crate::quotas::{check_limit, check_size};
 use crate::state::*;
-use crate::{Answer, Attempts, Delay, ensure};
+use crate::{Answer, Delay, Deliveries, ensure};
 
 /// The locks that have events for a waiting request: all of them, or only the first if the request wants only one.
 fn announced(acquire: &Acquire, is_one_of: bool) -> &[LockRequest] {
@@ -152,7 +152,7 @@ impl Specification {
                 if granted.locks[0] != wait.acquire.locks[0] {
                     self.announce_end(&wait, WaitEnd::GotOtherLock);
                 }
-                self.set_attempts(wait.acquire.lease, wait.attempts);
+                self.set_deliveries(wait.acquire.lease, wait.deliveries);
             }
         }
     }
@@ -170,7 +170,7 @@ impl Specification {
             if let Response::Queued(queued) = &response {
                 self.extend_waiting_lease(acquire.lease, queued.deadline);
             }
-            self.add_attempt(acquire, position);
+            self.add_delivery(acquire, position);
             return Ok(response);
         }
         // Check the request, and whether its lease already holds or waits for one of the locks.
@@ -226,7 +226,7 @@ impl Specification {
         let lease = self.leases.remove(&acquire.lease).unwrap_or(new);
         if !must_wait {
             let granted = self.grant(lease, &acquire, minimum_hold_ms, position);
-            self.set_attempts(acquire.lease, self.first_attempt(position));
+            self.set_deliveries(acquire.lease, self.first_delivery(position));
             if let Some(job) = job {
                 self.begin_job(acquire.lease, &granted, job);
             }
@@ -265,7 +265,7 @@ impl Specification {
             deadline,
             minimum_hold_ms,
             job: job.cloned(),
-            attempts: self.first_attempt(position),
+            deliveries: self.first_delivery(position),
             connected: Default::default(),
         };
         let queued = self.queued(&wait, false);
@@ -273,9 +273,9 @@ impl Specification {
         Ok(queued)
     }
 
-    fn set_attempts(&mut self, id: LeaseId, attempts: Attempts) {
+    fn set_deliveries(&mut self, id: LeaseId, deliveries: Deliveries) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.attempts = attempts;
+            lease.deliveries = deliveries;
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lock_model::{StoredAcquire as Acquire, *};
 
-use crate::Attempts;
+use crate::Deliveries;
 
 #[derive(Debug, Default)]
 pub struct Specification {
@@ -62,8 +62,8 @@ pub struct Lease {
     pub decided: Vec<Decided>,
     /// The last granted request, with all its fencing tokens.
     pub last_grant: Option<Decided>,
-    /// The attempts of the last granted request. A renewal clears them.
-    pub attempts: Attempts,
+    /// The deliveries of the last granted request. A renewal clears them.
+    pub deliveries: Deliveries,
 }
 
 #[derive(Debug)]
@@ -109,8 +109,8 @@ pub struct Wait {
     pub deadline: Timestamp,
     pub(crate) minimum_hold_ms: u64,
     pub(crate) job: Option<Job>,
-    pub(crate) attempts: Attempts,
-    /// The attempts that name their node, until they are reported.
+    pub(crate) deliveries: Deliveries,
+    /// The deliveries that name their node, until they are reported.
     pub(crate) connected: BTreeSet<Position>,
 }
 

@@ -231,7 +231,7 @@ fn names_lease(command: &Command, id: LeaseId) -> bool {
         Command::Finish { lease, .. } => *lease == id,
         // What administrators and nodes do.
         Command::RevokeById { lease, .. } | Command::ForceRelease { lease, .. } => *lease == id,
-        Command::ReportAttempts { attempts, .. } => attempts.iter().any(|it| it.lease == id),
+        Command::ReportDeliveries { deliveries, .. } => deliveries.iter().any(|it| it.lease == id),
         Command::CompareAndChange { locks, .. } => locks
             .iter()
             .any(|it| matches!(it.change, Some(LockChange::Grant { lease, .. }) if lease == id)),

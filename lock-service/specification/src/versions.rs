@@ -14,8 +14,8 @@ fn version_of(command: &Command) -> u32 {
         Command::Start { .. } | Command::Finish { .. } | Command::Forget { .. } => 9,
         Command::SetTokenLead { .. } | Command::AcquireAt { .. } => 8,
         Command::RaiseTokens { .. } | Command::AcquireOneOf { .. } => 8,
-        Command::ReportAttempts { state, .. } if *state == AttemptState::Withdrawn => 8,
-        Command::ReportAttempts { .. } => 7,
+        Command::ReportDeliveries { state, .. } if *state == DeliveryState::Withdrawn => 8,
+        Command::ReportDeliveries { .. } => 7,
         Command::EndRestoreHold | Command::ChangeTokens(_) => 6,
         Command::ChangeCompleteQuota { .. } => 4,
         // Quotas, and the commands that name who uses them. `AcquireFor` also has the minimum hold.

@@ -28,7 +28,7 @@ fn removed_access_token_ends_no_known_grant() {
         cluster.until_ready(NODES).await;
         let held = admin.granted(&Acquire::new("job")).await;
         let request = Acquire::waiting("job");
-        let old_attempt = cluster
+        let old_delivery = cluster
             .at(paused)
             .with_token("app")
             .queue_once(&request)
@@ -41,7 +41,7 @@ fn removed_access_token_ends_no_known_grant() {
             .await
             .expect(200);
         cluster.run([paused]).await;
-        assert_eq!(old_attempt.await.unwrap().unwrap().status, 401);
+        assert_eq!(old_delivery.await.unwrap().unwrap().status, 401);
         sleep(REPORT_TIME).await;
         admin.assert_holds(&granted).await;
     });
@@ -146,7 +146,7 @@ fn delayed_duplicate_of_a_request_costs_no_place() {
 }
 
 #[test]
-fn restarted_node_reports_its_old_attempts() {
+fn restarted_node_reports_its_old_deliveries() {
     script(1, async |cluster| {
         let client = cluster.at(0);
         client.granted(&Acquire::new("job")).await;

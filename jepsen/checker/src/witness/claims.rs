@@ -64,7 +64,7 @@ pub(super) fn find_order<S: Specification>(
             }
         }
     }
-    // If a request was sent several times, the earliest attempt gets the first unclaimed log entry.
+    // If a request was sent several times, the earliest delivery gets the first unclaimed log entry.
     unknown.sort_by_key(|place| place.invoked);
     for mut place in unknown {
         let why = |why: &str| {

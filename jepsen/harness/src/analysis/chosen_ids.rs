@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fill_in_counts_a_lease_from_the_first_attempt() {
+    fn fill_in_counts_a_lease_from_the_first_delivery() {
         let granted = |token: u64| json!({"value": {"token": token, "ttl_ms": 4_000}});
         let recorded = history(&[
             (

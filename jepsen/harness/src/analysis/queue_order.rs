@@ -30,7 +30,7 @@ pub(super) struct Granted<'h> {
     node: &'h str,
     /// From the request to the answer.
     pub(super) time_ns: Range<u64>,
-    is_first_attempt: bool,
+    is_first_delivery: bool,
 }
 
 impl Granted<'_> {
@@ -40,7 +40,7 @@ impl Granted<'_> {
         faults: &[FaultRecord],
         samples: &[ClusterSample],
     ) -> bool {
-        self.is_first_attempt
+        self.is_first_delivery
             && self.queued.index < self.granted.index
             && !faults.iter().any(|fault| self.is_excused_by(fault))
             && self.has_responsive_node(samples)
@@ -86,7 +86,7 @@ pub(super) fn read_grants(history: &History) -> Result<Vec<Granted<'_>>, Malform
         else {
             continue;
         };
-        let is_first_attempt = requests.insert((acquire.holder.clone(), acquire.request.clone()));
+        let is_first_delivery = requests.insert((acquire.holder.clone(), acquire.request.clone()));
         let read = || {
             Some(Granted {
                 queued: operation
@@ -99,7 +99,7 @@ pub(super) fn read_grants(history: &History) -> Result<Vec<Granted<'_>>, Malform
                 node: history.node(operation)?,
                 time_ns: history.time_ns(operation.invocation)?
                     ..history.time_ns(operation.completion?)?,
-                is_first_attempt,
+                is_first_delivery,
                 acquire,
             })
         };

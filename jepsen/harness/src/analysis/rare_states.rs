@@ -109,10 +109,10 @@ pub(super) fn describe(counts: &BTreeMap<String, u64>) -> CheckResult {
 #[derive(Default)]
 struct Log {
     reached: Vec<State>,
-    /// The position of the last attempt of each request.
-    last_attempts: HashMap<Request, Position>,
-    /// The requests that have waited in a queue, each with its attempts that no node has reported.
-    open_attempts: HashMap<Request, Vec<Position>>,
+    /// The position of the last delivery of each request.
+    last_deliveries: HashMap<Request, Position>,
+    /// The requests that have waited in a queue, each with its deliveries that no node has reported.
+    open_deliveries: HashMap<Request, Vec<Position>>,
     granted: HashSet<Request>,
 }
 
@@ -133,7 +133,7 @@ impl Log {
                     EventKind::Granted { lease, request, .. } => {
                         let request = request_of(lease, request);
                         if expired.contains(&event.kind.lock())
-                            && log.open_attempts.contains_key(&request)
+                            && log.open_deliveries.contains_key(&request)
                         {
                             log.reached.push(State::ExpiryWithWaiter);
                         }
@@ -149,13 +149,13 @@ impl Log {
     fn add_command(&mut self, command: &Command, response: &Response, at: Position) {
         if let Some(acquire) = acquire_of(unwrapped(command)) {
             let request = request_of(&acquire.lease, &acquire.request);
-            self.last_attempts.insert(request.clone(), at);
+            self.last_deliveries.insert(request.clone(), at);
             match response {
                 Response::Granted(_) if self.granted.contains(&request) => {
                     self.reached.push(State::RepeatFindsGrant);
                 }
                 Response::Queued(_) => {
-                    let open = self.open_attempts.entry(request).or_default();
+                    let open = self.open_deliveries.entry(request).or_default();
                     if !open.is_empty() {
                         self.reached.push(State::RepeatMeetsOldAttempt);
                     }
@@ -167,21 +167,21 @@ impl Log {
         if let Response::Cancelled(Cancelled::Granted { .. }) = response {
             self.reached.push(State::CancelAfterGrant);
         }
-        if let Command::ReportAttempts { attempts, .. } = command {
-            for attempt in attempts {
-                let request = request_of(&attempt.lease, &attempt.request);
+        if let Command::ReportDeliveries { deliveries, .. } = command {
+            for delivery in deliveries {
+                let request = request_of(&delivery.lease, &delivery.request);
                 if self.granted.contains(&request) {
                     self.reached.push(State::ReportAfterGrant);
                 }
-                if let Some(open) = self.open_attempts.get_mut(&request) {
-                    open.retain(|open| *open != position(attempt.position));
+                if let Some(open) = self.open_deliveries.get_mut(&request) {
+                    open.retain(|open| *open != position(delivery.position));
                 }
             }
         }
     }
 }
 
-/// Finds the states for which the attempts of a request must be compared with each other, or with the log.
+/// Finds the states for which the deliveries of a request must be compared with each other, or with the log.
 fn states_of_requests(history: &History, log: &Log) -> Vec<State> {
     let requests: BTreeMap<Request, Vec<&Operation>> = history
         .operations()
@@ -196,24 +196,26 @@ fn states_of_requests(history: &History, log: &Log) -> Vec<State> {
         .collect();
     let earliest = earliest_positions(history);
     let mut reached = Vec::new();
-    for (request, attempts) in &requests {
-        let (Some(first), Some(last)) = (attempts.first(), attempts.last()) else {
+    for (request, deliveries) in &requests {
+        let (Some(first), Some(last)) = (deliveries.first(), deliveries.last()) else {
             continue;
         };
-        if attempts.len() > 1 && history.event(first.invocation).request.is_none() {
+        if deliveries.len() > 1 && history.event(first.invocation).request.is_none() {
             reached.push(State::RepeatWithChosenIds);
         }
-        let is_denied = |attempt: &&Operation| {
-            history.error(attempt).and_then(|error| error.field("code"))
+        let is_denied = |delivery: &&Operation| {
+            history
+                .error(delivery)
+                .and_then(|error| error.field("code"))
                 == Some(&Value::text("unauthenticated"))
         };
-        if log.open_attempts.contains_key(request) && attempts.iter().any(is_denied) {
+        if log.open_deliveries.contains_key(request) && deliveries.iter().any(is_denied) {
             reached.push(State::WaiterLosesAccessToken);
         }
         // The request is late if it is in the log after one that was sent when its client had given up.
         if let (OperationOutcome::Info, Some(gave_up)) = (&last.outcome, last.completion)
             && let Some((_, overtaking)) = earliest.range(gave_up..).next()
-            && log.last_attempts.get(request) > Some(overtaking)
+            && log.last_deliveries.get(request) > Some(overtaking)
         {
             reached.push(State::LateRequest);
         }
@@ -307,9 +309,9 @@ mod tests {
             (3, 4, json!({"f": "read"}), json!({"position": "7.0"})),
         ]);
         for (logged, expected) in [("6.0", vec![]), ("8.0", vec![State::LateRequest])] {
-            let attempt = (("x".to_owned(), "r".to_owned()), logged.parse().unwrap());
+            let delivery = (("x".to_owned(), "r".to_owned()), logged.parse().unwrap());
             let log = Log {
-                last_attempts: HashMap::from([attempt]),
+                last_deliveries: HashMap::from([delivery]),
                 ..Log::default()
             };
             assert_eq!(states_of_requests(&history, &log), expected);

@@ -13,7 +13,7 @@ use jepsen_checker::{
 use crate::history::{locks_of, map};
 
 /// Returns a history with one acquire for each request, however often it was sent. The acquire lasts from the first
-/// attempt to the first answer with the grant.
+/// delivery to the first answer with the grant.
 ///
 /// A release of unknown outcome is added for each cancel, and for each request whose outcome no client has learned:
 /// Palisade releases a grant of which the client cannot know.
@@ -37,14 +37,14 @@ pub(super) fn merge_repeats(history: &History) -> Result<History, Malformed> {
             _ => merged.add(operation.invocation, operation.completion),
         }
     }
-    for attempts in requests.values() {
-        merged.add_request(attempts);
+    for deliveries in requests.values() {
+        merged.add_request(deliveries);
     }
     for cancel in cancels {
         let id = cancel.input.field("request_id").and_then(Value::as_str);
-        let attempts = requests.get(&(cancel.input.field("lease"), id.unwrap_or_default()));
+        let deliveries = requests.get(&(cancel.input.field("lease"), id.unwrap_or_default()));
         // A request without a known grant already has its release.
-        if let Some(granted) = attempts.into_iter().flatten().find(|it| is_granted(it)) {
+        if let Some(granted) = deliveries.into_iter().flatten().find(|it| is_granted(it)) {
             merged.add_possible_release(cancel.invocation, granted);
         }
     }
@@ -53,9 +53,9 @@ pub(super) fn merge_repeats(history: &History) -> Result<History, Malformed> {
     History::new(events, history.fail_meaning())
 }
 
-fn is_granted(attempt: &Operation) -> bool {
+fn is_granted(delivery: &Operation) -> bool {
     let waits = |answer: &Value| answer.field("granted") == Some(&Value::Bool(false));
-    attempt.answer().is_some_and(|answer| !waits(answer))
+    delivery.answer().is_some_and(|answer| !waits(answer))
 }
 
 struct Merged<'h> {
@@ -83,27 +83,27 @@ impl Merged<'_> {
         }
     }
 
-    /// `attempts` is not empty, and in the order of invocation.
-    fn add_request(&mut self, attempts: &[&Operation]) {
-        let first = attempts[0];
-        // Attempts that got different fencing tokens stay apart, so that the models see a second grant.
-        let grants: Vec<&&Operation> = attempts
+    /// `deliveries` is not empty, and in the order of invocation.
+    fn add_request(&mut self, deliveries: &[&Operation]) {
+        let first = deliveries[0];
+        // Deliveries that got different fencing tokens stay apart, so that the models see a second grant.
+        let grants: Vec<&&Operation> = deliveries
             .iter()
-            .filter(|attempt| is_granted(attempt))
-            .sorted_by_key(|attempt| attempt.completion)
-            .unique_by(|attempt| {
-                attempt
+            .filter(|delivery| is_granted(delivery))
+            .sorted_by_key(|delivery| delivery.completion)
+            .unique_by(|delivery| {
+                delivery
                     .answer()
                     .map(|it| (it.field("token"), it.field("locks")))
             })
             .collect();
         let has_failed =
-            |attempt: &&Operation| matches!(attempt.outcome, OperationOutcome::Fail(_));
+            |delivery: &&Operation| matches!(delivery.outcome, OperationOutcome::Fail(_));
         if !grants.is_empty() {
             for grant in grants {
                 self.add(first.invocation, grant.completion);
             }
-        } else if attempts.iter().all(has_failed) {
+        } else if deliveries.iter().all(has_failed) {
             self.add(first.invocation, first.completion);
         } else {
             self.add(first.invocation, None);

@@ -17,11 +17,11 @@ from typing import Any, Callable
 import aiohttp
 import yarl
 
-from ._attempt import (
+from ._delivery import (
     CLOSED,
     LONGEST_CONNECT,
     NOT_HTTP,
-    Attempt,
+    Delivery,
     Response,
     Target,
     append_piece,
@@ -56,26 +56,26 @@ class Sessions:
         self._long: list[aiohttp.ClientSession] = []
         self._closer: AsyncGenerator[None, None] | None = None
 
-    async def send(self, attempt: Attempt, target: Target) -> Response:
+    async def send(self, delivery: Delivery, target: Target) -> Response:
         """The caller must limit the time of a long request."""
         if self._closer is None:
             self._closer = _close_with_loop(self._pools, self._long)
             await self._closer.__anext__()
-        if attempt.is_long:
+        if delivery.is_long:
             if not self._long or self._long[0].closed:
                 self._long[:] = [_open_session(LONGEST_IDLE_BEFORE_WAIT)]
-            return await _send(self._long[0], attempt, target, aiohttp.ClientTimeout(connect=target.connect))
-        node = attempt.node
+            return await _send(self._long[0], delivery, target, aiohttp.ClientTimeout(connect=target.connect))
+        node = delivery.node
         while (pool := self._pools.get(node)) and (pool.generation != node.generation or pool.session.closed):
             await self._retire(node, pool)
         if pool is None:
             pool = self._pools[node] = _Pool(node.generation)
         # The limit for connecting ends first, because only its error tells that the request was not sent.
-        total = LONGEST_CONNECT + attempt.limit
-        timeout = aiohttp.ClientTimeout(total=total, connect=target.connect, sock_read=attempt.limit)
+        total = LONGEST_CONNECT + delivery.limit
+        timeout = aiohttp.ClientTimeout(total=total, connect=target.connect, sock_read=delivery.limit)
         pool.users += 1
         try:
-            response = await _send(pool.session, attempt, target, timeout)
+            response = await _send(pool.session, delivery, target, timeout)
             if not response.is_own:
                 await self._retire(node, pool)
             return response
@@ -98,12 +98,12 @@ class Sessions:
 
 
 async def _send(
-    session: aiohttp.ClientSession, attempt: Attempt, target: Target, timeout: aiohttp.ClientTimeout
+    session: aiohttp.ClientSession, delivery: Delivery, target: Target, timeout: aiohttp.ClientTimeout
 ) -> Response:
     used: list[asyncio.Transport] = []
     _used.set(used)
     try:
-        response = await _exchange(session, attempt, target, timeout)
+        response = await _exchange(session, delivery, target, timeout)
     except (Exception, asyncio.CancelledError):
         # A connection that aiohttp has not closed has had its response, and may already serve another request.
         await _reset([each for each in used if each.is_closing()])
@@ -130,36 +130,36 @@ def _abort(connection: asyncio.Transport) -> None:
 
 
 async def _exchange(
-    session: aiohttp.ClientSession, attempt: Attempt, target: Target, timeout: aiohttp.ClientTimeout
+    session: aiohttp.ClientSession, delivery: Delivery, target: Target, timeout: aiohttp.ClientTimeout
 ) -> Response:
-    proxy, is_https = attempt.route.proxy, attempt.scheme == "https"
-    name, (ip, port) = attempt.node.endpoint.host, target.address
+    proxy, is_https = delivery.route.proxy, delivery.scheme == "https"
+    name, (ip, port) = delivery.node.endpoint.host, target.address
     try:
         response = await session.request(
-            attempt.method,
-            _url(attempt.scheme, name if proxy else ip, port, attempt.path),
-            headers={**attempt.headers, **proxy.login} if proxy and not is_https else attempt.headers,
-            data=attempt.content,
+            delivery.method,
+            _url(delivery.scheme, name if proxy else ip, port, delivery.path),
+            headers={**delivery.headers, **proxy.login} if proxy and not is_https else delivery.headers,
+            data=delivery.content,
             allow_redirects=False,
             proxy=_url("http", ip, proxy.port, "") if proxy else None,
             proxy_headers=proxy.login if proxy and is_https else None,
-            ssl=attempt.route.tls() if is_https else True,
+            ssl=delivery.route.tls() if is_https else True,
             server_hostname=name if is_https and not proxy else None,
             timeout=timeout,
         )
         try:
-            attempt.record_headers(response.headers.get)
-            if attempt.is_stream:
-                return stream_response(_read_events(attempt, response))
+            delivery.record_headers(response.headers.get)
+            if delivery.is_stream:
+                return stream_response(_read_events(delivery, response))
             reading = _read_body(response)
-            body = await (asyncio.wait_for(reading, attempt.body_limit) if attempt.is_long else reading)
+            body = await (asyncio.wait_for(reading, delivery.body_limit) if delivery.is_long else reading)
         except BaseException:
             response.close()
             raise
     except ERRORS as error:
-        raise _failure_of(attempt, error) from None
+        raise _failure_of(delivery, error) from None
     response.close()  # After a complete response, the connection is already back in the pool.
-    return attempt.parse(response.status, body)
+    return delivery.parse(response.status, body)
 
 
 async def _read_body(response: aiohttp.ClientResponse) -> bytearray:
@@ -169,13 +169,13 @@ async def _read_body(response: aiohttp.ClientResponse) -> bytearray:
     return body
 
 
-async def _read_events(attempt: Attempt, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+async def _read_events(delivery: Delivery, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
     transport = response.connection and response.connection.transport
     try:
         while piece := await response.content.readany():
             yield piece
     except ERRORS as error:
-        raise _failure_of(attempt, error) from None
+        raise _failure_of(delivery, error) from None
     finally:
         response.close()
         if transport:
@@ -190,11 +190,11 @@ def _url(scheme: str, host: str, port: int, path: str) -> yarl.URL:
         raise aiohttp.InvalidURL(host) from error
 
 
-def _failure_of(attempt: Attempt, error: Exception) -> NoAnswer:
+def _failure_of(delivery: Delivery, error: Exception) -> NoAnswer:
     if isinstance(error, aiohttp.ClientHttpProxyError):
-        return attempt.refused_by_proxy(f"{error.status} {error.message}")
+        return delivery.refused_by_proxy(f"{error.status} {error.message}")
     if isinstance(error, (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)):
-        return attempt.not_connected(error)
+        return delivery.not_connected(error)
     if isinstance(error, aiohttp.ServerDisconnectedError):
         return no_answer(CLOSED)
     if isinstance(error, aiohttp.ClientResponseError):

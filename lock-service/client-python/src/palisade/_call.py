@@ -9,8 +9,8 @@ from __future__ import annotations
 import math
 import random
 
-from ._attempt import FOREIGN, PROXY_LOGIN, Attempt, Response, no_answer
 from ._background import now, warn
+from ._delivery import FOREIGN, PROXY_LOGIN, Delivery, Response, no_answer
 from ._errors import Refused, RefusedForNow, Unavailable
 from ._nodes import NoAnswer, Node, Nodes
 from ._request import USING_LEASE, Json, Request, is_from_palisade
@@ -19,8 +19,8 @@ from ._trace import header
 # How long the client waits for one node before it asks the next node. A round asks each node once. This time doubles
 # with each round, up to a minute.
 ATTEMPT, LONGEST_ATTEMPT = 1.0, 60.0
-# If `SLOW_ANSWERS` attempts of a call had at least `ATTEMPT` and still ended with `deadline_exceeded`, the cluster is
-# slow, rather than one node dead. Each further attempt of the call then gets at least `SLOW_ATTEMPT`. The first goes to
+# If `SLOW_ANSWERS` deliveries of a call had at least `ATTEMPT` and still ended with `deadline_exceeded`, the cluster is
+# slow, rather than one node dead. Each later delivery of the call then gets at least `SLOW_ATTEMPT`. The first goes to
 # the node that said so last, because that node is not silent.
 SLOW_ANSWERS, SLOW_ATTEMPT = 2, 3.0
 FIRST_PAUSE = 0.05
@@ -35,7 +35,7 @@ SHORT_BACKOFF = 0.25
 PARALLEL_REQUESTS = 32
 # The temporary errors that are about the whole cluster, and not about one node.
 REJECTIONS = ("quota_exceeded", "limit_reached", "disk_full")
-# These refusals come from the log, so they also tell the outcome of earlier attempts. Others, like `forbidden`, do not.
+# These refusals come from the log, so they also tell how earlier deliveries ended. Others, like `forbidden`, do not.
 DECISIONS = (
     "already_held",
     "already_waiting",
@@ -54,7 +54,7 @@ PEER_PORT = "this is a peer port; clients use another one, by default from 7101 
 
 
 class Call:
-    """The attempts for one request. Each method raises the call's error if the call is over."""
+    """The deliveries for one request. Each method raises the call's error if the call is over."""
 
     def __init__(self, nodes: Nodes, request: Request) -> None:
         self._nodes, self._request = nodes, request
@@ -68,7 +68,7 @@ class Call:
         self._pause, self._pause_limit = 0.0, FIRST_PAUSE
         self._failures: dict[Node, NoAnswer] = {}
         self._asked: list[Node] = []  # in this round
-        self._token = ""  # of the last attempt
+        self._token = ""  # of the last delivery
         # A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
         self._keeps_token = request.wait > 0 or request.path in USING_LEASE
         self._rejected_tokens: set[tuple[Node, str]] = set()
@@ -78,7 +78,7 @@ class Call:
         self._rejection: Json | None = None
 
     def pause(self) -> float:
-        """Returns how long to sleep before asking again, or 0 if the next attempt may begin."""
+        """Returns how long to sleep before asking again, or 0 if the next delivery may begin."""
         self._request.check_stop()
         if self._pause > 0:
             pause, self._pause = self._pause, 0.0
@@ -89,7 +89,7 @@ class Call:
             return min(random.uniform(0.02, 0.1), left)
         return 0.0
 
-    def next_attempt(self) -> Attempt:
+    def next_delivery(self) -> Delivery:
         time, nodes = now(), self._nodes
         if self._request.until is None:
             # The wait for a turn does not count against the timeout. But if that wait was longer than the timeout and
@@ -101,64 +101,64 @@ class Call:
                 if len(known) == len(nodes.all):
                     self._ends_at, self._failures = time, known
         limit = min(self._ends_at - time, self._allowed() + self._request.wait)
-        # After a rejection, an attempt with too little time would only make the outcome unknown.
+        # After a rejection, a delivery with too little time would only make the outcome unknown.
         if limit <= 0 or (self._rejection is not None and self._ends_at - time < ATTEMPT / 2):
             raise self._unavailable()
         node, self._next_node = self._next_node or nodes.choose(self._asked), None
         self._token = self._token_header(node)
         headers = {**self._headers, "authorization": self._token} if self._token else self._headers
-        attempt = Attempt(nodes, node, self._request, headers, limit)
+        delivery = Delivery(nodes, node, self._request, headers, limit)
         # A wait lasts half of the TTL, and slack extends it to at most three quarters. The node is not told.
-        attempt.limit = max(limit, min(limit + nodes.slack(), 1.5 * self._request.wait, self._ends_at - time))
-        return attempt
+        delivery.limit = max(limit, min(limit + nodes.slack(), 1.5 * self._request.wait, self._ends_at - time))
+        return delivery
 
-    def record_response(self, attempt: Attempt, response: Response) -> Json | None:
-        """Returns the answer, or None if another attempt is needed. `granted: false` means that the request waits."""
+    def record_response(self, delivery: Delivery, response: Response) -> Json | None:
+        """Returns the answer, or None if another delivery is needed. `granted: false` means that the request waits."""
         status, reply, is_own = response
         if reply.get("code") in ("unauthenticated", "issuer_unavailable"):
             self._keeps_token = False
         if not is_own and is_from_palisade(reply):
-            self.record_failure(attempt, no_answer(FOREIGN))
+            self.record_failure(delivery, no_answer(FOREIGN))
         elif _is_final(reply):
-            self._nodes.record_success(attempt.node)
+            self._nodes.record_success(delivery.node)
             if "code" in reply and reply.get("granted") is not False:
                 raise self._refused(reply)
             if not self._keeps_token:
                 self._nodes.accepted_token = self._token
             return reply
         elif reply.get("code") == "unauthenticated":
-            self._rejected_tokens.add((attempt.node, self._token))
+            self._rejected_tokens.add((delivery.node, self._token))
             self._asked = [node for node in self._nodes.all if self._has_rejected_all_tokens(node)]
             has_asked_all = all(node in self._asked or node in self._failures for node in self._nodes.all)
-            if has_asked_all and attempt.node in self._asked:
+            if has_asked_all and delivery.node in self._asked:
                 raise self._refused(reply)
         else:
-            attempt.node.back_off(SHORT_BACKOFF)
+            delivery.node.back_off(SHORT_BACKOFF)
             if reply.get("code") in REJECTIONS:
                 self._rejection = reply
-            self._plan_retry(attempt, _failure_of_reply(status, reply))
-            if reply.get("code") == "deadline_exceeded" and attempt.limit >= ATTEMPT:
+            self._plan_retry(delivery, _failure_of_reply(status, reply))
+            if reply.get("code") == "deadline_exceeded" and delivery.limit >= ATTEMPT:
                 self._slow_answers += 1
                 if self._slow_answers == SLOW_ANSWERS:
-                    self._next_node = attempt.node
+                    self._next_node = delivery.node
         return None
 
-    def record_failure(self, attempt: Attempt, failure: NoAnswer) -> None:
-        self._nodes.record_failure(attempt.node, attempt.began, failure)
+    def record_failure(self, delivery: Delivery, failure: NoAnswer) -> None:
+        self._nodes.record_failure(delivery.node, delivery.began, failure)
         if self._request.until is None:
             # A busy machine can pause this process. This time does not count against the timeout either.
-            self._ends_at += max(now() - attempt.began - attempt.limit, 0)
-        self._plan_retry(attempt, failure)
+            self._ends_at += max(now() - delivery.began - delivery.limit, 0)
+        self._plan_retry(delivery, failure)
 
-    def _plan_retry(self, attempt: Attempt, failure: NoAnswer) -> None:
-        node, is_wait, failures, count = attempt.node, self._request.wait > 0, self._failures, len(self._nodes.all)
+    def _plan_retry(self, delivery: Delivery, failure: NoAnswer) -> None:
+        node, is_wait, failures, count = delivery.node, self._request.wait > 0, self._failures, len(self._nodes.all)
         self._maybe_applied |= failure.maybe_arrived and self._request.body is not None
-        if attempt.limit >= self._allowed() or node not in failures:
-            # Do not overwrite an earlier failure with that of a short attempt, which says less about the node.
+        if delivery.limit >= self._allowed() or node not in failures:
+            # Do not overwrite an earlier failure with that of a short delivery, which says less about the node.
             failures[node] = failure
         self._request.failure = error = self._unavailable()
         error._is_permanent = len(failures) == count and all(it.is_permanent for it in failures.values())
-        self._nodes.outage_since = min(self._nodes.outage_since, now() if is_wait else attempt.began)
+        self._nodes.outage_since = min(self._nodes.outage_since, now() if is_wait else delivery.began)
         is_closed = self._nodes.has_closed(self._request.since) and not self._is_renewal
         if is_closed or (error._is_permanent and not is_wait):
             raise error from None
@@ -168,20 +168,20 @@ class Call:
         self._pause = failure.pause
         if node not in self._asked:
             self._asked.append(node)
-        if is_wait and now() - attempt.began >= ATTEMPT:
+        if is_wait and now() - delivery.began >= ATTEMPT:
             # The request has waited, and keeps its place only if it is repeated at once. So a new round begins, even if
             # the only address is a load balancer.
             self._asked, self._is_retry, self._pause_limit = [node], False, FIRST_PAUSE
         elif len(self._asked) >= count:
             self._asked, self._is_retry, self._round_limit = [], True, min(2 * self._round_limit, LONGEST_ATTEMPT)
-            # Leave at least half of the remaining time for the next attempt.
+            # Leave at least half of the remaining time for the next delivery.
             self._pause = max(self._pause, min(self._pause_limit * random.random(), (self._ends_at - now()) / 2))
             self._pause_limit = min(2 * self._pause_limit, LONGEST_PAUSE)
         if self._pause >= self._ends_at - now():
             raise self._unavailable() from None
 
     def _allowed(self) -> float:
-        """How long an attempt may take if the call has enough time left."""
+        """How long a delivery may take if the call has enough time left."""
         return max(self._round_limit, SLOW_ATTEMPT) if self._slow_answers >= SLOW_ANSWERS else self._round_limit
 
     def _token_header(self, node: Node) -> str:

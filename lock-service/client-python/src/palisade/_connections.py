@@ -14,9 +14,9 @@ import weakref
 import zlib
 from collections import deque
 
-from ._attempt import Attempt, Response, Target, describe_error, no_answer, stream_response
 from ._background import now
 from ._call import PARALLEL_REQUESTS
+from ._delivery import Delivery, Response, Target, describe_error, no_answer, stream_response
 from ._event_body import EventBody
 from ._exchange import Exchange, raise_if_interrupted
 from ._nodes import Address, Node
@@ -38,26 +38,26 @@ class Connections:
         self._idle: dict[tuple[Node, Address], Idle] = {}
         _all[:] = [*(each for each in _all if each() is not None), weakref.ref(self)]
 
-    def send(self, attempt: Attempt, target: Target) -> Response:
-        pools, generation, connection = self._idle, attempt.node.generation, None
-        idle = pools.setdefault((attempt.node, target.address), deque())
+    def send(self, delivery: Delivery, target: Target) -> Response:
+        pools, generation, connection = self._idle, delivery.node.generation, None
+        idle = pools.setdefault((delivery.node, target.address), deque())
         try:
-            connection = _take(idle, attempt) or _connect(attempt, target)
-            path, headers, proxy = attempt.path, attempt.headers, attempt.route.proxy
-            if proxy and attempt.scheme == "http":
-                path, headers = f"http://{attempt.authority(target)}{path}", {**headers, **proxy.login}
-            exchange = Exchange(connection, attempt, attempt.method, path, headers)
-            attempt.record_headers(exchange.response.headers.get)
-            if attempt.is_stream:
-                return stream_response(EventBody(attempt, exchange.read_events(), connection))
-            response = attempt.parse(exchange.response.status, exchange.read_body(attempt.body_limit))
+            connection = _take(idle, delivery) or _connect(delivery, target)
+            path, headers, proxy = delivery.path, delivery.headers, delivery.route.proxy
+            if proxy and delivery.scheme == "http":
+                path, headers = f"http://{delivery.authority(target)}{path}", {**headers, **proxy.login}
+            exchange = Exchange(connection, delivery, delivery.method, path, headers)
+            delivery.record_headers(exchange.response.headers.get)
+            if delivery.is_stream:
+                return stream_response(EventBody(delivery, exchange.read_events(), connection))
+            response = delivery.parse(exchange.response.status, exchange.read_body(delivery.body_limit))
         except BaseException as error:
             if connection is not None:
                 connection.close()
             if not isinstance(error, ERRORS):
                 raise
             raise_if_interrupted(error)
-            raise (no_answer(describe_error(error)) if connection else attempt.not_connected(error)) from None
+            raise (no_answer(describe_error(error)) if connection else delivery.not_connected(error)) from None
         is_reusable = response.is_own and "connection" not in headers and not exchange.response.will_close
         if is_reusable and pools is self._idle and len(idle) < PARALLEL_REQUESTS:
             idle.append((connection, generation, now()))
@@ -81,15 +81,15 @@ def close_idle_connections() -> None:
             connections.close()
 
 
-def _take(idle: Idle, attempt: Attempt) -> socket.socket | None:
+def _take(idle: Idle, delivery: Delivery) -> socket.socket | None:
     """Returns the connection that was used last, unless it is useless."""
     with contextlib.suppress(IndexError):
         while True:
             connection, generation, since = entry = idle.pop()
-            if attempt.is_long and now() - since >= LONGEST_IDLE_BEFORE_WAIT:
+            if delivery.is_long and now() - since >= LONGEST_IDLE_BEFORE_WAIT:
                 idle.append(entry)  # Quick requests can still use it.
                 break
-            if generation == attempt.node.generation and now() - since < LONGEST_IDLE and _is_silent(connection):
+            if generation == delivery.node.generation and now() - since < LONGEST_IDLE and _is_silent(connection):
                 return connection
             connection.close()
     return None
@@ -107,16 +107,16 @@ def _is_silent(connection: socket.socket) -> bool:
     return False
 
 
-def _connect(attempt: Attempt, target: Target) -> socket.socket:
-    proxy, name, (ip, port) = attempt.route.proxy, attempt.node.endpoint.host, target.address
+def _connect(delivery: Delivery, target: Target) -> socket.socket:
+    proxy, name, (ip, port) = delivery.route.proxy, delivery.node.endpoint.host, target.address
     connection = open_socket((ip, proxy.port if proxy else port), target.connect)
-    if attempt.scheme == "http":
+    if delivery.scheme == "http":
         return connection
     with connection:  # `wrap_socket` takes the connection over, so this closes it only after a failure.
         if proxy:
-            node = attempt.authority(target)
-            with Exchange(connection, attempt, "CONNECT", node, {"host": node, **proxy.login}).response as response:
+            node = delivery.authority(target)
+            with Exchange(connection, delivery, "CONNECT", node, {"host": node, **proxy.login}).response as response:
                 if response.status >= 300:
-                    raise attempt.refused_by_proxy(f"{response.status} {response.reason}")
+                    raise delivery.refused_by_proxy(f"{response.status} {response.reason}")
             connection.settimeout(target.connect)
-        return attempt.route.tls().wrap_socket(connection, server_hostname=name)
+        return delivery.route.tls().wrap_socket(connection, server_hostname=name)

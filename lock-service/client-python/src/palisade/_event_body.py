@@ -13,8 +13,8 @@ import weakref
 from collections.abc import Iterator
 from typing import Callable
 
-from ._attempt import MAX_SILENCE, Attempt, describe_error, no_answer, wait_for_result
 from ._background import Mailbox, start
+from ._delivery import MAX_SILENCE, Delivery, describe_error, no_answer, wait_for_result
 from ._nodes import NoAnswer
 from ._sockets import shut_down
 
@@ -26,8 +26,8 @@ READER_PAUSE = 0.02
 class EventBody:
     """If this object is deleted, its connection ends with the next piece."""
 
-    def __init__(self, attempt: Attempt, body: Iterator[bytes], connection: socket.socket | None) -> None:
-        self._check_stop, self._connection = attempt.request.check_stop, connection
+    def __init__(self, delivery: Delivery, body: Iterator[bytes], connection: socket.socket | None) -> None:
+        self._check_stop, self._connection = delivery.request.check_stop, connection
         self._received: Mailbox[bytes | Exception] = Mailbox()
         self.is_closed = False
         is_wanted, pieces = functools.partial(_is_wanted, weakref.ref(self)), _read(body)

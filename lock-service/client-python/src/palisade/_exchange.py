@@ -11,8 +11,8 @@ import zlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Callable, cast
 
-from ._attempt import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Attempt, append_piece, no_answer
 from ._background import CHECK_INTERVAL, now
+from ._delivery import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Delivery, append_piece, no_answer
 from ._secret import find_signal_handler, frames_of
 
 # For how long after its time limit a request still reads what has already arrived. If other threads compute, this
@@ -25,21 +25,21 @@ Headers = dict[str, str]
 class Exchange:
     """Sends a request, and reads the head of its `response`."""
 
-    def __init__(self, connection: socket.socket, attempt: Attempt, method: str, path: str, headers: Headers) -> None:
-        request = _Request(attempt.node.endpoint.host, attempt.node.endpoint.ports[0])
+    def __init__(self, connection: socket.socket, delivery: Delivery, method: str, path: str, headers: Headers) -> None:
+        request = _Request(delivery.node.endpoint.host, delivery.node.endpoint.ports[0])
         # No variable keeps the encoded secrets, because a dump of a waiting thread would show it.
         request.request(
             method,
             path,
-            attempt.content if method == "POST" else None,
+            delivery.content if method == "POST" else None,
             {name: value.encode() for name, value in headers.items()},
         )
-        connection.settimeout(attempt.limit)
+        connection.settimeout(delivery.limit)
         try:
             connection.sendall(request.data)
         except (ConnectionError, ssl.SSLError) as error:
             raise_if_interrupted(error)  # Otherwise read on, because the other side may have said why it has closed.
-        request.sock = self._reader = _Reader(connection, now() + attempt.limit, attempt.check)
+        request.sock = self._reader = _Reader(connection, now() + delivery.limit, delivery.check)
         try:
             self.response = response = request.getresponse()
             while response.status < 200:  # Of the interim responses, `begin` skips only 100.

@@ -16,7 +16,6 @@ import time
 from collections.abc import Collection
 from typing import Protocol
 
-from ._attempt import PROBE, Attempt
 from ._background import (
     CHECK_INTERVAL,
     Workers,
@@ -30,6 +29,7 @@ from ._background import (
 )
 from ._call import LONGEST_PAUSE
 from ._connections import close_idle_connections
+from ._delivery import PROBE, Delivery
 from ._errors import PalisadeError, Refused, Unavailable
 from ._lease import Lease, Retry, Ticket
 from ._nodes import SHORTEST_PROBE, NoAnswer, Node, Nodes
@@ -187,15 +187,15 @@ class Keeper:
 
     def _probe(self, node: Node) -> None:
         """Nothing else detects a hung node, whose connections stay open."""
-        attempt = Attempt(self._nodes, node, Request(PROBE), {}, SHORTEST_PROBE + self._nodes.slack())
-        node.probing_until = attempt.began + 2 * attempt.limit  # Connecting has its own timeout.
+        delivery = Delivery(self._nodes, node, Request(PROBE), {}, SHORTEST_PROBE + self._nodes.slack())
+        node.probing_until = delivery.began + 2 * delivery.limit  # Connecting has its own timeout.
         try:
-            self._background.send(attempt)
-            self._nodes.record_leader(node, attempt.leader)
+            self._background.send(delivery)
+            self._nodes.record_leader(node, delivery.leader)
         except NoAnswer as failure:
             node.hung_at = now()
-            self._nodes.record_failure(node, attempt.began, failure)
-        self._nodes.record_probe(now() - attempt.began)
+            self._nodes.record_failure(node, delivery.began, failure)
+        self._nodes.record_probe(now() - delivery.began)
         node.probing_until = 0.0
 
 

@@ -20,7 +20,7 @@ Address = tuple[str, int]
 SHORTEST_BACKOFF, LONGEST_BACKOFF = 0.5, 5.0
 # For how long other calls avoid a failed node while one call tests it.
 TEST_BACKOFF = 2.0
-# The retry budget, which all calls of a client share. After its first round, a call uses one retry for each attempt.
+# The retry budget, which all calls of a client share. After its first round, a call uses one retry for each delivery.
 # The budget holds up to `MAX_RETRY_BURST` retries. It refills at `RETRIES_PER_SECOND`, and by one retry for each
 # answer. So many calls that fail together do not multiply the load on a cluster in trouble.
 MAX_RETRY_BURST = 30.0
@@ -86,7 +86,7 @@ class Node:
     def back_off(self, seconds: float) -> None:
         self.backoff_until = max(self.backoff_until, now() + seconds)
 
-    def begin_attempt(self) -> None:
+    def begin_delivery(self) -> None:
         """Extends the backoff of a failed node, so that only one call tests whether the node works again."""
         if self._failures:
             self.back_off(TEST_BACKOFF)
@@ -122,7 +122,7 @@ class Nodes:
             node = next((it for it in left if it.backoff_until <= time), None) or min(
                 left, key=lambda it: it.backoff_until
             )
-            node.begin_attempt()
+            node.begin_delivery()
         return node
 
     def has_closed(self, since: float) -> bool:
@@ -164,7 +164,7 @@ class Nodes:
         return [other for other in self.all if other is not node]
 
     def take_retry(self) -> bool:
-        """Returns whether the budget allows another attempt, and counts it."""
+        """Returns whether the budget allows another delivery, and counts it."""
         time = now()
         # From here on, call no function, not even `min`. CPython switches threads at calls, and could lose an update.
         elapsed, self._refilled_at = time - self._refilled_at, time

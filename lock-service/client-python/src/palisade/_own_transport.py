@@ -15,10 +15,11 @@ from typing import Any
 
 import httpx
 
-from ._attempt import (
+from ._background import Mailbox, is_background, now, start
+from ._delivery import (
     MAX_SILENCE,
     TIMED_OUT,
-    Attempt,
+    Delivery,
     Response,
     Target,
     append_piece,
@@ -27,7 +28,6 @@ from ._attempt import (
     stream_response,
     wait_for_result,
 )
-from ._background import Mailbox, is_background, now, start
 from ._event_body import EventBody
 from ._nodes import NoAnswer
 from ._sockets import shut_down
@@ -52,12 +52,12 @@ class OwnTransport:
     def __init__(self, transport: httpx.BaseTransport) -> None:
         self._transport = transport
 
-    def send(self, attempt: Attempt, target: Target) -> Response:
-        exchange, context = _Exchange(self._transport, attempt, target), contextvars.copy_context()
+    def send(self, delivery: Delivery, target: Target) -> Response:
+        exchange, context = _Exchange(self._transport, delivery, target), contextvars.copy_context()
         try:
-            if not start(lambda: context.run(exchange.run), lambda: attempt.is_long and not exchange.is_given_up):
+            if not start(lambda: context.run(exchange.run), lambda: delivery.is_long and not exchange.is_given_up):
                 exchange.run()
-            return wait_for_result(exchange.results, target.connect + attempt.limit, attempt.check)
+            return wait_for_result(exchange.results, target.connect + delivery.limit, delivery.check)
         except BaseException:
             exchange.give_up()
             raise
@@ -69,8 +69,8 @@ class OwnTransport:
 class _Exchange:
     """One request on a blocking transport."""
 
-    def __init__(self, transport: httpx.BaseTransport, attempt: Attempt, target: Target) -> None:
-        self._transport, self._attempt, self._target = transport, attempt, target
+    def __init__(self, transport: httpx.BaseTransport, delivery: Delivery, target: Target) -> None:
+        self._transport, self._delivery, self._target = transport, delivery, target
         self.results: Mailbox[Response | Exception] = Mailbox()
         # The connection while the request uses it, if the transport tells it.
         self._connection: Any = None
@@ -80,21 +80,21 @@ class _Exchange:
         try:
             self.results.put(self._send())
         except Exception as error:
-            self.results.put(_failure_of(self._attempt, error))
+            self.results.put(_failure_of(self._delivery, error))
 
     def give_up(self) -> None:
         self.is_given_up = True
         shut_down(self._connection)
 
     def _send(self) -> Response:
-        attempt, request = self._attempt, _build_request(self._attempt, self._target, trace=self._note_step)
+        delivery, request = self._delivery, _build_request(self._delivery, self._target, trace=self._note_step)
         response, body = self._transport.handle_request(request), bytearray()
         stream = response.extensions.get("network_stream")
         self._connection = connection = stream.get_extra_info("socket") if stream else None
         try:
-            attempt.record_headers(response.headers.get)
-            if attempt.is_stream:
-                return stream_response(EventBody(attempt, _read_events(response), connection))
+            delivery.record_headers(response.headers.get)
+            if delivery.is_stream:
+                return stream_response(EventBody(delivery, _read_events(response), connection))
             for piece in response.iter_bytes():
                 if self.is_given_up:
                     raise httpx.ReadError("the caller has given up")
@@ -102,7 +102,7 @@ class _Exchange:
         except Exception:
             response.close()
             raise
-        self._connection, parsed = None, attempt.parse(response.status_code, body)
+        self._connection, parsed = None, delivery.parse(response.status_code, body)
         if not parsed.is_own:
             shut_down(connection)
         return parsed
@@ -131,33 +131,33 @@ class OwnAsyncTransport:
         if loop not in self._loops:
             self._loops = [*(each for each in self._loops if not each.is_closed()), loop]
 
-    async def send_in_task(self, attempt: Attempt, target: Target) -> Response:
+    async def send_in_task(self, delivery: Delivery, target: Target) -> Response:
         try:
-            response = await self._transport.handle_async_request(_build_request(attempt, target))
-            pieces, body = _read_pieces(attempt, response), bytearray()
+            response = await self._transport.handle_async_request(_build_request(delivery, target))
+            pieces, body = _read_pieces(delivery, response), bytearray()
             try:
-                attempt.record_headers(response.headers.get)
-                if attempt.is_stream:
+                delivery.record_headers(response.headers.get)
+                if delivery.is_stream:
                     return stream_response(pieces)
                 async for piece in pieces:
                     append_piece(body, piece)
             except BaseException:
                 await response.aclose()
                 raise
-            parsed = attempt.parse(response.status_code, body)
+            parsed = delivery.parse(response.status_code, body)
             if not parsed.is_own and (stream := response.extensions.get("network_stream")):
                 await stream.aclose()
             return parsed
         except Exception as error:
-            raise _failure_of(attempt, error) from None
+            raise _failure_of(delivery, error) from None
 
-    def send(self, attempt: Attempt, target: Target) -> Response:
+    def send(self, delivery: Delivery, target: Target) -> Response:
         """For a background thread."""
         results: Mailbox[Response | Exception] = Mailbox()
 
         async def run() -> None:
             try:
-                results.put(await self.send_in_task(attempt, target))
+                results.put(await self.send_in_task(delivery, target))
             except Exception as error:
                 results.put(error)
 
@@ -167,44 +167,44 @@ class OwnAsyncTransport:
                 timer = loop.call_later(until - now(), task.cancel)
                 task.add_done_callback(lambda _: timer.cancel())
 
-        until = now() + target.connect + attempt.limit
+        until = now() + target.connect + delivery.limit
         loop = max(self._loops, key=lambda each: (each.is_running(), not each.is_closed()))
         try:
             loop.call_soon_threadsafe(begin)
         except RuntimeError as error:
-            raise attempt.not_connected(error, "the asyncio loop of the transport is closed") from None
-        return wait_for_result(results, until - now(), attempt.check)
+            raise delivery.not_connected(error, "the asyncio loop of the transport is closed") from None
+        return wait_for_result(results, until - now(), delivery.check)
 
     def close(self) -> None:
         """The program closes its transport itself."""
 
 
-async def _read_pieces(attempt: Attempt, response: httpx.Response) -> AsyncGenerator[bytes, None]:
+async def _read_pieces(delivery: Delivery, response: httpx.Response) -> AsyncGenerator[bytes, None]:
     try:
         async for piece in response.aiter_bytes():
             yield piece
     except Exception as error:
-        raise _failure_of(attempt, error) from None
+        raise _failure_of(delivery, error) from None
     finally:
         await response.aclose()
 
 
-def _build_request(attempt: Attempt, target: Target, **extensions: object) -> httpx.Request:
-    limit = max(attempt.limit, MAX_SILENCE) if attempt.is_long else attempt.limit
+def _build_request(delivery: Delivery, target: Target, **extensions: object) -> httpx.Request:
+    limit = max(delivery.limit, MAX_SILENCE) if delivery.is_long else delivery.limit
     return httpx.Request(
-        attempt.method,
-        f"{attempt.scheme}://{attempt.authority(target)}{attempt.path}",
-        headers=[(header.encode(), value.encode()) for header, value in attempt.headers.items()],
-        content=attempt.content,
+        delivery.method,
+        f"{delivery.scheme}://{delivery.authority(target)}{delivery.path}",
+        headers=[(header.encode(), value.encode()) for header, value in delivery.headers.items()],
+        content=delivery.content,
         extensions={"timeout": {"connect": target.connect, "read": limit, "write": limit, "pool": limit}, **extensions},
     )
 
 
-def _failure_of(attempt: Attempt, error: Exception) -> NoAnswer:
+def _failure_of(delivery: Delivery, error: Exception) -> NoAnswer:
     if isinstance(error, NoAnswer):
         return error
     if isinstance(error, httpx.ProxyError):
-        return attempt.refused_by_proxy(str(error))
+        return delivery.refused_by_proxy(str(error))
     reason = TIMED_OUT if isinstance(error, httpx.TimeoutException) else describe_error(error)
     is_unconnected = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.InvalidURL))
-    return attempt.not_connected(error, reason) if is_unconnected else no_answer(reason)
+    return delivery.not_connected(error, reason) if is_unconnected else no_answer(reason)

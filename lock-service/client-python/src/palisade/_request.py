@@ -46,13 +46,13 @@ class Request:
 
     path: str
     body: Json | None = None
-    # When to give up. By default, that is after the client's timeout, counted from the first attempt.
+    # When to give up. By default, that is after the client's timeout, counted from the first delivery.
     until: float | None = None
     # How long the first attempts may take, if not the usual time.
     attempt: float | None = None
     # How long the request may wait at a node, in the queue of a lock.
     wait: float = 0.0
-    # Called before each attempt, and regularly during a long request. It may raise an exception to end the call.
+    # Called before each delivery, and regularly during a long request. It may raise an exception to end the call.
     check_stop: Callable[[], object] = lambda: None
     # The position of an earlier reply. Nothing else tells one renewal or update of a lease from the next.
     after: Position = ()
@@ -61,7 +61,7 @@ class Request:
     traceparent: str | None = None
     # When the program's call began. See `Nodes.has_closed`.
     since: float = field(default_factory=now)
-    # Set by the call after each failed attempt: its error if it gave up now.
+    # Set by the call after each failed delivery: its error if it gave up now.
     failure: Unavailable | None = None
 
     @property

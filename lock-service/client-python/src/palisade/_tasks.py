@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from ._attempt import TIMED_OUT, Attempt, Response, Target, no_answer
 from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
+from ._delivery import TIMED_OUT, Delivery, Response, Target, no_answer
 from ._nodes import NoAnswer, Nodes, NotConnected
 from ._request import Json, Request
 from ._secret import clear_inner_frames
@@ -51,13 +51,13 @@ class Tasks:
                 await asyncio.sleep(pause)
             has_turn = turns and await turns.take(request.until)
             try:
-                attempt = call.next_attempt()
-                response = await self._send(attempt)
-                self.background.follow_leader(attempt)
-                if (reply := call.record_response(attempt, response)) is not None:
+                delivery = call.next_delivery()
+                response = await self._send(delivery)
+                self.background.follow_leader(delivery)
+                if (reply := call.record_response(delivery, response)) is not None:
                     return reply
             except NoAnswer as failure:
-                call.record_failure(attempt, failure)
+                call.record_failure(delivery, failure)
             finally:
                 if turns and has_turn:
                     turns.give()
@@ -66,27 +66,27 @@ class Tasks:
         if self._sessions is not None:
             await self._sessions.close()
 
-    async def _send(self, attempt: Attempt) -> Response:
-        while pause := attempt.pause():
+    async def _send(self, delivery: Delivery) -> Response:
+        while pause := delivery.pause():
             await asyncio.sleep(pause)
         failures = []
-        with continue_trace(attempt.headers.get("traceparent")):
-            for target in attempt.targets():
+        with continue_trace(delivery.headers.get("traceparent")):
+            for target in delivery.targets():
                 try:
-                    response = await self._send_in_time(attempt, target)
+                    response = await self._send_in_time(delivery, target)
                 except NotConnected as failure:
                     failures.append(failure)
                 else:
-                    attempt.node.address = target.address
+                    delivery.node.address = target.address
                     return response
         raise max(failures, key=lambda each: each.is_permanent)
 
-    async def _send_in_time(self, attempt: Attempt, target: Target) -> Response:
-        if self._sessions is not None and not attempt.is_long:
-            return await self._send_once(attempt, target)  # aiohttp limits the time.
-        sending = start_task(self._send_once(attempt, target))
+    async def _send_in_time(self, delivery: Delivery, target: Target) -> Response:
+        if self._sessions is not None and not delivery.is_long:
+            return await self._send_once(delivery, target)  # aiohttp limits the time.
+        sending = start_task(self._send_once(delivery, target))
         try:
-            return await wait_for_task(sending, target.connect + attempt.limit, attempt.check)
+            return await wait_for_task(sending, target.connect + delivery.limit, delivery.check)
         except (Exception, asyncio.CancelledError):
             if sending.cancel():  # Its connection must end before the next request begins.
                 await asyncio.wait({sending}, timeout=CHECK_INTERVAL)

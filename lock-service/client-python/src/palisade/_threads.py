@@ -11,9 +11,9 @@ import weakref
 from collections import deque
 from typing import Protocol
 
-from ._attempt import PROBE, Attempt, Response, Target
 from ._background import Mailbox, now, start
 from ._call import ATTEMPT, PARALLEL_REQUESTS, Call
+from ._delivery import PROBE, Delivery, Response, Target
 from ._nodes import NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request
 from ._secret import clear_inner_frames
@@ -24,7 +24,7 @@ SEARCH_PATIENCE = 0.1
 
 
 class Http(Protocol):
-    def send(self, attempt: Attempt, target: Target) -> Response:
+    def send(self, delivery: Delivery, target: Target) -> Response:
         """Raises `NoAnswer` if there is no response."""
 
     def close(self) -> None:
@@ -54,47 +54,47 @@ class Threads:
                 time.sleep(pause)
             turn = turns and turns.take(request.until or math.inf)
             try:
-                attempt = call.next_attempt()
-                response = self.send(attempt)
-                self.follow_leader(attempt)
-                if (reply := call.record_response(attempt, response)) is not None:
+                delivery = call.next_delivery()
+                response = self.send(delivery)
+                self.follow_leader(delivery)
+                if (reply := call.record_response(delivery, response)) is not None:
                     return reply
             except NoAnswer as failure:
-                call.record_failure(attempt, failure)
+                call.record_failure(delivery, failure)
             finally:
                 if turns and turn:
                     turns.give(turn)
                     turn = None  # A turn that nobody took counts until its last reference is gone.
 
-    def send(self, attempt: Attempt) -> Response:
-        while pause := attempt.pause():
+    def send(self, delivery: Delivery) -> Response:
+        while pause := delivery.pause():
             time.sleep(pause)
         failures = []
-        with continue_trace(attempt.headers.get("traceparent")):
-            for target in attempt.targets():
+        with continue_trace(delivery.headers.get("traceparent")):
+            for target in delivery.targets():
                 try:
-                    response = self._http.send(attempt, target)
+                    response = self._http.send(delivery, target)
                 except NotConnected as failure:
                     failures.append(failure)
                 else:
-                    attempt.node.address = target.address
+                    delivery.node.address = target.address
                     return response
         raise max(failures, key=lambda each: each.is_permanent)
 
-    def follow_leader(self, attempt: Attempt) -> None:
-        """Takes a call's attempt that has got a response. If a follower gave it, this may look for the leader."""
-        self._nodes.record_leader(attempt.node, attempt.leader)
-        if attempt.request.wait > 0 or attempt.request.path == "/v1/renew":
+    def follow_leader(self, delivery: Delivery) -> None:
+        """Takes a call's delivery that has got a response. If a follower gave it, this may look for the leader."""
+        self._nodes.record_leader(delivery.node, delivery.leader)
+        if delivery.request.wait > 0 or delivery.request.path == "/v1/renew":
             return  # Idle clients stay spread over the nodes.
-        for node in self._nodes.plan_search(attempt.node, attempt.leader):
+        for node in self._nodes.plan_search(delivery.node, delivery.leader):
             start(functools.partial(self._ask_if_leader, node), functools.partial(_is_past, now() + SEARCH_PATIENCE))
 
     def _ask_if_leader(self, node: Node) -> None:
         """A failure says nothing about the calls, so it changes nothing."""
-        attempt = Attempt(self._nodes, node, Request(PROBE), {}, ATTEMPT)
+        delivery = Delivery(self._nodes, node, Request(PROBE), {}, ATTEMPT)
         with contextlib.suppress(NoAnswer):
-            self.send(attempt)
-            self._nodes.record_leader(node, attempt.leader)
+            self.send(delivery)
+            self._nodes.record_leader(node, delivery.leader)
 
 
 def _is_past(moment: float) -> bool:

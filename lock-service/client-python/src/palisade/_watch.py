@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from typing import Callable, TypedDict, cast
 from urllib.parse import urlencode
 
-from ._attempt import MAX_ANSWER, MAX_SILENCE, no_answer
 from ._background import now
+from ._delivery import MAX_ANSWER, MAX_SILENCE, no_answer
 from ._errors import Refused, Stopped, Unavailable
 from ._event_body import EventBody
 from ._nodes import NoAnswer, Nodes

@@ -5,10 +5,10 @@ import os
 import sys
 
 import palisade
-from palisade import _attempt, _call
+from palisade import _call, _delivery
 
 # A busy machine must not make the client give up a connection.
-_call.ATTEMPT = _attempt.LONGEST_CONNECT = _attempt.LONGEST_BODY = 30
+_call.ATTEMPT = _delivery.LONGEST_CONNECT = _delivery.LONGEST_BODY = 30
 
 client, loop = palisade.AsyncClient(sys.argv[1], timeout=60), asyncio.new_event_loop()
 loop.run_until_complete(client.holders("a"))

@@ -5,9 +5,9 @@ import os
 import sys
 
 import palisade
-from palisade import _attempt, _call
+from palisade import _call, _delivery
 
-_call.ATTEMPT = _attempt.LONGEST_CONNECT = _attempt.LONGEST_BODY = 600
+_call.ATTEMPT = _delivery.LONGEST_CONNECT = _delivery.LONGEST_BODY = 600
 kind, url, ca, moment = sys.argv[1:]
 client = getattr(palisade, kind)(url, timeout=600, ca=ca)
 children = []

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use super::Transition;
 use super::grant::Request;
 use super::lease::{check_limit, check_size};
-use crate::attempts::Connections;
 use crate::command::Needs;
 use crate::decided_requests::{Decided, RequestEnd};
+use crate::deliveries::Connections;
 use crate::state::{Delay, DelayReason, Lease, Lock, Origin, Wait, WaitAdditions, WaitingRequest};
 use crate::waiters::PoolId;
 use crate::{
@@ -49,7 +49,7 @@ impl Transition<'_> {
                 if let Response::Queued(queued) = &answer {
                     self.extend_waiting_lease(acquire.lease, queued.deadline);
                 }
-                self.begin_attempt(acquire, &answer, position);
+                self.begin_delivery(acquire, &answer, position);
                 answer
             }
             None => self.answer_new_request(acquire, position)?,
@@ -111,7 +111,7 @@ impl Transition<'_> {
             value: &acquire.value,
             lock_delay_ms: acquire.lock_delay_ms,
             minimum_hold_ms: acquire.minimum_hold_ms,
-            attempts: self.first_attempt(position),
+            deliveries: self.first_delivery(position),
             job,
         };
         if must_wait {
@@ -466,7 +466,7 @@ impl Transition<'_> {
             deadline,
             value: request.value.clone(),
             lock_delay_ms: request.lock_delay_ms,
-            attempts: request.attempts.clone(),
+            deliveries: request.deliveries.clone(),
             connections: Connections::default(),
             additions: WaitAdditions {
                 minimum_hold_ms: request.minimum_hold_ms,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::Transition;
 use super::grant::Request;
 use super::lease::check_size;
-use crate::attempts::Attempts;
+use crate::deliveries::Deliveries;
 use crate::state::{Lease, Lock, Origin};
 use crate::{
     BodyHash, ComparedLock, Field, LeaseId, LockChange, LockName, LockRequest, Mode, NEVER_MS,
@@ -170,7 +170,7 @@ impl Transition<'_> {
             lock_delay_ms: 0,
             minimum_hold_ms: 0,
             job: None,
-            attempts: Attempts::default(),
+            deliveries: Deliveries::default(),
         };
         self.grant(&request, position);
     }

@@ -178,9 +178,9 @@ impl Transition<'_> {
             Operation::Renew { leases } => leases
                 .iter()
                 .for_each(|lease| self.collect_lease(*lease, overdue)),
-            Operation::ReportAttempts { attempts, .. } => attempts
+            Operation::ReportDeliveries { deliveries, .. } => deliveries
                 .iter()
-                .for_each(|attempt| self.collect_lease(attempt.lease, overdue)),
+                .for_each(|delivery| self.collect_lease(delivery.lease, overdue)),
             Operation::EndDelay { lock } | Operation::Forget { lock, .. } => {
                 self.collect_locks([lock], overdue)
             }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Transition;
-use crate::attempts::Attempts;
 use crate::command::Needs;
+use crate::deliveries::Deliveries;
 use crate::recent_changes::Subject;
 use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Origin, Wait, change_lock};
@@ -24,7 +24,7 @@ pub(super) struct Request<'a> {
     pub(super) value: &'a Option<Value>,
     pub(super) lock_delay_ms: u64,
     pub(super) minimum_hold_ms: u64,
-    pub(super) attempts: Attempts,
+    pub(super) deliveries: Deliveries,
     pub(super) job: Option<&'a Arc<Job>>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Request<'a> {
             value: &wait.value,
             lock_delay_ms: wait.lock_delay_ms,
             minimum_hold_ms: wait.additions.minimum_hold_ms,
-            attempts: wait.attempts.clone(),
+            deliveries: wait.deliveries.clone(),
             job: wait.job.as_ref(),
         }
     }
@@ -150,7 +150,7 @@ impl Transition<'_> {
             other => (before.max(renewed), other),
         };
         (lease.deadline, lease.origin) = (deadline, origin);
-        lease.attempts.clone_from(&request.attempts);
+        lease.deliveries.clone_from(&request.deliveries);
         let mut grants = Vec::with_capacity(request.locks.len());
         if lease.holds.is_empty() {
             // Most leases never hold more than the locks of one request.

@@ -1,7 +1,7 @@
 //! Step 3 of an entry, for commands that concern leases: open, renew, revoke and force release.
 
 use super::{Transition, WAIT_WITHOUT_CLIENT_MS};
-use crate::attempts::Attempts;
+use crate::deliveries::Deliveries;
 use crate::state::{Lease, Origin};
 use crate::{
     FencingToken, Field, Grant, LeaseEnd, LeaseId, Limit, LockName, Metadata, Owner, Position,
@@ -176,8 +176,8 @@ impl Transition<'_> {
         };
         let deadline = before.max(now.plus_ms(lives_ms));
         lease.deadline = deadline;
-        // The response tells the client which locks it holds, so the attempts of the last grant no longer matter.
-        lease.attempts = Attempts::default();
+        // The response tells the client which locks it holds, so the deliveries of the last grant no longer matter.
+        lease.deliveries = Deliveries::default();
         let renewed = Renewed {
             ttl_ms,
             remaining_ms: now.ms_until(deadline),

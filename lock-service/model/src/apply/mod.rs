@@ -1,12 +1,12 @@
 //! The transition function: how an entry changes the state. It never fails or panics, but it may refuse a command.
 //!
 //! An entry has four steps: it ends overdue items (`expiry`), grants locks to waiters (`grant`), runs the command
-//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `jobs`, `outdated`, `admin`), and grants locks to waiters again.
+//! (`acquire`, `deliveries`, `release`, `lease`, `compare`, `jobs`, `outdated`, `admin`), and grants to waiters again.
 
 mod acquire;
 mod admin;
-mod attempts;
 mod compare;
+mod deliveries;
 mod expiry;
 mod grant;
 mod jobs;
@@ -198,7 +198,9 @@ impl<'a> Transition<'a> {
                 token,
                 value,
             } => self.update(*lease, *token, value),
-            ReportAttempts { attempts, state } => Ok(self.report_attempts(attempts, *state)),
+            ReportDeliveries { deliveries, state } => {
+                Ok(self.report_deliveries(deliveries, *state))
+            }
             CompareAndChange { owner, locks } => self.compare_and_change(owner, locks, position),
 
             Finish {

@@ -62,7 +62,7 @@ impl From<Stored> for Command {
             Stored::Revoke { lease } => Operation::Revoke { lease }.into(),
             Stored::Release { lease, tokens } => Operation::Release { lease, tokens }.into(),
             Stored::Update { lease, token, value } => Operation::Update { lease, token, value }.into(),
-            Stored::ReportAttempts { attempts, state } => Operation::ReportAttempts { attempts, state }.into(),
+            Stored::ReportDeliveries { deliveries, state } => Operation::ReportDeliveries { deliveries, state }.into(),
             Stored::Finish { lock, lease, token, report, unix_ms } =>
                 Operation::Finish { lock, lease, token, report, unix_ms }.into(),
             Stored::Note { lock, lease, token, note } => Operation::Note { lock, lease, token, note }.into(),
@@ -115,7 +115,7 @@ impl From<Command> for Stored {
             Operation::Revoke { lease } => Self::Revoke { lease },
             Operation::Release { lease, tokens } => Self::Release { lease, tokens },
             Operation::Update { lease, token, value } => Self::Update { lease, token, value },
-            Operation::ReportAttempts { attempts, state } => Self::ReportAttempts { attempts, state },
+            Operation::ReportDeliveries { deliveries, state } => Self::ReportDeliveries { deliveries, state },
             Operation::Finish { lock, lease, token, report, unix_ms } =>
                 Self::Finish { lock, lease, token, report, unix_ms },
             Operation::Note { lock, lease, token, note } => Self::Note { lock, lease, token, note },

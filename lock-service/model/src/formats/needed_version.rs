@@ -2,7 +2,7 @@
 //! chooses, and the comparison with the specification checks that.
 
 use crate::{
-    AcquireKind, AttemptState, Command, Conditions, LockTable, ModelVersion, Operation, Refusal,
+    AcquireKind, Command, Conditions, DeliveryState, LockTable, ModelVersion, Operation, Refusal,
 };
 
 impl Conditions {
@@ -43,9 +43,9 @@ impl Command {
             ChangeAccessToken { terms: Some(_), .. } => V10,
             Finish { .. } | Forget { .. } | SetWallClock { .. } => V9,
             SetTokenLead { .. } | AdvanceFencingCounter { .. } => V8,
-            ReportAttempts { state, .. } => match state {
-                AttemptState::Withdrawn => V8,
-                AttemptState::Ended | AttemptState::Abandoned | AttemptState::Lost => V7,
+            ReportDeliveries { state, .. } => match state {
+                DeliveryState::Withdrawn => V8,
+                DeliveryState::Ended | DeliveryState::Abandoned | DeliveryState::Lost => V7,
             },
             ChangeAccessToken { terms: None, .. } | EndRestoreHold => V6,
             ChangeQuota(change) if change.locks_max.is_some() => V4,

@@ -3,9 +3,9 @@
 //! ```text
 //! magic "PALISADE" · format version (u32, little-endian)
 //! header · leases · waits · lock delays · tombstones · events · additions ·
-//! quota of locks · access tokens · attempts · needs of a restore · connections · waits for one of several locks ·
-//! older answers · recent changes · histories · jobs of waits · pools of waits · additions of histories ·
-//! schedules of waits · terms of access tokens · end mark
+//! quota of locks · access tokens · deliveries · needs of a restore · connections ·
+//! waits for one of several locks · older answers · recent changes · histories · jobs of waits · pools of waits ·
+//! additions of histories · schedules of waits · terms of access tokens · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -16,7 +16,7 @@
 //!
 //! - Format 4, the quota of locks: `locks_max`, and the principal of each delay.
 //! - Format 5, access tokens: their number, then each access token with its name.
-//! - Format 6, attempts: the numbers of waits and of leases that have attempts, then these attempts.
+//! - Format 6, deliveries: the numbers of waits and of leases that have deliveries, then these deliveries.
 //! - Format 7: what a restore needs, the number of waits that have connections, then these connections.
 //!   The number of waits that need only one of their locks, then their positions.
 //! - Format 8: a late clock, and the numbers of older answers and of recent changes. Then these answers and changes.
@@ -38,8 +38,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::version_1;
-use crate::attempts::Attempts;
 use crate::command::Needs;
+use crate::deliveries::Deliveries;
 use crate::state::{Cluster, Lease, Lock, LockTable, Tombstone, Wait, WaitAdditions};
 use crate::{
     AccessToken, ClusterId, Event, EventKind, FencingToken, LeaseId, LockName, ModelVersion,
@@ -201,7 +201,7 @@ impl Frozen {
             writer.records(tokens.iter())?;
         }
         if format >= 6 {
-            writer.attempts(table)?;
+            writer.deliveries(table)?;
         }
         if format >= 7 {
             let connections = || {
@@ -319,21 +319,21 @@ impl Writer<'_> {
         self.records(waits())
     }
 
-    fn attempts(&mut self, table: &LockTable) -> io::Result<()> {
-        let unknown = Attempts::default();
+    fn deliveries(&mut self, table: &LockTable) -> io::Result<()> {
+        let unknown = Deliveries::default();
         let waits = || {
             table
                 .waits
                 .iter()
-                .map(|(place, it)| (place, &it.attempts))
-                .filter(|(_, attempts)| **attempts != unknown)
+                .map(|(place, it)| (place, &it.deliveries))
+                .filter(|(_, deliveries)| **deliveries != unknown)
         };
         let leases = || {
             table
                 .leases
                 .iter()
-                .map(|(id, lease)| (id, &lease.attempts))
-                .filter(|(_, attempts)| **attempts != unknown)
+                .map(|(id, lease)| (id, &lease.deliveries))
+                .filter(|(_, deliveries)| **deliveries != unknown)
         };
         self.record(&(waits().count() as u64, leases().count() as u64))?;
         self.records(waits())?;
@@ -447,7 +447,7 @@ impl Reader<'_> {
             })?;
         }
         if format >= 6 {
-            self.attempts(&mut table)?;
+            self.deliveries(&mut table)?;
         }
         if format >= 7 {
             let (needs, waits) = self.record("needs of a restore")?;
@@ -550,15 +550,19 @@ impl Reader<'_> {
         })
     }
 
-    fn attempts(&mut self, table: &mut LockTable) -> Result<(), ReadError> {
+    fn deliveries(&mut self, table: &mut LockTable) -> Result<(), ReadError> {
         let (waits, leases): (u64, u64) = self.record("number of attempts")?;
-        self.read_pairs("attempts of a wait", waits, |place: Position, attempts| {
-            let wait = table.waits.get_mut(&place).map(Arc::make_mut);
-            wait.map(|wait| wait.attempts = attempts).is_some()
-        })?;
-        self.read_pairs("attempts of a lease", leases, |id: LeaseId, attempts| {
+        self.read_pairs(
+            "attempts of a wait",
+            waits,
+            |place: Position, deliveries| {
+                let wait = table.waits.get_mut(&place).map(Arc::make_mut);
+                wait.map(|wait| wait.deliveries = deliveries).is_some()
+            },
+        )?;
+        self.read_pairs("attempts of a lease", leases, |id: LeaseId, deliveries| {
             let lease = table.leases.get_mut(&id).map(Arc::make_mut);
-            lease.map(|lease| lease.attempts = attempts).is_some()
+            lease.map(|lease| lease.deliveries = deliveries).is_some()
         })
     }
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    Attempt, AttemptState, BodyHash, ClusterId, ComparedLock, FencingToken, Job, LeaseId, LockName,
-    LockRequest, Metadata, ModelVersion, Moment, NodeNumber, Owner, Principal, Quota, Report,
-    RequestId, ResultMessage, RunName, Settings, TokenChange, TokenTerms, Value,
+    BodyHash, ClusterId, ComparedLock, Delivery, DeliveryState, FencingToken, Job, LeaseId,
+    LockName, LockRequest, Metadata, ModelVersion, Moment, NodeNumber, Owner, Principal, Quota,
+    Report, RequestId, ResultMessage, RunName, Settings, TokenChange, TokenTerms, Value,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,9 +103,11 @@ pub enum StoredCommand {
     },
     ChangeTokens(TokenChange),
     EndRestoreHold,
-    ReportAttempts {
-        attempts: Vec<Attempt>,
-        state: AttemptState,
+    #[serde(rename = "ReportAttempts")] // The JSON of `--record-applied` keeps its released names.
+    ReportDeliveries {
+        #[serde(rename = "attempts")]
+        deliveries: Vec<Delivery>,
+        state: DeliveryState,
     },
     AcquireAt {
         node: NodeNumber,

@@ -18,7 +18,7 @@
 //! settings [SETTING=N]...            model-version N               end-delay LOCK
 //! quota [leases_max=N] [tombstones_max=N] [queue_places_max=N] [locks_max=N]
 //! restore-cluster [cluster=N] [floor=N] [hold=MS]                  end-restore-hold        token-lead N
-//! attempts ended|abandoned|lost|withdrawn LEASE REQUEST POSITION [+ LEASE REQUEST POSITION]...
+//! deliveries ended|abandoned|lost|withdrawn LEASE REQUEST POSITION [+ LEASE REQUEST POSITION]...
 //! token-add NAME HASH ROLE [PREFIX]...    token-rotate NAME HASH [overlap=MS]    token-remove NAME
 //!     (to add or rotate with terms: [expires=MS] or [subject=TEXT [keys=TEXT]])
 //! ```
@@ -216,8 +216,8 @@ fn acquire(words: &mut Words<'_>) -> StoredCommand {
 }
 
 /// `LEASE REQUEST POSITION`
-fn attempt(words: &[&str]) -> Attempt {
-    Attempt {
+fn delivery(words: &[&str]) -> Delivery {
+    Delivery {
         lease: lease(words[0]),
         request: RequestId::new(words[1]).unwrap(),
         position: words[2].parse().unwrap(),
@@ -399,20 +399,20 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
             floor: FencingToken(number(floor)),
         },
         ["end-restore-hold"] => StoredCommand::EndRestoreHold,
-        ["attempts", state, ref attempts @ ..] => StoredCommand::ReportAttempts {
-            attempts: {
-                attempts
+        ["deliveries", state, ref deliveries @ ..] => StoredCommand::ReportDeliveries {
+            deliveries: {
+                deliveries
                     .split(|word| *word == "+")
                     .filter(|it| !it.is_empty())
-                    .map(attempt)
+                    .map(delivery)
                     .collect()
             },
             state: match state {
-                "ended" => AttemptState::Ended,
-                "abandoned" => AttemptState::Abandoned,
-                "lost" => AttemptState::Lost,
-                "withdrawn" => AttemptState::Withdrawn,
-                _ => panic!("{state} is not the state of an attempt"),
+                "ended" => DeliveryState::Ended,
+                "abandoned" => DeliveryState::Abandoned,
+                "lost" => DeliveryState::Lost,
+                "withdrawn" => DeliveryState::Withdrawn,
+                _ => panic!("{state} is not the state of a delivery"),
             },
         },
         ["token-add", name, token, role, ref prefixes @ ..] => {

@@ -41,10 +41,10 @@ const COMMANDS: &str = "
     token-rotate ci 3 overlap=1000 | 15 01 026369 03x32 e807
     token-remove other | 15 02 056f74686572
     end-restore-hold | 16
-    attempts ended A r1 300.2 + B r2 4.0 | 17 02 41x16 027231 ac02 02 42x16 027232 04 00 00
-    attempts abandoned | 17 00 01
-    attempts lost | 17 00 02
-    attempts withdrawn | 17 00 03
+    deliveries ended A r1 300.2 + B r2 4.0 | 17 02 41x16 027231 ac02 02 42x16 027232 04 00 00
+    deliveries abandoned | 17 00 01
+    deliveries lost | 17 00 02
+    deliveries withdrawn | 17 00 03
     acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 \
         | 18 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807
     token-lead 300 | 19 ac02
@@ -151,7 +151,7 @@ fn encoding_of_snapshots_does_not_change() {
             "now=190 acquire I other as=r1 ttl=5000 wait=60000",
             "now=200 acquire J other as=r1 ttl=5000 wait=60000",
             "now=210 acquire J other as=r1 ttl=5000 wait=60000",
-            "now=220 attempts ended J r1 22.0",
+            "now=220 deliveries ended J r1 22.0",
             "now=230 acquire K more as=r1 ttl=5000",
         ]),
         snapshot_after(&[

@@ -57,7 +57,7 @@ impl Coverage {
 const ALL: &str = "
     Bootstrapped Ticked LeaseOpened Granted(Granted Queued(Queued Renewed( Released( Cancelled(Waiting
     Cancelled(Granted Cancelled(Decided Cancelled(Unknown Revoked Ended SettingsChanged ModelVersionRaised
-    Restored RestoreHoldEnded DelayEnded QuotaChanged LocksChanged TokensChanged AttemptsNoted Queued WaitEnded Expired Forced
+    Restored RestoreHoldEnded DelayEnded QuotaChanged LocksChanged TokensChanged DeliveriesNoted Queued WaitEnded Expired Forced
     Updated TokenLeadSet TokensRaised Finished Forgotten DateSet Noted Retired ForgottenAll";
 
 const REFUSALS: &str = "

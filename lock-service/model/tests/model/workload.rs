@@ -427,7 +427,7 @@ impl Workload {
             return self.job(table);
         }
         if self.has_absent_clients && self.random.one_in(5) {
-            return self.attempts(table);
+            return self.deliveries(table);
         }
         let now = if self.random.one_in(2) { " now" } else { "" };
         match self.random.below(1_000) {
@@ -502,7 +502,7 @@ impl Workload {
                 let max = max[..count].join(" ");
                 format!("quota tombstones_max={tombstones_max} {max}")
             }
-            932..=949 => self.attempts(table),
+            932..=949 => self.deliveries(table),
             950..=979 => {
                 let count = self.random.from(&[1, 1, 1, 2, 2, 3, 0]);
                 let changes = (0..count)
@@ -523,21 +523,21 @@ impl Workload {
         }
     }
 
-    /// Returns a line that reports attempts. Most of these attempts are open.
-    fn attempts(&mut self, table: &LockTable) -> String {
-        let mut attempts = Vec::new();
+    /// Returns a line that reports deliveries. Most of these deliveries are open.
+    fn deliveries(&mut self, table: &LockTable) -> String {
+        let mut deliveries = Vec::new();
         for _ in 0..self.random.from(&[1, 3, 9]) {
             let lease = self.lease();
-            for attempt in table.open_attempts(id(lease)) {
-                let index = attempt.position.index + u64::from(self.random.one_in(9));
-                let position = format!("{index}.{}", attempt.position.ordinal);
-                attempts.push(format!("{lease} {} {position}", attempt.request));
+            for delivery in table.open_deliveries(id(lease)) {
+                let index = delivery.position.index + u64::from(self.random.one_in(9));
+                let position = format!("{index}.{}", delivery.position.ordinal);
+                deliveries.push(format!("{lease} {} {position}", delivery.request));
             }
         }
         let state = self
             .random
             .from(&["ended", "abandoned", "abandoned", "lost", "withdrawn"]);
-        format!("attempts {state} {}", attempts.join(" + "))
+        format!("deliveries {state} {}", deliveries.join(" + "))
     }
 
     fn token_change(&mut self) -> String {

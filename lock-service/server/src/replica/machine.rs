@@ -101,13 +101,13 @@ impl StateMachine for LockMachine {
             .watched_locks
             .notify(&command.operation, &outcome);
         self.context.waiters.notify(&outcome.events);
-        if let Operation::ReportAttempts { attempts, .. } = &command.operation {
+        if let Operation::ReportDeliveries { deliveries, .. } = &command.operation {
             // If the lock table believes that a client is away while it still waits on this node, propose its request
-            // again. The client may have an earlier attempt here, or this node was wrongly reported as lost.
-            for attempt in attempts {
-                if self.table.is_client_away(attempt.lease, attempt.request) {
+            // again. The client may have an earlier delivery here, or this node was wrongly reported as lost.
+            for delivery in deliveries {
+                if self.table.is_client_away(delivery.lease, delivery.request) {
                     let waiters = &self.context.waiters;
-                    waiters.propose_again(attempt.lease, attempt.request);
+                    waiters.propose_again(delivery.lease, delivery.request);
                 }
             }
         }
@@ -138,7 +138,7 @@ impl StateMachine for LockMachine {
             | Operation::Forget { .. }
             | Operation::ForgetAll { .. }
             | Operation::Cancel { .. }
-            | Operation::ReportAttempts { .. }
+            | Operation::ReportDeliveries { .. }
             | Operation::Revoke { .. } => Priority::High,
             Operation::CompareAndChange { locks, .. } => {
                 let grants =

@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::{Instrument, info_span};
 
 use super::delayed_requests::is_outdated;
-use super::open_attempt::{Ending, OpenAttempt};
+use super::open_delivery::{Ending, OpenDelivery};
 use super::{Service, fail_if_refused, ttl_warning, unexpected};
 use crate::cluster_clock::unix_ms;
 use crate::connections::presence::Presence;
@@ -95,7 +95,7 @@ fn unless_queued(failure: Failure, was_queued: bool) -> Failure {
 
 impl Service {
     fn plan(&self, asker: &Asker<'_>, request: &AcquireRequest, is_job: bool, ids: &Ids) -> Plan {
-        if self.read(LockTable::rules).knows_nodes_of_attempts() {
+        if self.read(LockTable::rules).knows_nodes_of_deliveries() {
             let has_node = request.wait_ms > 0 || request.one_of.is_some() || is_job;
             return Plan {
                 node: has_node.then(|| NodeNumber(self.node.id().0)),
@@ -137,7 +137,8 @@ impl Service {
         let has_own_ids = request.lease.is_some() && request.request_id.is_some();
         let plan = self.plan(&asker, &request, job.is_some(), &ids);
         let acquire = to_acquire(plan.node, request, locks, job, &ids)?;
-        let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
+        let mut delivery =
+            OpenDelivery::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
         let can_move = can_wait && has_own_ids;
         let mut leader_losses = self.node.watch_leader_losses();
         if can_move && !self.node.has_leader() {
@@ -147,42 +148,42 @@ impl Service {
             biased;
             denial = denial, if can_wait => {
                 if !denial.has_other_token {
-                    attempt.ending = plan.ending_without_token;
+                    delivery.ending = plan.ending_without_token;
                 }
                 return Err(denial.failure);
             }
-            answer = self.propose_and_wait(&mut attempt, &acquire, &asker) => answer,
+            answer = self.propose_and_wait(&mut delivery, &acquire, &asker) => answer,
             // The proposal has no outcome yet. The leader may have granted it, and then the lock would lie idle until
-            // `propose_timeout`. The attempt ends as if its client had disconnected.
+            // `propose_timeout`. The delivery ends as if its client had disconnected.
             _ = leader_losses.changed(), if can_move => Err(must_wait_elsewhere()),
         };
         let failure = match answer {
             Ok(Answer::Granted(granted, position)) => {
-                attempt.finish();
+                delivery.finish();
                 return Ok(ids.response(self, &granted, position));
             }
             Ok(Answer::Ended(refusal, position)) => {
-                attempt.finish();
+                delivery.finish();
                 refused(&refusal, position)
             }
             Ok(Answer::StillWaiting(_))
-                if self.stopping.is_cancelled() && attempt.ending != Ending::AwaitRepeat =>
+                if self.stopping.is_cancelled() && delivery.ending != Ending::AwaitRepeat =>
             {
-                return Err(withdraw_at_stop(attempt, &ids).await);
+                return Err(withdraw_at_stop(delivery, &ids).await);
             }
             Ok(Answer::StillWaiting(queued_position)) => {
-                attempt.expect_return();
+                delivery.expect_return();
                 self.still_waiting(&acquire, queued_position)
             }
             Ok(Answer::NoLeader) => {
-                attempt.expect_return();
+                delivery.expect_return();
                 must_wait_elsewhere()
             }
-            // The client does not learn the ids, so the attempt ends as at any disconnection.
+            // The client does not learn the ids, so the delivery ends as at any disconnection.
             Err(failure) if !asker.client.is_there() => return Err(failure),
             Err(failure) => {
                 // If the outcome is unknown, the answer has the ids.
-                attempt.ending = Ending::AwaitRepeat;
+                delivery.ending = Ending::AwaitRepeat;
                 failure
             }
         };
@@ -191,7 +192,7 @@ impl Service {
 
     async fn propose_and_wait(
         &self,
-        attempt: &mut OpenAttempt,
+        delivery: &mut OpenDelivery,
         acquire: &Acquire,
         asker: &Asker<'_>,
     ) -> Result<Answer, Failure> {
@@ -209,7 +210,7 @@ impl Service {
             // Register before the proposal, so that no grant is missed.
             let waiter = can_wait.then(|| self.waiters.register(acquire.lease, acquire.request));
             let command = self.prepare(asker.client, |_| Ok(with_current_date(command)))?;
-            let proposed = attempt.propose(command, deadline, turn).await;
+            let proposed = delivery.propose(command, deadline, turn).await;
             if proposed.as_ref().is_ok_and(is_outdated) && Instant::now() < asker.wait_until {
                 continue;
             }
@@ -309,9 +310,9 @@ impl Service {
 }
 
 /// Withdraws a request that its client cannot repeat on another node. Returns the error for that client.
-async fn withdraw_at_stop(attempt: OpenAttempt, ids: &Ids) -> Failure {
-    let is_cancelled = matches!(attempt.ending, Ending::Cancel(_));
-    if attempt
+async fn withdraw_at_stop(delivery: OpenDelivery, ids: &Ids) -> Failure {
+    let is_cancelled = matches!(delivery.ending, Ending::Cancel(_));
+    if delivery
         .withdraw(Instant::now() + WITHDRAW_AT_STOP_TIMEOUT)
         .await
     {

@@ -6,14 +6,14 @@
 //! example, an acquire can wait in a queue.
 
 mod acquire;
-mod attempts;
 mod authenticate;
 mod compare;
 mod delayed_requests;
+mod deliveries;
 mod heavy;
-mod lost_attempts;
+mod lost_deliveries;
 mod memory_limit;
-mod open_attempt;
+mod open_delivery;
 mod renew;
 mod routine;
 
@@ -29,11 +29,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
 pub use self::acquire::{Asker, Denial};
-use self::attempts::EndedAttempts;
 pub use self::authenticate::invalid_token;
 #[cfg(test)]
 pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
+use self::deliveries::EndedDeliveries;
 pub use self::memory_limit::MemoryLimit;
 pub use self::renew::RenewalPace;
 use self::routine::RoutineGroups;
@@ -66,9 +66,9 @@ pub struct Service {
     node: Arc<Node<LockMachine>>,
     /// HTTP requests that wait on this node for their grant.
     pub waiters: Waiters,
-    ended_attempts: EndedAttempts,
+    ended_deliveries: EndedDeliveries,
     /// Those of leases with many locks. Their reports are slow, and must not delay the others.
-    heavy_ended_attempts: EndedAttempts,
+    heavy_ended_deliveries: EndedDeliveries,
     pub throttles: Arc<Throttles>,
     routine: RoutineGroups,
     pub events: EventBroadcaster,
@@ -97,8 +97,8 @@ impl Service {
         Self {
             node,
             waiters,
-            ended_attempts: EndedAttempts::default(),
-            heavy_ended_attempts: EndedAttempts::default(),
+            ended_deliveries: EndedDeliveries::default(),
+            heavy_ended_deliveries: EndedDeliveries::default(),
             throttles,
             routine: RoutineGroups::default(),
             events,

@@ -358,9 +358,9 @@ impl Serving {
         node.stop_counting_spare_voters();
         background.spawn(app.verdicts.clone().run(service.clone()));
         background.spawn(service.clone().renew_waiting_leases());
-        background.spawn(service.clone().report_ended_attempts());
+        background.spawn(service.clone().report_ended_deliveries());
         background.spawn(service.clone().report_lost_nodes());
-        background.spawn(service.clone().report_leftover_attempts());
+        background.spawn(service.clone().report_leftover_deliveries());
         let ticker = Ticker {
             node: node.clone(),
             clock: context.clock,

@@ -1,11 +1,11 @@
 //! Sends spans to a collector, with OpenTelemetry's batch processor and its exporter for OTLP over HTTP.
 //!
 //! ```text
-//! SpanRecorder -> Admission -> BatchSpanProcessor (a queue and a thread) -> Delivery -> OTLP -> CollectorClient
+//! SpanRecorder -> Admission -> BatchSpanProcessor (a queue and a thread) -> Upload -> OTLP -> CollectorClient
 //! ```
 //!
 //! If the collector is down or slow, spans are lost, but requests are not affected: the queue is bounded, and each
-//! batch has a deadline. [`Admission`] and [`Delivery`] count the lost spans.
+//! batch has a deadline. [`Admission`] and [`Upload`] count the lost spans.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +94,7 @@ fn processor(config: &TraceConfig) -> Result<Admission, HttpError> {
         .with_retry_policy(until_the_timeout)
         .build()?;
     let room = Arc::new(Semaphore::new(config.queue_capacity));
-    let delivery = Delivery {
+    let upload = Upload {
         otlp,
         room: room.clone(),
         losses: losses.clone(),
@@ -105,7 +105,7 @@ fn processor(config: &TraceConfig) -> Result<Admission, HttpError> {
         .with_scheduled_delay(config.interval)
         .build();
     Ok(Admission {
-        queue: BatchSpanProcessor::new(delivery, batches),
+        queue: BatchSpanProcessor::new(upload, batches),
         room,
         losses,
         sends_lock_names: config.sends_lock_names,
@@ -160,13 +160,13 @@ impl SpanProcessor for Admission {
 
 /// Takes batches out of the queue, and counts those that the exporter gives up.
 #[derive(Debug)]
-struct Delivery {
+struct Upload {
     otlp: opentelemetry_otlp::SpanExporter,
     room: Arc<Semaphore>,
     losses: Arc<Losses>,
 }
 
-impl SpanExporter for Delivery {
+impl SpanExporter for Upload {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
         let was_full = self.room.available_permits() == 0;

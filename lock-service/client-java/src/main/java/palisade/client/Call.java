@@ -214,7 +214,7 @@ class Call {
                     Node node = slowNode != null ? slowNode : cluster.chooseNode(asked);
                     slowNode = null;
                     asked.add(node);
-                    long limit = beginAttempt();
+                    long limit = beginDelivery();
                     Exchange.Reply reply = send(node, limit);
                     Map<String, Object> answer = reply == null ? Map.of() : reply.body();
                     if (reply != null && isAnswer(answer)) {
@@ -253,8 +253,8 @@ class Call {
         }
     }
 
-    /** Records the start of an attempt, and returns how long the attempt may take. Throws if the call must give up. */
-    private long beginAttempt() {
+    /** Records the start of a delivery, and returns how long the delivery may take. Throws if the call must give up. */
+    private long beginDelivery() {
         sent = now();
         if (began == 0) {
             began = sent;
@@ -273,7 +273,7 @@ class Call {
         return Math.min(left, attempt + wait);
     }
 
-    /** Sends one attempt. Returns null if the node does not answer. */
+    /** Sends one delivery. Returns null if the node does not answer. */
     private Exchange.Reply send(Node node, long limit) throws InterruptedException {
         wasCut = false;
         String accepted = cluster.credentials.accepted;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lock_model::{
-    Attempt, AttemptState, Command, EntryOutcome, LeaseId, LockTable, NodeNumber, Operation,
+    Delivery, DeliveryState, Command, EntryOutcome, LeaseId, LockTable, NodeNumber, Operation,
     Renewal, Renewed, Response,
 };
 use raft_core::planted_bugs::is_planted;
@@ -64,18 +64,18 @@ impl FaultyNode {
                     return Ok(predicted);
                 }
             }
-            Operation::ReportAttempts {
-                attempts,
-                state: AttemptState::Withdrawn,
+            Operation::ReportDeliveries {
+                deliveries,
+                state: DeliveryState::Withdrawn,
             } if self.cancels_withdrawn_requests() => {
-                for &Attempt { lease, request, .. } in attempts {
+                for &Delivery { lease, request, .. } in deliveries {
                     self.node
                         .propose(&Operation::Cancel { lease, request }.into(), deadline)
                         .await?;
                 }
             }
-            Operation::ReportAttempts {
-                state: AttemptState::Lost,
+            Operation::ReportDeliveries {
+                state: DeliveryState::Lost,
                 ..
             } if is_planted("broken-queue") && self.node.is_leader() => {
                 self.node
@@ -95,20 +95,20 @@ impl FaultyNode {
         }
     }
 
-    /// Returns a command that reports every attempt at another node as lost.
+    /// Returns a command that reports every delivery at another node as lost.
     fn report_of_all_other_nodes(&self) -> Operation {
         let this_node = Some(NodeNumber(self.node.id().0));
-        let attempts = self.node.read(|machine| {
+        let deliveries = self.node.read(|machine| {
             machine
                 .table
-                .waiting_attempts()
+                .waiting_deliveries()
                 .filter(|(_, node)| *node != this_node)
-                .map(|(attempt, _)| attempt)
+                .map(|(delivery, _)| delivery)
                 .collect()
         });
-        Operation::ReportAttempts {
-            attempts,
-            state: AttemptState::Lost,
+        Operation::ReportDeliveries {
+            deliveries,
+            state: DeliveryState::Lost,
         }
     }
 }

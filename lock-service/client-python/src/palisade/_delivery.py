@@ -51,7 +51,7 @@ class Target(NamedTuple):
     connect: float
 
 
-class Attempt:
+class Delivery:
     """`limit` is how long the node may take to answer, after the request has been sent."""
 
     def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:

@@ -1,25 +1,25 @@
-//! Owns one HTTP request for locks, from its proposal to its end. [`OpenAttempt`] alone decides what the lock table is
+//! Owns one HTTP request for locks, from its proposal to its end. [`OpenDelivery`] alone decides what the lock table is
 //! told if the client gets no final answer.
 //!
 //! Such a report can arrive very late, when the client has long since got the lock through another node. So a node
-//! reports only that its own attempt is over. The lock table knows all attempts, and decides what follows.
+//! reports only that its own delivery is over. The lock table knows all deliveries, and decides what follows.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
 use lock_model::{
-    Attempt, AttemptState, Command, EntryOutcome, EventKind, LeaseId, Operation, Position,
+    Command, Delivery, DeliveryState, EntryOutcome, EventKind, LeaseId, Operation, Position,
     RequestId, Response,
 };
 use tokio::time::sleep;
 
 use super::Service;
-use super::attempts::{REPORT_TIMEOUT, TIME_TO_RETURN};
+use super::deliveries::{REPORT_TIMEOUT, TIME_TO_RETURN};
 use super::heavy::CommandTurn;
 use crate::http::problem::Failure;
 
-/// What happens to a request whose attempt ends without a final answer.
+/// What happens to a request whose delivery ends without a final answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Ending {
     /// The client knows the ids of the request. The request keeps its place until the client repeats it.
@@ -32,8 +32,8 @@ pub enum Ending {
     Cancel(Box<Command>),
 }
 
-/// The attempt of a client that waits for its answer. Dropping it ends the request as [`Self::ending`] says.
-pub struct OpenAttempt {
+/// The delivery of a client that waits for its answer. Dropping it ends the request as [`Self::ending`] says.
+pub struct OpenDelivery {
     service: Arc<Service>,
     lease: LeaseId,
     request: RequestId,
@@ -44,7 +44,7 @@ pub struct OpenAttempt {
     proposal: Option<BoxFuture<'static, Result<EntryOutcome, Failure>>>,
 }
 
-impl OpenAttempt {
+impl OpenDelivery {
     pub fn new(service: Arc<Service>, lease: LeaseId, request: RequestId, ending: Ending) -> Self {
         Self {
             service,
@@ -56,7 +56,7 @@ impl OpenAttempt {
         }
     }
 
-    /// Proposes the acquire. If this future is dropped, the proposal continues when the attempt is dropped, too.
+    /// Proposes the acquire. If this future is dropped, the proposal continues when the delivery is dropped, too.
     pub async fn propose(
         &mut self,
         command: Command,
@@ -78,12 +78,12 @@ impl OpenAttempt {
         outcome
     }
 
-    /// Ends the attempt without a report, because the client gets its final answer.
+    /// Ends the delivery without a report, because the client gets its final answer.
     pub fn finish(mut self) {
         self.positions.clear();
     }
 
-    /// Ends the attempt after [`TIME_TO_RETURN`], because the client was told to repeat its request.
+    /// Ends the delivery after [`TIME_TO_RETURN`], because the client was told to repeat its request.
     pub fn expect_return(mut self) {
         self.ending = Ending::AwaitRepeat;
         tokio::spawn(async move {
@@ -97,12 +97,12 @@ impl OpenAttempt {
     /// Takes a waiting request out of its queues now, because this node stops. Returns whether the lock table has
     /// confirmed, before the deadline, that the request neither waits nor holds a lock.
     pub async fn withdraw(mut self, deadline: Instant) -> bool {
-        let attempts = to_attempts(self.lease, self.request, self.positions.drain(..));
+        let deliveries = to_deliveries(self.lease, self.request, self.positions.drain(..));
         if let Ending::Cancel(cancel) = &self.ending {
             return self.service.node.propose(cancel, deadline).await.is_ok();
         }
-        let state = AttemptState::Withdrawn;
-        let command = Command::from(Operation::ReportAttempts { attempts, state });
+        let state = DeliveryState::Withdrawn;
+        let command = Command::from(Operation::ReportDeliveries { deliveries, state });
         let Ok(applied) = self.service.node.propose(&command, deadline).await else {
             return false;
         };
@@ -120,7 +120,7 @@ impl OpenAttempt {
     }
 }
 
-impl Drop for OpenAttempt {
+impl Drop for OpenDelivery {
     fn drop(&mut self) {
         let (mut positions, proposal) = (std::mem::take(&mut self.positions), self.proposal.take());
         if positions.is_empty() && proposal.is_none() {
@@ -129,18 +129,18 @@ impl Drop for OpenAttempt {
         let (service, lease, request) = (self.service.clone(), self.lease, self.request);
         let ending = std::mem::take(&mut self.ending);
         tokio::spawn(async move {
-            // The lock table knows an attempt by the position of its response, so wait for the response. If its
-            // outcome stays unknown, `lost_attempts` finds a request that waits, and a grant ends with its lease.
+            // The lock table knows a delivery by the position of its response, so wait for the response. If its
+            // outcome stays unknown, `lost_deliveries` finds a request that waits, and a grant ends with its lease.
             if let Some(proposal) = proposal
                 && let Ok(outcome) = proposal.await
                 && !matches!(outcome.response, Response::Refused(_))
             {
                 positions.push(outcome.position);
             }
-            let attempts = to_attempts(lease, request, positions);
+            let deliveries = to_deliveries(lease, request, positions);
             match ending {
-                Ending::AwaitRepeat => service.ended_attempts_of(lease).add_ended(attempts),
-                Ending::Withdraw => service.ended_attempts_of(lease).add_withdrawn(attempts),
+                Ending::AwaitRepeat => service.ended_deliveries_of(lease).add_ended(deliveries),
+                Ending::Withdraw => service.ended_deliveries_of(lease).add_withdrawn(deliveries),
                 Ending::Cancel(cancel) => cancel_request(&service, &cancel).await,
             }
         });
@@ -157,15 +157,15 @@ async fn cancel_request(service: &Service, cancel: &Command) {
     }
 }
 
-fn to_attempts(
+fn to_deliveries(
     lease: LeaseId,
     request: RequestId,
     positions: impl IntoIterator<Item = Position>,
-) -> Vec<Attempt> {
-    let to_attempt = |position| Attempt {
+) -> Vec<Delivery> {
+    let to_delivery = |position| Delivery {
         lease,
         request,
         position,
     };
-    positions.into_iter().map(to_attempt).collect()
+    positions.into_iter().map(to_delivery).collect()
 }

@@ -1,30 +1,30 @@
-//! Finds attempts whose end nobody will report, so that the lock table skips their requests. The report `Lost` never
+//! Finds deliveries whose end nobody will report, so that the lock table skips their requests. The report `Lost` never
 //! releases a lock, and a node at which the client still waits proposes the request again.
 //!
-//! - The leader reports the attempts at a lost node: a node that no longer answers, or is no longer a member.
-//! - Each node reports its own attempts that have no HTTP request. They are left over from a restart, or from a
+//! - The leader reports the deliveries at a lost node: a node that no longer answers, or is no longer a member.
+//! - Each node reports its own deliveries that have no HTTP request. They are left over from a restart, or from a
 //!   proposal whose outcome was unknown.
 //!
-//! Before model version 8, the lock table does not record the node of an attempt. If a member is lost, the leader then
-//! reports all attempts except its own, and their requests can be overtaken until they are proposed again.
+//! Before model version 8, the lock table does not record the node of a delivery. If a member is lost, the leader then
+//! reports all deliveries except its own, and their requests can be overtaken until they are proposed again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_model::{Attempt, AttemptState, NodeNumber, Position};
+use lock_model::{Delivery, DeliveryState, NodeNumber, Position};
 use raft_core::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::Service;
-use super::attempts::TIME_TO_RETURN;
+use super::deliveries::TIME_TO_RETURN;
 
-/// How often all attempts are visited. An attempt that two searches find without its HTTP request is lost, so this must
+/// How often all deliveries are visited. A delivery that two searches find with no HTTP request is lost, so this must
 /// be longer than a client has to repeat its request.
 const SEARCH_INTERVAL: Duration = TIME_TO_RETURN.saturating_mul(2);
 
 impl Service {
-    /// Reports the attempts at lost nodes while this node leads. Never returns.
+    /// Reports the deliveries at lost nodes while this node leads. Never returns.
     pub async fn report_lost_nodes(self: Arc<Self>) {
         let mut lost_members = self.node.watch_lost_members();
         let mut lost_before = BTreeSet::new();
@@ -39,39 +39,40 @@ impl Service {
                 let table = self.table();
                 let members = self.node.membership().members;
                 let is_lost = |node: NodeId| lost.contains(&node) || !members.contains_key(&node);
-                let attempts: Vec<Attempt> = table
-                    .waiting_attempts()
-                    .filter(|(attempt, node)| match node {
+                let deliveries: Vec<Delivery> = table
+                    .waiting_deliveries()
+                    .filter(|(delivery, node)| match node {
                         Some(node) => is_lost(NodeId(node.0)),
                         None => {
-                            has_new_loss && !self.waiters.contains(attempt.lease, attempt.request)
+                            has_new_loss && !self.waiters.contains(delivery.lease, delivery.request)
                         }
                     })
-                    .map(|(attempt, _)| attempt)
+                    .map(|(delivery, _)| delivery)
                     .collect();
                 drop(table);
-                self.report_attempts(&attempts, AttemptState::Lost).await;
+                self.report_deliveries(&deliveries, DeliveryState::Lost)
+                    .await;
             }
             lost_before = lost;
         }
     }
 
-    /// Reports this node's attempts that have no HTTP request. Never returns.
-    pub async fn report_leftover_attempts(self: Arc<Self>) {
+    /// Reports this node's deliveries that have no HTTP request. Never returns.
+    pub async fn report_leftover_deliveries(self: Arc<Self>) {
         let this_node = Some(NodeNumber(self.node.id().0));
         let mut found_before: BTreeSet<Position> = BTreeSet::new();
         loop {
-            let mut found: Vec<Attempt> = self
+            let mut found: Vec<Delivery> = self
                 .table()
-                .waiting_attempts()
+                .waiting_deliveries()
                 .filter(|(it, node)| {
                     *node == this_node && !self.waiters.contains(it.lease, it.request)
                 })
-                .map(|(attempt, _)| attempt)
+                .map(|(delivery, _)| delivery)
                 .collect();
-            let positions = found.iter().map(|attempt| attempt.position).collect();
-            found.retain(|attempt| found_before.contains(&attempt.position));
-            self.report_attempts(&found, AttemptState::Lost).await;
+            let positions = found.iter().map(|delivery| delivery.position).collect();
+            found.retain(|delivery| found_before.contains(&delivery.position));
+            self.report_deliveries(&found, DeliveryState::Lost).await;
             found_before = positions;
             sleep(SEARCH_INTERVAL).await;
         }
