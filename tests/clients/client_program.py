@@ -60,21 +60,6 @@ class Program:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, by)
 
-    def cpu_time(self) -> float:
-        return cpu_time_of(self.process.pid)
-
-    def count_connections(self) -> int:
-        """How many TCP connections are open."""
-        tables = (Path(f"/proc/{self.process.pid}/net/{name}").read_text() for name in ("tcp", "tcp6"))
-        open_state = "01"
-        rows = [line.split() for table in tables for line in table.splitlines()]
-        open_sockets = {f"socket:[{row[9]}]" for row in rows if row[3] == open_state}
-        count = 0
-        for file in Path(f"/proc/{self.process.pid}/fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):  # The program has just closed it.
-                count += os.readlink(file) in open_sockets
-        return count
-
     def close(self) -> str:
         """Closes the program's input and waits for its end. Returns what it wrote to standard error."""
         if self.process.returncode is None:

@@ -1,22 +1,25 @@
 //! Measures clusters whose nodes are far from each other, as in several zones, or have slow disks. Compares builds in
 //! alternating rounds.
 
+#![forbid(unsafe_code)]
+#![allow(clippy::print_stdout, reason = "the figures are its output")]
+
+mod load;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
+use clap::Parser;
 use faults::Rule;
 use tests::{Cluster, Links, replace_program, slow_syncs};
-
-use crate::load;
 
 const NODES: usize = 3;
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Latency and throughput of clusters whose nodes are far from each other or have slow disks
-#[derive(Args)]
-pub struct Arguments {
+#[derive(Parser)]
+struct Arguments {
     /// Folders with `palisaded` and `palisade`, to compare builds
     #[arg(required = true)]
     builds: Vec<PathBuf>,
@@ -38,10 +41,12 @@ pub struct Arguments {
     seconds: u64,
 }
 
-pub async fn run(arguments: &Arguments) -> io::Result<()> {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> io::Result<()> {
+    let arguments = Arguments::parse();
     let mut clusters = Vec::new();
     for build in &arguments.builds {
-        clusters.push(Distant::start(build, arguments).await);
+        clusters.push(Distant::start(build, &arguments).await);
     }
     let duration = Duration::from_secs(arguments.seconds);
     for clients in [1, 64] {
