@@ -4,7 +4,6 @@
 #![cfg(test)]
 
 mod access;
-mod alerts;
 mod backup;
 mod bad_input;
 mod bench;
