@@ -42,7 +42,6 @@ func TestSplitIntoBatches(t *testing.T) {
 		"too long for one":  {leases(2, 2*maxBatchBytes, time.Minute), []int{1, 1}},
 		"similar deadlines": {append(leases(3, 70, 9*time.Second), leases(1, 70, 5*time.Second)...), []int{4}},
 		"a short TTL waits": {append(leases(3, 70, 9*time.Second), readyLease{&lease{}, 5 * time.Second, 11}), []int{1, 3}},
-		"one is almost out": {append(leases(3, 70, time.Second), leases(1, 70, time.Millisecond)...), []int{1, 3}},
 	} {
 		var sizes []int
 		for _, batch := range splitIntoBatches(test.ready) {

@@ -64,6 +64,8 @@ type request struct {
 	// Renewals and releases do not use the retry budget, because locks depend on them. Renewals also do not wait for
 	// the client's other requests.
 	isRenewal, isRelease bool
+	// If set, it learns after each failed attempt why no node has served the request so far.
+	onFailure func(error)
 }
 
 // call is the state of a running request, across all its attempts.
@@ -282,6 +284,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	if limit >= attemptTime || a.failures[number] == "" {
 		// Do not overwrite an earlier reason with that of a short attempt, which says less about the node.
 		a.failures[number] = why
+	}
+	if a.onFailure != nil {
+		a.onFailure(a.giveUp(nil))
 	}
 	if pause == 0 {
 		n.recordFailure()

@@ -3,6 +3,7 @@ package palisade
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"time"
 )
@@ -17,6 +18,8 @@ type renewal struct {
 	cancel  context.CancelFunc
 	request request
 	leases  []*lease
+	// The time limit of the most urgent lease. The request runs until the latest one, so that no lease cuts off the others.
+	earliestLimit time.Duration
 	// The result of countFullRequests, for this request and those that are sent with it.
 	fullRequests int
 	// How many leases still want the answer. Until send, it is one more, so that the request is not cancelled early.
@@ -24,8 +27,8 @@ type renewal struct {
 }
 
 func newRenewal(ctx context.Context, c *Client, fullRequests int) *renewal {
-	r := &renewal{client: c, fullRequests: fullRequests}
-	r.request = request{path: "/v1/renew", until: forever, isRenewal: true}
+	r := &renewal{client: c, earliestLimit: forever, fullRequests: fullRequests}
+	r.request = request{path: "/v1/renew", isRenewal: true, onFailure: r.noteFailure}
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	r.users.Store(1)
 	return r
@@ -37,7 +40,20 @@ func (r *renewal) add(l *lease) {
 	r.users.Add(1)
 	r.leases = append(r.leases, l)
 	r.request.about.renewed = append(r.request.about.renewed, renewedLease{id: l.id, after: l.position})
-	r.request.until = minTime(r.request.until, l.renewalTimeLimit())
+	limit := l.renewalTimeLimit()
+	r.earliestLimit, r.request.until = minTime(r.earliestLimit, limit), maxTime(r.request.until, limit)
+}
+
+// noteFailure keeps the reason for the message of a loss, which can come before the request gives up.
+func (r *renewal) noteFailure(err error) {
+	suffix := fmt.Sprintf(" (%v)", err)
+	for _, l := range r.leases {
+		l.mutex.Lock()
+		if l.renewal == r {
+			l.lastFailure = suffix
+		}
+		l.mutex.Unlock()
+	}
 }
 
 // renewalAttempt returns how long one node may take in the first round. Full requests that run together share the CPU,
@@ -61,7 +77,7 @@ func (r *renewal) send() {
 		return
 	}
 	results, err := r.call()
-	// If the request ran until the deadline of one lease, the others are due again at once.
+	// If the request has used up its time, the leases that still wait for their locks are due again at once.
 	retryAt := minTime(now()+renewalPause, r.request.until)
 	for i, l := range r.leases {
 		l.mutex.Lock()
@@ -85,7 +101,7 @@ func (r *renewal) call() ([]leaseResult, error) {
 	for i, l := range r.leases {
 		secrets[i], shortestTTL = l.secret, minTime(shortestTTL, l.order.ttl)
 	}
-	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.request.until-now())
+	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.earliestLimit-now())
 	r.request.body = map[string][]string{"leases": secrets}
 	if len(secrets) == 1 {
 		r.request.body, r.request.about.lease = map[string]string{"lease": secrets[0]}, secrets[0]

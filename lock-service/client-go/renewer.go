@@ -134,9 +134,7 @@ type readyLease struct {
 	ttlClass int
 }
 
-// splitIntoBatches distributes leases among requests. A request gives up when the first of its leases has no time left.
-// So it takes no lease with more than twice that time. Otherwise, while deadlines pass one after the other, no request
-// would last long enough to save the remaining leases.
+// splitIntoBatches distributes leases among as few requests as the nodes allow, the most urgent first.
 func splitIntoBatches(ready []readyLease) (batches [][]readyLease) {
 	sort.Slice(ready, func(i, j int) bool {
 		if ready[i].ttlClass != ready[j].ttlClass {
@@ -147,7 +145,7 @@ func splitIntoBatches(ready []readyLease) (batches [][]readyLease) {
 	for len(ready) > 0 {
 		count, bytes := 1, ready[0].bytes
 		for ; count < len(ready) && count < maxBatchLeases && ready[count].ttlClass == ready[0].ttlClass; count++ {
-			if bytes += ready[count].bytes; bytes > maxBatchBytes || ready[count].timeLeft/2 > ready[0].timeLeft {
+			if bytes += ready[count].bytes; bytes > maxBatchBytes {
 				break
 			}
 		}

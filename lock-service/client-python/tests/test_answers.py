@@ -12,8 +12,8 @@ from cluster import PATIENCE, eventually
 from palisade import _keeper
 from test_retries import GRANT, Nodes
 
-# A grant whose first renewal is due soon, and whose deadline no test reaches.
-LONG = {**GRANT, "ttl_ms": 600_000, "renew_after_ms": 300}
+# A grant whose first renewal is due soon.
+LONG = {**GRANT, "ttl_ms": 30_000, "renew_after_ms": 1_500}
 
 
 class Answers(unittest.TestCase):

@@ -455,7 +455,7 @@ class Tasks(Both, unittest.TestCase):
 
     def test_own_transport_renews_after_another_loop_has_ended(self):
         def answer(_, path, __):
-            return 200, VIEW if path.startswith("/v1/locks") else {**GRANT, **LONG, "renew_after_ms": 200}
+            return 200, VIEW if path.startswith("/v1/locks") else {**GRANT, "ttl_ms": 30_000, "renew_after_ms": 200}
 
         async def use_other_loop():
             await client.holders("a")

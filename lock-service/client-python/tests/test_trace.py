@@ -20,7 +20,7 @@ SPAN = trace.NonRecordingSpan(
 
 
 def answer(_node: int, path: str, _body: Request) -> Any:
-    # Due at once, so that the test sees a renewal.
+    # Due soon, so that the test sees a renewal.
     return 200, {**GRANT, "renew_after_ms": 0} if path == "/v1/acquire" else {**LEASE, "was_live": True}
 
 

@@ -95,6 +95,8 @@ export interface CallOptions {
   /** `Cluster.closing` from when the program's call began, if that was before this request. */
   readonly closing?: AbortSignal;
   readonly expected?: Expected;
+  /** Learns after each failed attempt why no node has served the request so far. */
+  readonly onFailure?: (error: Error) => void;
   readonly traceparent?: string | undefined;
 }
 
@@ -232,6 +234,7 @@ export class Cluster {
       // If this attempt had little time, keep the node's earlier failure, which says more about the cause.
       if (limit >= attempt || !failures.has(node)) failures.set(node, failure);
       maybeApplied ||= failure.maybeArrived && body !== undefined;
+      options.onFailure?.(this.unavailableError(failures, maybeApplied));
       if (failure.refusal) rejections += 1;
       // Another node may accept the access token, or this node may accept it later.
       const isRejected = failure.refusal && rejections >= this.nodes.length && !this.mayAccept(token);

@@ -22,8 +22,6 @@ const SCHEDULING_MARGIN = 250;
 const MAX_RELEASE_WAIT = 2000;
 /** A lease outlasts an outage of the whole cluster, so a result is worth sending for longer than a short TTL. */
 const MIN_FINISH_TIMEOUT = 30_000;
-/** The shortest time between renewals that a node can ask for. */
-const MIN_RENEWAL_PERIOD = 500;
 
 /**
  * Returns the smallest TTL that works. A renewal is due after a third of the TTL. The rest must cover the safety
@@ -182,9 +180,10 @@ export class Lease implements ScheduledLease {
     // A repeated request does not renew the lease, so a part of the TTL may be over.
     const began = sent - Math.max(ttl - (reply["remaining_ms"] as number), 0);
     this.deadline = began + ttl * (1 - RATE_DIFFERENCE) - SCHEDULING_MARGIN - this.options.stopTime;
-    const period = Math.min(Math.max(reply["renew_after_ms"] as number, MIN_RENEWAL_PERIOD), ttl / 3);
+    const period = Math.min(Math.max(reply["renew_after_ms"] as number, ttl / 20), ttl / 3);
     this.renewAt = began + period;
     this.mayRenewAt = began + period / 2;
+    this.failure = "";
     if (this.granted) this.position = reply["position"] as string;
     this.renewer.schedule(this);
   }
@@ -203,8 +202,12 @@ export class Lease implements ScheduledLease {
     }
   }
 
-  noteFailure(reason: string, retryAt: number): void {
+  noteReason(reason: string): void {
     this.failure = ` (${reason})`;
+  }
+
+  noteFailure(reason: string, retryAt: number): void {
+    this.noteReason(reason);
     this.renewAt = this.mayRenewAt = retryAt;
     this.renewer.schedule(this);
   }

@@ -20,19 +20,14 @@ export function heldBytes(names: readonly string[], isOneOf: boolean): number {
   return sizes.reduce((total, size) => (isOneOf ? Math.max(total, size) : total + size), 0);
 }
 
-/**
- * Distributes leases among requests. A request gives up when the first of its leases has no time left. So it takes no
- * lease with more than twice that time. Otherwise, while deadlines pass one after the other, no request would last long
- * enough to save the remaining leases.
- */
+/** Distributes leases among as few requests as the nodes allow, the most urgent first. */
 export function splitIntoBatches<T extends { bytes: number; timeLeft: number }>(leases: readonly T[]): T[][] {
   const batches: T[][] = [];
   let batch: T[] = [];
   let bytes = 0;
   for (const lease of [...leases].sort((a, b) => a.timeLeft - b.timeLeft)) {
-    const [first] = batch;
     bytes += lease.bytes;
-    if (!first || batch.length === MAX_BATCH_LEASES || bytes > MAX_BATCH_BYTES || lease.timeLeft > 2 * first.timeLeft) {
+    if (batch.length === 0 || batch.length === MAX_BATCH_LEASES || bytes > MAX_BATCH_BYTES) {
       batches.push((batch = []));
       bytes = lease.bytes;
     }
@@ -54,6 +49,8 @@ export interface Renewable {
   renewal: Renewal | undefined;
   /** Takes what a renewal that was sent at `sent` says about this lease. */
   noteResult(result: LeaseResult, sent: number, retryAt: number): void;
+  /** Keeps the reason for the message of a loss, which can come before the request gives up. */
+  noteReason(reason: string): void;
   /** Records why a renewal has failed, and when to try again. */
   noteFailure(reason: string, retryAt: number): void;
 }
@@ -84,7 +81,8 @@ export class Renewal {
   /** Sends the request, with retries, and gives each lease its result. */
   async send(): Promise<void> {
     const sent = now();
-    const limit = Math.min(...this.leases.map((lease) => lease.renewalTimeLimit));
+    // A lease that has little time left must not cut off the renewal of the others.
+    const limit = Math.max(...this.leases.map((lease) => lease.renewalTimeLimit));
     let results: readonly LeaseResult[] = [];
     let failure = "";
     try {
@@ -94,7 +92,7 @@ export class Renewal {
       if (!(error instanceof PalisadeError)) throw error;
       failure = error.message;
     }
-    // If the request ran until the deadline of one lease, the others are due again then.
+    // If the request has used up its time, the leases that still wait for their locks are due again at once.
     const retryAt = Math.min(now() + PAUSE, limit);
     for (const [number, lease] of this.leases.entries()) {
       // A lease has left if it was released or lost, or got its grant. A renewal says nothing about a later grant.
@@ -114,8 +112,11 @@ export class Renewal {
     const attempt = Math.min(ATTEMPT_TIMEOUT, ...leases.map(({ options }) => options.ttl / 6));
     const expected = { renewed: leases.map(({ id, position }) => ({ id, after: position })) };
     const options = { until, attempt, isRenewal: true, isBackground, expected, signal: this.aborting.signal };
+    const onFailure = ({ message }: Error): void => {
+      for (const lease of leases) if (lease.renewal === this) lease.noteReason(message);
+    };
     try {
-      return await this.cluster.call("/v1/renew", body, options);
+      return await this.cluster.call("/v1/renew", body, { ...options, onFailure });
     } catch (error) {
       if (error instanceof RefusedError && leases.length === 1) return error.problem;
       throw error;

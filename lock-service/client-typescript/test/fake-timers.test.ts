@@ -18,7 +18,7 @@ const FAKES = {
     const clock = (await import("@sinonjs/fake-timers")).install({ toNotFake: ["nextTick", "queueMicrotask"] });
     const [advance, restore] = [() => clock.tick(3_600_000), () => clock.uninstall()];`,
 };
-const ANSWER = { ...GRANT, ttl_ms: 600_000, renew_after_ms: 10 };
+const ANSWER = { ...GRANT, ttl_ms: 30_000, renew_after_ms: 10 };
 const VIEW = { lock: "a", holders: [], position: "1.0" };
 const LOAD = 'const { Client } = await import("palisade-client");';
 

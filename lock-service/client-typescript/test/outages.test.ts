@@ -15,7 +15,7 @@ const take = (client: Client, times: number): Promise<void>[] =>
 void test("a renewal does not queue behind other requests", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, async ({ path }) => {
     if (path !== "/v1/renew") await sleep(500);
-    return [200, { ...GRANT, ttl_ms: 10 * TEST_TIMEOUT, renew_after_ms: 100 }];
+    return [200, { ...GRANT, ttl_ms: 10_000, renew_after_ms: 100 }];
   });
   const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
   const lock = await client.lock("a");

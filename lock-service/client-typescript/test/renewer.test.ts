@@ -29,7 +29,6 @@ void test("splitIntoBatches keeps the limits of a request", () => {
   assert.deepEqual(sizes(leases(5, 1 << 19, 9000)), [2, 2, 1]);
   assert.deepEqual(sizes(leases(2, 1 << 21, 9000)), [1, 1]);
   assert.deepEqual(sizes(leases(3, 70, 9000), leases(1, 70, 5000)), [4]);
-  assert.deepEqual(sizes(leases(3, 70, 1000), leases(1, 70, 1)), [1, 3]);
 });
 
 void test("a loss or a release during a renewal does not harm the other leases", async (t) => {
@@ -51,7 +50,7 @@ void test("a loss or a release during a renewal does not harm the other leases",
 
 void test("a renewal ends when all its locks are released", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
-    path === "/v1/renew" ? [503, NO_LEADER] : [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 5000 }],
+    path === "/v1/renew" ? [503, NO_LEADER] : [200, { ...GRANT, ttl_ms: 100_000, renew_after_ms: 5000 }],
   );
   const program = `
     import { once } from "node:events";
@@ -93,7 +92,7 @@ void test("maximumHold leaves the stop time after a pause", async (t) => {
 
 void test("maximumHold aborts the signal while a renewal hangs", PATIENT, async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
-    path === "/v1/renew" ? new Promise(() => undefined) : [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 500 }],
+    path === "/v1/renew" ? new Promise(() => undefined) : [200, { ...GRANT, ttl_ms: 30_000, renew_after_ms: 500 }],
   );
   const options = { ttl: 3_600_000, maximumHold: 2000 };
   const hanging = new Client(nodes.urls, PATIENT).withLock("a", options, ({ signal }) => once(signal, "abort"));

@@ -40,6 +40,7 @@ from users import (
     at_first,
     change,
     healthy,
+    leases_of,
     reply,
 )
 
@@ -327,11 +328,6 @@ def test_renewal_without_one_of_the_locks_is_a_loss(user: User) -> None:
         lease = user.nodes.to(ACQUIRE)[-1].body["lease"]
         released = [request for request in user.nodes.to(*RELEASES) if request.body["lease"] == lease]
         assert not released, "the program may still use the other lock"
-
-
-def leases_of(request: Request) -> list[str]:
-    leases: list[str] = request.body.get("leases") or [request.body["lease"]]
-    return leases
 
 
 def test_all_leases_gather_in_one_renewal(user: User) -> None:

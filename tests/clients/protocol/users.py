@@ -107,6 +107,11 @@ class Rival:
         return self.ask(f"/v1/locks?name={name}")
 
 
+def leases_of(request: Request) -> list[str]:
+    leases: list[str] = request.body.get("leases") or [request.body["lease"]]
+    return leases
+
+
 def healthy(request: Request, answer: Json) -> None:
     pass
 

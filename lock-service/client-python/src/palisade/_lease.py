@@ -394,7 +394,8 @@ class Lease:
         ttl = reply["ttl_ms"] / 1000
         # A repeated request does not renew the lease, so a part of the TTL may be over.
         began = sent - max(ttl - reply["remaining_ms"] / 1000, 0)
-        return began + ttl * 0.99 - 0.25 - self.options.stop_time, began + min(reply["renew_after_ms"] / 1000, ttl / 3)
+        period = max(min(reply["renew_after_ms"] / 1000, ttl / 3), ttl / 20)
+        return began + ttl * 0.99 - 0.25 - self.options.stop_time, began + period
 
     # The value.
 

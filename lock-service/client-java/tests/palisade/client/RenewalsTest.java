@@ -37,12 +37,11 @@ class RenewalsTest {
     }
 
     @Test
-    void a_request_has_at_most_1024_leases_and_none_with_much_more_time_than_the_others() {
+    void a_request_has_at_most_1024_leases_and_none_with_a_much_longer_ttl_than_the_others() {
         var entry = new Renewal.Entry(null, HOUR, now() + HOUR, null, 100);
         assertEquals(1, countRequests(Collections.nCopies(1_024, entry)));
         assertEquals(2, countRequests(Collections.nCopies(1_025, entry)));
         assertEquals(1, countRequests(List.of(entry, new Renewal.Entry(null, HOUR, now() + HOUR * 2 / 3, null, 100))));
-        assertEquals(2, countRequests(List.of(entry, new Renewal.Entry(null, HOUR, now() + HOUR / 3, null, 100))));
         assertEquals(2, countRequests(List.of(entry, new Renewal.Entry(null, HOUR / 3, now() + HOUR, null, 100))));
     }
 

@@ -16,6 +16,7 @@ import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLException;
@@ -80,6 +81,7 @@ class Call {
     private boolean isRenewal;
     private boolean isRelease;
     private BooleanSupplier isNeeded = () -> true;
+    private Consumer<String> onFailure;
     private String traceparent;
 
     private final Map<String, String> failures = new LinkedHashMap<>();
@@ -164,6 +166,12 @@ class Call {
         return this;
     }
 
+    /** Sets a listener that learns after each failed attempt why no node has served the request so far. */
+    Call onFailure(Consumer<String> listener) {
+        onFailure = listener;
+        return this;
+    }
+
     Call trace(String parent) {
         traceparent = parent;
         return this;
@@ -225,6 +233,9 @@ class Call {
                         slowNode = ++slowAnswers == SLOW_ANSWERS ? node : null;
                     }
                     pause = reply == null ? 0 : handleError(node, reply.status(), answer);
+                    if (onFailure != null) {
+                        onFailure.accept(finalError().getMessage());
+                    }
                 } finally {
                     if (needsTurn) {
                         cluster.requests.release();

@@ -345,6 +345,13 @@ class Lease {
         }
     }
 
+    /** Keeps the reason for the message of a loss, which can come before the request gives up. */
+    synchronized void noteFailure(Renewal.Entry entry, String reason) {
+        if (entry == renewal) {
+            failure = " (" + reason + ")";
+        }
+    }
+
     synchronized void failRenewal(Renewal.Entry entry, String reason, boolean isGone, long retryAt) {
         if (entry != renewal) {
             return;

@@ -44,22 +44,19 @@ final class Renewal {
         this.fullRequests = fullRequests;
         this.cluster = cluster;
         this.entries = entries;
-        this.until = entries.stream().mapToLong(Entry::until).min().orElseThrow();
+        // A lease that has little time left must not cut off the renewal of the others.
+        this.until = entries.stream().mapToLong(Entry::until).max().orElseThrow();
     }
 
-    /**
-     * Divides the leases among requests, the most urgent first. A request gives up with its most urgent lease, so no
-     * lease joins a request that would leave it less than half of its own time.
-     */
+    /** Divides the leases among as few requests as the nodes allow, the most urgent first. */
     static List<Renewal> of(Cluster cluster, List<Entry> entries) {
-        long now = now();
         List<List<Entry>> batches = new ArrayList<>();
         List<Entry> batch = List.of();
         long bytes = 0;
         var order = Comparator.comparingLong(Entry::ttlClass).thenComparingLong(Entry::until);
         for (Entry entry : entries.stream().sorted(order).toList()) {
             if (batch.isEmpty() || batch.size() == MAX_LEASES || bytes + entry.bytes > MAX_BYTES
-                    || entry.ttlClass() != batch.get(0).ttlClass() || (entry.until - now) / 2 > batch.get(0).until - now) {
+                    || entry.ttlClass() != batch.get(0).ttlClass()) {
                 batch = new ArrayList<>();
                 batches.add(batch);
                 bytes = 0;
@@ -78,7 +75,8 @@ final class Renewal {
     long attemptTimeout() {
         long shortestTtl = entries.stream().mapToLong(Entry::ttl).min().orElseThrow();
         long alone = Math.min(Call.ATTEMPT_TIMEOUT, shortestTtl / 6);
-        long longest = Math.min(shortestTtl / 3, (until - now()) / 2);
+        long left = entries.stream().mapToLong(Entry::until).min().orElseThrow() - now();
+        long longest = Math.min(shortestTtl / 3, left / 2);
         return Math.max(alone, Math.min(alone * fullRequests, longest));
     }
 
@@ -87,7 +85,8 @@ final class Renewal {
         List<String> secrets = entries.stream().map(entry -> entry.lease.secret).toList();
         Map<String, Object> body = secrets.size() == 1 ? Map.of("lease", secrets.get(0)) : Map.of("leases", secrets);
         Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).expecting(this::isAnsweredBy)
-                .onlyWhile(() -> entries.stream().anyMatch(entry -> entry.lease.needsRenewal(entry)));
+                .onlyWhile(() -> entries.stream().anyMatch(entry -> entry.lease.needsRenewal(entry)))
+                .onFailure(reason -> entries.forEach(entry -> entry.lease.noteFailure(entry, reason)));
         try {
             Map<String, Object> answer = call.answer();
             List<Map<String, Object>> results = resultsOf(answer);
@@ -124,7 +123,7 @@ final class Renewal {
         entry.lease.failRenewal(entry, error.getMessage(), Lease.isLeaseGone(error), retryAt());
     }
 
-    /** If the request has used up its time, the leases that have more time are due again at once. */
+    /** If the request has used up its time, the leases that still wait for their locks are due again at once. */
     private long retryAt() {
         return Math.min(now() + PAUSE_AFTER_FAILURE, until);
     }
