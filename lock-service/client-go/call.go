@@ -55,6 +55,8 @@ type request struct {
 	about subject
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
 	until time.Duration
+	// When the most urgent lease of a renewal runs out of time. No pause may pass it.
+	urgent time.Duration
 	// When the program's call began, if that was before this request. See isClosedSince.
 	since time.Duration
 	// How long one node may take in the first round. Default: attemptTime.
@@ -64,7 +66,7 @@ type request struct {
 	// Renewals and releases do not use the retry budget, because locks depend on them. Renewals also do not wait for
 	// the client's other requests.
 	isRenewal, isRelease bool
-	// If set, it learns after each failed attempt why no node has served the request so far.
+	// If set, it learns after each failed delivery why no node has served the request so far.
 	onFailure func(error)
 }
 
@@ -138,6 +140,9 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 			// Log in another goroutine, because a slow logger must not delay a renewal.
 			go c.log("still trying: " + describeFailures(c.nodes, a.failures))
 			warnAt = forever
+		}
+		if urgentLeft := a.urgent - now(); urgentLeft > 0 {
+			left = urgentLeft
 		}
 		// Leave at least half of the remaining time for the next round.
 		jittered := time.Duration(random() * float64(pauseLimit))

@@ -18,8 +18,6 @@ type renewal struct {
 	cancel  context.CancelFunc
 	request request
 	leases  []*lease
-	// The time limit of the most urgent lease. The request runs until the latest one, so that no lease cuts off the others.
-	earliestLimit time.Duration
 	// The result of countFullRequests, for this request and those that are sent with it.
 	fullRequests int
 	// How many leases still want the answer. Until send, it is one more, so that the request is not cancelled early.
@@ -27,8 +25,8 @@ type renewal struct {
 }
 
 func newRenewal(ctx context.Context, c *Client, fullRequests int) *renewal {
-	r := &renewal{client: c, earliestLimit: forever, fullRequests: fullRequests}
-	r.request = request{path: "/v1/renew", isRenewal: true, onFailure: r.noteFailure}
+	r := &renewal{client: c, fullRequests: fullRequests}
+	r.request = request{path: "/v1/renew", urgent: forever, isRenewal: true, onFailure: r.noteFailure}
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	r.users.Store(1)
 	return r
@@ -41,7 +39,8 @@ func (r *renewal) add(l *lease) {
 	r.leases = append(r.leases, l)
 	r.request.about.renewed = append(r.request.about.renewed, renewedLease{id: l.id, after: l.position})
 	limit := l.renewalTimeLimit()
-	r.earliestLimit, r.request.until = minTime(r.earliestLimit, limit), maxTime(r.request.until, limit)
+	// The request runs until the latest limit, so that no lease cuts off the others.
+	r.request.urgent, r.request.until = minTime(r.request.urgent, limit), maxTime(r.request.until, limit)
 }
 
 // noteFailure keeps the reason for the message of a loss, which can come before the request gives up.
@@ -101,7 +100,7 @@ func (r *renewal) call() ([]leaseResult, error) {
 	for i, l := range r.leases {
 		secrets[i], shortestTTL = l.secret, minTime(shortestTTL, l.order.ttl)
 	}
-	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.earliestLimit-now())
+	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.request.urgent-now())
 	r.request.body = map[string][]string{"leases": secrets}
 	if len(secrets) == 1 {
 		r.request.body, r.request.about.lease = map[string]string{"lease": secrets[0]}, secrets[0]

@@ -84,6 +84,8 @@ const LEASE_PATHS = ["/v1/renew", "/v1/update", "/v1/finish", "/v1/cancel", "/v1
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
   readonly until?: number | undefined;
+  /** When the most urgent lease of a renewal runs out of time. No pause may pass it. */
+  readonly urgent?: number;
   readonly attempt?: number;
   /** How long the request may wait for a lock at a node. */
   readonly wait?: number;
@@ -95,7 +97,7 @@ export interface CallOptions {
   /** `Cluster.closing` from when the program's call began, if that was before this request. */
   readonly closing?: AbortSignal;
   readonly expected?: Expected;
-  /** Learns after each failed attempt why no node has served the request so far. */
+  /** Learns after each failed delivery why no node has served the request so far. */
   readonly onFailure?: (error: Error) => void;
   readonly traceparent?: string | undefined;
 }
@@ -244,7 +246,8 @@ export class Cluster {
       if (asked.length === this.nodes.length) {
         // Leave at least half of the remaining time for the next attempt.
         const longest = Math.min(FIRST_PAUSE * 2 ** round, MAX_PAUSE);
-        pause = Math.max(pause, Math.min(longest * Math.random(), (until - now()) / 2));
+        const end = options.urgent !== undefined && options.urgent > now() ? options.urgent : until;
+        pause = Math.max(pause, Math.min(longest * Math.random(), (end - now()) / 2));
         asked = [];
         round += 1;
       }

@@ -112,11 +112,12 @@ export class Renewal {
     const attempt = Math.min(ATTEMPT_TIMEOUT, ...leases.map(({ options }) => options.ttl / 6));
     const expected = { renewed: leases.map(({ id, position }) => ({ id, after: position })) };
     const options = { until, attempt, isRenewal: true, isBackground, expected, signal: this.aborting.signal };
+    const urgent = Math.min(...leases.map((lease) => lease.renewalTimeLimit)) - LAST_ATTEMPT_MARGIN;
     const onFailure = ({ message }: Error): void => {
       for (const lease of leases) if (lease.renewal === this) lease.noteReason(message);
     };
     try {
-      return await this.cluster.call("/v1/renew", body, { ...options, onFailure });
+      return await this.cluster.call("/v1/renew", body, { ...options, urgent, onFailure });
     } catch (error) {
       if (error instanceof RefusedError && leases.length === 1) return error.problem;
       throw error;

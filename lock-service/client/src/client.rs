@@ -162,6 +162,7 @@ impl Client {
             request_timeout: self.request_timeout,
             attempt_timeout: self.attempt_timeout,
             shortest_attempt: Duration::ZERO,
+            urgent: None,
             trace_parent: self.trace_parent,
         }
     }

@@ -49,6 +49,8 @@ pub(crate) struct RenewalCall {
     pub(crate) attempt_timeout: Duration,
     /// See [`Call::shortest_attempt`].
     pub(crate) shortest_attempt: Duration,
+    /// See [`Call::urgent`].
+    pub(crate) urgent: Option<BootTime>,
     pub(crate) trace_parent: Option<TraceParent>,
 }
 
@@ -137,7 +139,7 @@ impl RenewalCall {
             ids,
             self.request_timeout,
         );
-        call.shortest_attempt = self.shortest_attempt;
+        (call.shortest_attempt, call.urgent) = (self.shortest_attempt, self.urgent);
         call.finish(self.attempt_timeout, &[], belongs).await
     }
 }

@@ -187,6 +187,7 @@ impl Renewer {
             request_timeout: Duration::ZERO,
             attempt_timeout: Duration::MAX,
             shortest_attempt: Duration::MAX,
+            urgent: leases.iter().map(|it| it.live.deadline).min(),
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
         };

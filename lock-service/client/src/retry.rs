@@ -150,6 +150,8 @@ pub(crate) struct Call<'a> {
     pub(crate) is_periodic: bool,
     /// A lower bound for the timeout of each attempt, which does not grow with the rounds.
     pub(crate) shortest_attempt: Duration,
+    /// When the most urgent lease of a renewal runs out of time. No pause may pass it.
+    pub(crate) urgent: Option<BootTime>,
     /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
     /// once a node has answered.
     timeout: Duration,
@@ -230,6 +232,7 @@ impl<'a> Call<'a> {
             ids,
             is_periodic: false,
             shortest_attempt: Duration::ZERO,
+            urgent: None,
             timeout,
             began: None,
             delayed: Duration::ZERO,
@@ -537,6 +540,9 @@ impl<'a> Call<'a> {
         }
         let jittered = self.next_pause.mul_f64(rand::random::<f64>());
         self.next_pause = (2 * self.next_pause).min(LONGEST_PAUSE);
+        let now = self.now();
+        let urgent = self.urgent.filter(|it| *it > now);
+        let remaining = urgent.map_or(remaining, |it| it.saturating_since(now).min(remaining));
         // Keep half of the remaining time for the attempt.
         tokio::time::sleep(jittered.min(remaining / 2).max(failure.retry_after)).await;
         // Renewals and releases do not use the budget, because each lease sends only one of them at a time.

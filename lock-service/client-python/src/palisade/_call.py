@@ -175,7 +175,9 @@ class Call:
         elif len(self._asked) >= count:
             self._asked, self._is_retry, self._round_limit = [], True, min(2 * self._round_limit, LONGEST_ATTEMPT)
             # Leave at least half of the remaining time for the next delivery.
-            self._pause = max(self._pause, min(self._pause_limit * random.random(), (self._ends_at - now()) / 2))
+            urgent = self._request.urgent
+            end = urgent if urgent is not None and urgent > now() else self._ends_at
+            self._pause = max(self._pause, min(self._pause_limit * random.random(), (end - now()) / 2))
             self._pause_limit = min(2 * self._pause_limit, LONGEST_PAUSE)
         if self._pause >= self._ends_at - now():
             raise self._unavailable() from None

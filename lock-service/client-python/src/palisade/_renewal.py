@@ -62,6 +62,7 @@ class Renewal:
             "/v1/renew",
             # A lease that has little time left must not cut off the renewal of the others.
             until=max(ticket.until for ticket in tickets),
+            urgent=min(ticket.until for ticket in tickets),
             attempt=_attempt_time(tickets, full_requests),
             check_stop=self._fill_request,
             after=min(ticket.position for ticket in tickets),

@@ -72,6 +72,7 @@ class Call {
     private final String body;
     private final Question question;
     private long until;
+    private long urgent;
     private long neverAfter = Long.MAX_VALUE / 2;
     private long firstAttempt = ATTEMPT_TIMEOUT;
     private long attempt;
@@ -122,6 +123,12 @@ class Call {
         return this;
     }
 
+    /** Sets when the most urgent lease of a renewal runs out of time. No pause may pass it. */
+    Call urgent(long time) {
+        urgent = time;
+        return this;
+    }
+
     /** Sets a second limit. Unlike {@link #until}, it is not put off if the call waits for its turn or a timer is late. */
     Call neverAfter(long time) {
         neverAfter = time;
@@ -166,7 +173,7 @@ class Call {
         return this;
     }
 
-    /** Sets a listener that learns after each failed attempt why no node has served the request so far. */
+    /** Sets a listener that learns after each failed delivery why no node has served the request so far. */
     Call onFailure(Consumer<String> listener) {
         onFailure = listener;
         return this;
@@ -257,6 +264,8 @@ class Call {
             if (pause >= left) {
                 throw finalError();
             }
+            long urgentLeft = urgent - now();
+            left = urgent != 0 && urgentLeft > 0 ? urgentLeft : left;
             // Leave at least half of the remaining time for the next round.
             Thread.sleep(Math.max(pause, Math.min(ThreadLocalRandom.current().nextLong(longestPause), left / 2)));
             longestPause = Math.min(2 * longestPause, MAX_PAUSE);

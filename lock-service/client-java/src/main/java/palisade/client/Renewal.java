@@ -32,6 +32,7 @@ final class Renewal {
 
     private final Cluster cluster;
     private final List<Entry> entries;
+    private final long urgent;
     private final long until;
     /** How many requests the leases that are due together fill, by their number or by their locks. */
     private final long fullRequests;
@@ -44,6 +45,7 @@ final class Renewal {
         this.fullRequests = fullRequests;
         this.cluster = cluster;
         this.entries = entries;
+        this.urgent = entries.stream().mapToLong(Entry::until).min().orElseThrow();
         // A lease that has little time left must not cut off the renewal of the others.
         this.until = entries.stream().mapToLong(Entry::until).max().orElseThrow();
     }
@@ -75,8 +77,7 @@ final class Renewal {
     long attemptTimeout() {
         long shortestTtl = entries.stream().mapToLong(Entry::ttl).min().orElseThrow();
         long alone = Math.min(Call.ATTEMPT_TIMEOUT, shortestTtl / 6);
-        long left = entries.stream().mapToLong(Entry::until).min().orElseThrow() - now();
-        long longest = Math.min(shortestTtl / 3, left / 2);
+        long longest = Math.min(shortestTtl / 3, (urgent - now()) / 2);
         return Math.max(alone, Math.min(alone * fullRequests, longest));
     }
 
@@ -84,7 +85,8 @@ final class Renewal {
     void send() throws InterruptedException {
         List<String> secrets = entries.stream().map(entry -> entry.lease.secret).toList();
         Map<String, Object> body = secrets.size() == 1 ? Map.of("lease", secrets.get(0)) : Map.of("leases", secrets);
-        Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).expecting(this::isAnsweredBy)
+        Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).urgent(urgent)
+                .expecting(this::isAnsweredBy)
                 .onlyWhile(() -> entries.stream().anyMatch(entry -> entry.lease.needsRenewal(entry)))
                 .onFailure(reason -> entries.forEach(entry -> entry.lease.noteFailure(entry, reason)));
         try {
