@@ -6,7 +6,7 @@ import time
 
 from cluster import eventually
 from scripted_nodes import Answer, Json, Request
-from users import NO_LEADER, RENEW, User, always, healthy, leases_of
+from users import ACQUIRE, NO_LEADER, RENEW, User, always, healthy, leases_of
 
 
 def test_backoff_does_not_outlast_the_most_urgent_lease(user: User) -> None:
@@ -16,14 +16,15 @@ def test_backoff_does_not_outlast_the_most_urgent_lease(user: User) -> None:
         arrivals = []
 
         def reject(request: Request, answer: Json) -> Answer:
-            arrivals.append(time.monotonic())
+            if lease in leases_of(request):
+                arrivals.append(time.monotonic())
             return NO_LEADER
 
         user.open(healthy)
-        before = len(user.nodes.to(RENEW))
         user.take(1, 16_300, prefix)
         user.hold(ttl_ms=8_200)
-        eventually("one request has both", lambda: any(len(leases_of(it)) > 1 for it in user.nodes.to(RENEW)[before:]))
+        lease = user.nodes.to(ACQUIRE)[-1].body["lease"]
+        eventually("it is in a batch", lambda: any(lease in it.body.get("leases", ()) for it in user.nodes.to(RENEW)))
         user.nodes.script = always(RENEW, reject)
         user.wait_for_loss()
         return sum(it > time.monotonic() - 1 for it in arrivals)
