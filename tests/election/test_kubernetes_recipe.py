@@ -20,6 +20,7 @@ import pytest
 import yaml
 from candidates import status_of
 from cluster import PATIENCE, Cluster, eventually, lay_cables
+from lab.network import replaced
 
 HOST = "10.9.0.254"
 ADDRESSES = [f"10.9.0.{number}" for number in range(1, 5)]
@@ -78,12 +79,7 @@ def stack() -> Iterator[ExitStack]:
 
 def serve_dns(pods: list[Pod], directory: Path, stack: ExitStack) -> None:
     (directory / "resolv.conf").write_text(f"nameserver {HOST}\n")
-    # With systemd-resolved, this is a link into /run, which is empty here.
-    target = Path("/etc/resolv.conf").resolve()
-    if not target.exists():
-        target.parent.mkdir(parents=True, exist_ok=True)
-        target.touch()
-    subprocess.run(["mount", "--bind", directory / "resolv.conf", target], check=True)
+    stack.enter_context(replaced("/etc/resolv.conf", directory / "resolv.conf"))
     name = f"{APP['Service']['metadata']['name']}.default.svc.cluster.local"
     command = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--local=/cluster.local/"]
     records = [f"--host-record={name},{pod.address}" for pod in pods]

@@ -18,7 +18,8 @@ exec_pytest() {
     quietly "${isolated[@]}" true || skip "it needs root and namespaces"
     python=$(pytest_python)
 
-    export PATH=$programs:$PATH:/usr/sbin PALISADED=$programs/palisaded PYTHONPATH=$PWD/lock-service/client-python/tests
+    export PATH=$programs:$PATH:/usr/sbin PALISADED=$programs/palisaded
+    export PYTHONPATH=$PWD/tests/support:$PWD/tests/alerts:$PWD/lock-service/client-python/tests
     export PYTHONDONTWRITEBYTECODE=1 INSIDE_NAMESPACES=yes no_proxy='*'
     # The shell stays as the first process, to reap orphans. libfaketime names files in /dev/shm after process ids, which repeat in
     # each namespace, and fails if an earlier run has left such a file.

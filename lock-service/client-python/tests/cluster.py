@@ -106,7 +106,7 @@ class Cluster:
     can be pulled. The test process must then be in its own network and mount namespace.
 
     The election timeout is so long that a busy machine causes no election. `real_time` keeps the default instead, for
-    campaigns that measure what users see. `link` gets a node's peer address, and returns that of a relay before it.
+    campaigns that measure what users see.
     """
 
     def __init__(
@@ -118,7 +118,6 @@ class Cluster:
         hosts: Sequence[str] = (),
         apart: bool = False,
         real_time: bool = False,
-        link: Callable[[str], str] | None = None,
         parent: Path | None = None,
     ) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="palisade-python-", dir=parent))
@@ -127,13 +126,12 @@ class Cluster:
         self.redis_ports = ports[2::3]
         http, peers, redis = ([f"{host}:{port}" for host, port in zip(self.hosts, ports[n::3])] for n in range(3))
         self.urls = [f"{'https' if '--http-cert' in options else 'http'}://{address}" for address in http]
-        advertised = [link(peer) for peer in peers] if link else peers
-        start = ["--alone"] if nodes == 1 else ["--initial-peers", ",".join(advertised)]
+        start = ["--alone"] if nodes == 1 else ["--initial-peers", ",".join(peers)]
         timing = [] if real_time else ["--election-timeout-ms", "2000"]
         self._commands = [
             [*program, "serve", "--stop-with-stdin", "--name", f"n{node}", "--data-dir", self.folder / f"n{node}"]
             + ["--listen-http", http[node], "--listen-peer", peers[node], "--listen-redis", redis[node]]
-            + [*start, *timing, *options, *(["--advertise-peer", advertised[node]] if link else [])]
+            + [*start, *timing, *options]
             for node in range(nodes)
         ]
         if apart:
@@ -201,11 +199,11 @@ class Cluster:
 
 
 def lay_cables(hosts: list[str]) -> None:
-    """Makes a host for each address, and connects it to this host through a switch."""
+    """Makes a host for each address, and connects it through a switch to this host, whose address ends in 254."""
     commands = [
         "mount -t tmpfs none /run",  # where `ip netns` keeps its files
         "ip link add switch type bridge",
-        "ip addr add 10.9.0.254/24 dev switch",
+        f"ip addr add {hosts[0].rpartition('.')[0]}.254/24 dev switch",
         "ip link set switch up",
     ]
     for node, address in enumerate(hosts):
