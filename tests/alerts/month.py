@@ -12,11 +12,7 @@ DAYS = 31
 
 
 def install(site: Deployment) -> None:
-    site.run("palisaded setup --config-dir . --data-dir data " + " ".join(f"{it}={HOSTS[it]}" for it in "abc"))
-    for node in "abc":
-        site.start(node)
-    site.run("until palisade token list; do sleep 0.2; done")
-    site.run("palisade token add prometheus --role read --out prometheus.token")
+    site.install()
     recipes.start_services(site)
     recipes.try_pages(site)
     site.run(recipes.MONTHLY)
@@ -26,17 +22,17 @@ def install(site: Deployment) -> None:
 
 def wait_for_standbys(site: Deployment) -> None:
     waiters = series("palisade_waiters", "a")
-    eventually("each service has a leader and a standby", lambda: site.scrape()[waiters] == len(recipes.SERVICES))
+    eventually("each service has a leader and a standby", lambda: site.scrape().get(waiters) == len(recipes.SERVICES))
 
 
 def reboot(site: Deployment, downtime: int = 8 * MINUTE) -> None:
     """Each node is the leader when it stops, which is the worst case."""
     for node in sorted(site.members):
-        site.run(f"until palisade members transfer {node}; do sleep 1; done")
+        site.retry(f"palisade members transfer {node}")
         site.run(f"palisade members may-stop {node} --wait 2m")
         site.stop(node)
         site.stay(downtime)
-        site.start(node)
+        site.boot(node)
         site.stay(15)
 
 
@@ -48,9 +44,9 @@ def upgrade(site: Deployment) -> None:
 
 
 def renew_certificates(site: Deployment) -> None:
-    for node in site.nodes:
+    for node in sorted(site.members):
         site.run(f"palisaded renew {node} && cp palisade-cluster/{node}.renewed/* palisade-cluster/{node}")
-        site.run(f"until palisaded renew {node} --confirm; do sleep 0.2; done")
+        site.retry(f"palisaded renew {node} --confirm")
         site.stay(2 * MINUTE)
 
 
@@ -84,7 +80,7 @@ def grow(site: Deployment) -> None:
     site.targets.add("d")
     site.stay(15 * MINUTE)
     for node in "de":
-        site.start(node)
+        site.boot(node)
         site.members.add(node)
     site.stay(15 * MINUTE)
     site.targets.add("e")
@@ -93,7 +89,8 @@ def grow(site: Deployment) -> None:
 def shrink(site: Deployment) -> None:
     for node in "bc":
         site.run(f"palisade members remove {node} --yes")
-        site.nodes.pop(node).wait(PATIENCE)
+        site.nodes[node].process.wait(PATIENCE)
+        del site.started[node]
         site.members.remove(node)
         site.stay(12 * MINUTE)
     site.targets -= set("bc")

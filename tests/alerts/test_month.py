@@ -6,7 +6,6 @@ procedure at that interval, and the whole month every 30 minutes.
 
 import subprocess
 from bisect import bisect_right
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 from month import PROCEDURES, operate
 from promtool import DAY, MINUTE, RULES, Samples, firing, metric_of
 from recorder import START, Deployment
+from scrapes import UPTIME, since
 
 COARSE = 30 * MINUTE
 RELEASE_0_5_0 = "613b884"
@@ -28,12 +28,10 @@ class Month:
         """Returns the last scrape before `now`, with its ages advanced, and its timestamps relative to `origin`."""
         times = list(self.recording)
         recorded = times[bisect_right(times, now) - 1]
-        samples = dict(self.recording[recorded])
+        samples = since(START.timestamp() + origin, self.recording[recorded])
         for name, value in samples.items():
             metric = metric_of(name)
-            if metric.endswith("_timestamp_seconds"):
-                samples[name] = value - START.timestamp() - origin
-            elif metric == "palisade_uptime_seconds":
+            if metric == UPTIME:
                 samples[name] = value + now - recorded
             elif metric == "palisade_oldest_lock_seconds" and value:
                 samples[name] = now - times[0]
@@ -49,7 +47,8 @@ class Month:
 
 @pytest.fixture(scope="module")
 def month(tmp_path_factory: pytest.TempPathFactory) -> Month:
-    with closing(Deployment(tmp_path_factory.mktemp("month"))) as site:
+    with Deployment(tmp_path_factory.mktemp("month")) as site:
+        site.callback(site.print_logs)
         periods = operate(site)
         periods["month"] = (min(site.recording), site.now)
         periods["neglect"] = (site.now, site.now + 2 * DAY)

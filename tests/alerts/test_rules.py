@@ -1,19 +1,20 @@
 """Each alert fires on its fault, and is silent on what looks similar.
 
-The series are synthetic. tests/black_box/alerts.rs checks that real nodes export them, and records real outages.
+The series are synthetic. test_real_nodes.py checks that real nodes export them, and records real outages.
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate
 
 import pytest
+from lab.shell import ROOT
 from promtool import DAY, HOUR, MINUTE, RULES, Samples, firing, series
+from scrapes import UPTIME
 
 # Values are constants, or functions of the time in seconds.
 State = dict[str, float | Callable[[int], float]]
 HTTP_EXPIRY, PEER_EXPIRY = "palisade_certificate_expiry_timestamp_seconds", "raft_certificate_expiry_timestamp_seconds"
-UPTIME = "palisade_uptime_seconds"
 DUE = 'palisade_job_due_timestamp_seconds{lock="report"}'
 BACKUP_DUE = 'palisade_job_due_timestamp_seconds{lock="palisade/backup"}'
 MAY_FAIL = "palisade_verdict_may_fail"
@@ -52,7 +53,7 @@ def finding(topic: str) -> State:
     return {f'palisade_verdict_findings{{topic="{topic}"}}': 1}
 
 
-def play(*phases: tuple[int, State], interval: int = MINUTE, ever: bool = False) -> list[str]:
+def play(*phases: tuple[int, State], interval: int = MINUTE, ever: bool = False, by: Sequence[str] = ()) -> list[str]:
     """Plays each state for its minutes. Returns the alerts at the end of each phase, or with `ever`, during it."""
     lengths = [minutes * MINUTE // interval for minutes, _ in phases]
     scrapes: list[Samples] = []
@@ -61,7 +62,7 @@ def play(*phases: tuple[int, State], interval: int = MINUTE, ever: bool = False)
             now = len(scrapes) * interval
             scrapes.append({name: value(now) if callable(value) else value for name, value in state.items()})
     spans = [range(end - (length if ever else 1), end) for length, end in zip(lengths, accumulate(lengths))]
-    return [" ".join(sorted(alerts)) for alerts in firing(scrapes, interval, spans)]
+    return [" ".join(sorted(alerts)) for alerts in firing(scrapes, interval, spans, labels=by)]
 
 
 NO_SCHEDULES: State = {series("up", it, "palisade-schedules"): 0 for it in "abc"}
@@ -141,6 +142,25 @@ def test_target_that_is_down_fires_until_it_is_removed(state: State, alerts: str
     assert play((32, state), (1, cluster(members="abd"))) == [alerts, ""]
 
 
+@pytest.mark.parametrize(
+    ("state", "alerts"),
+    [
+        (on_c(UPTIME, lambda now: now * 0.992), "ClockRate"),
+        (on_c("palisade_table_memory_bytes", 99), "MemoryFull MemoryNearlyFull"),
+        (on_c("palisade_history_memory_ratio", 0.9), "MemoryNearlyFull"),
+        # A node that cannot reach the leader has only its own view.
+        (on_c("palisade_verdict_from_leader", 0) | {series(it, "c"): 1 for it in finding("network")}, ""),
+    ],
+)
+def test_other_causes_fire_exactly_their_alerts(state: State, alerts: str) -> None:
+    assert play((30, state), interval=2 * MINUTE) == [alerts]
+
+
+def test_handbook_describes_all_alerts() -> None:
+    page = (ROOT / "docs/reference/metrics.md").read_text()
+    assert [it for it in [*NAMES, "BackupMissing"] if f"`Palisade{it}`" not in page] == []
+
+
 def test_fixed_alert_resolves_while_another_node_is_down() -> None:
     phases = (15, cluster({DUE: 0}, c="unreachable")), (1, cluster({DUE: DAY}, c="unreachable"))
     assert play(*phases) == ["JobOverdue NodeLost", "NodeLost"]
@@ -154,6 +174,13 @@ def of_other_cluster(state: State, label: str = "cluster") -> State:
 def test_clusters_may_have_different_auth_files(label: str) -> None:
     other = of_other_cluster(cluster({"palisade_auth_file_hash": 8}), label)
     assert play((90, cluster() | other), interval=10 * MINUTE) == [""]
+
+
+@pytest.mark.parametrize("label", ["cluster", "namespace", "service"])
+def test_healthy_cluster_hides_no_outage_of_another(label: str) -> None:
+    no_quorum = cluster({"raft_has_quorum": 0, "palisade_verdict_from_leader": 0}, members="a", down="bc")
+    phases = [(2, cluster() | of_other_cluster(it, label)) for it in (no_quorum, cluster(down="abc"))]
+    assert play(*phases, by=[label]) == ["NoQuorum other", "Down other"]
 
 
 def test_outage_of_one_cluster_hides_no_alert_of_another() -> None:
@@ -213,3 +240,57 @@ def test_short_lived_certificate_is_silent_from_its_first_renewal_until_renewals
     first, second, third = (on_c(HTTP_EXPIRY, hours * HOUR) | backed_up for hours in (24, 40, 56))
     phases = (16 * 60, first), (16 * 60, second), (16 * 60, third), (5 * 60, third)
     assert play(*phases, interval=HOUR, ever=True) == ["ClientCertificateExpires", "", "", "ClientCertificateExpires"]
+
+
+def due(**seconds: int) -> State:
+    """The due times of the jobs with these names."""
+    return {f'palisade_job_due_timestamp_seconds{{lock="{lock}"}}': it for lock, it in seconds.items()}
+
+
+def test_each_job_follows_its_own_schedule() -> None:
+    # The job `weekdays` succeeds on Friday at hour 1, and on Monday at hour 73.
+    lasting = due(monthly=31 * DAY, dead=25 * HOUR) | {BACKUP_DUE: 9 * DAY}
+    # The chart's scrape of a prefix has the same job again.
+    twice: State = {series(it, "a", "palisade-jobs"): 25 * HOUR for it in due(dead=0)}
+    phases = [
+        (1, due(weekdays=2 * HOUR, retired=25 * HOUR)),
+        (25, due(weekdays=74 * HOUR, retired=25 * HOUR)),
+        (4, due(weekdays=74 * HOUR, retired=25 * HOUR)),
+        (43, due(weekdays=74 * HOUR)),
+        (25, due(weekdays=98 * HOUR)),
+    ]
+    states = [(hours * 60, cluster(lasting | jobs) | twice) for hours, jobs in phases]
+    alerts = play(*states, interval=HOUR, ever=True, by=["lock"])
+    assert alerts == ["", "", "JobOverdue dead JobOverdue retired", "JobOverdue dead", "JobOverdue dead"]
+
+
+def test_stale_nodes_neither_raise_nor_hide_an_overdue_job() -> None:
+    # `succeeded` has just run, and `dead` got a shorter schedule before it died.
+    nodes = {
+        "fresh": due(succeeded=DAY, dead=1),
+        "a moment behind": due(succeeded=1),
+        "cut off": due(retired=1, dead=DAY) | {"raft_has_quorum": 0},
+        "stuck": due(retired=1) | {"raft_apply_stall_seconds": 60},
+    }
+    state = cluster() | {series(name, node): value for node, it in nodes.items() for name, value in it.items()}
+    assert play((5, state), by=["lock"]) == ["JobOverdue dead"]
+
+
+def test_lost_run_of_a_job_for_every_five_minutes_fires_before_the_next_run() -> None:
+    # These are the default due times of `--schedule`. The run of `lost` at minute 5 is lost, and that at minute 10
+    # succeeds immediately. Each run of `slow` takes three minutes.
+    phases = [(8, due(lost=450, slow=450)), (1, due(lost=450, slow=750)), (1, due(lost=450, slow=750))]
+    phases += [(3, due(lost=1050, slow=750)), (3, due(lost=1050, slow=1050))]
+    alerts = play(*((minutes, cluster(jobs)) for minutes, jobs in phases), interval=15, ever=True, by=["lock"])
+    assert alerts == ["", "JobOverdue lost", "JobOverdue lost", "", ""]
+
+
+def test_hourly_job_that_fails_every_other_time_fires_each_time() -> None:
+    phases = [(118, 115), (2, 115), (58, 235), (60, 235)]
+    alerts = play(*((minutes, cluster({DUE: due_minute * MINUTE})) for minutes, due_minute in phases))
+    assert alerts == ["JobOverdue", "JobOverdue", "", "JobOverdue"]
+
+
+def test_missing_scrape_job_for_schedules_fires() -> None:
+    state = {name: value for name, value in cluster().items() if "palisade-schedules" not in name}
+    assert play((6, state)) == ["JobsNotWatched"]
