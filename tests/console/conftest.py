@@ -3,11 +3,10 @@
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import closing
 
 import pytest
 from cluster import PATIENCE
-from guarded_cluster import GuardedCluster
+from console_cluster import ConsoleCluster
 from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Dialog, Page, expect, sync_playwright
 
 REPORT_POLICY_VIOLATIONS = """
@@ -27,15 +26,16 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster]:
-    with closing(GuardedCluster(tmp_path_factory.mktemp("cluster"))) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleCluster]:
+    with ConsoleCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.begin()
         yield cluster
 
 
 @pytest.fixture(scope="module")
-def context(browser: Browser, cluster: GuardedCluster) -> Iterator[BrowserContext]:
+def context(browser: Browser, cluster: ConsoleCluster) -> Iterator[BrowserContext]:
     """Tests can share it, because the console stores nothing outside its tab."""
-    with browser.new_context(base_url=cluster.urls[0]) as context:
+    with browser.new_context(base_url=cluster.nodes["a"].url, ignore_https_errors=True) as context:
         context.set_default_timeout(PATIENCE * 1000)
         context.add_init_script(REPORT_POLICY_VIOLATIONS)
         # This tab keeps the window open, because a new window for each test is slow.

@@ -5,19 +5,20 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from guarded_cluster import HOUR_MS, GuardedCluster, Json
+from console_cluster import HOUR_MS, ConsoleCluster
+from lab.node import Json
 from playwright.sync_api import Page, expect
 from steps import DATE, expect_texts, follow, visit
 
 
 @pytest.fixture(scope="module", autouse=True)
-def jobs(cluster: GuardedCluster) -> None:
+def jobs(cluster: ConsoleCluster) -> None:
     now = int(time.time() * 1000)
 
     def start(lock: str, hours_ago: float, owner: str = "cron") -> Json:
         """Starts a run of an hourly job, which has half an hour for each run."""
         scheduled = now - int(hours_ago * HOUR_MS)
-        return cluster.start(
+        return cluster.start_job(
             lock,
             owner,
             once=f"<{hours_ago}>",
@@ -47,7 +48,7 @@ def find_one_job(page: Page, text: str, lock: str) -> None:
     expect(page.locator(".counts")).to_have_text(re.compile("^1 job(?!s)"))
 
 
-def test_search_matches_any_part_of_name_or_last_owner(cluster: GuardedCluster, page: Page) -> None:
+def test_search_matches_any_part_of_name_or_last_owner(cluster: ConsoleCluster, page: Page) -> None:
     visit(page, "/#/jobs", cluster.admin)
     find_one_job(page, "retired", "retired")
     expect(page.get_by_role("cell").last).to_have_text("retired")
@@ -57,7 +58,7 @@ def test_search_matches_any_part_of_name_or_last_owner(cluster: GuardedCluster, 
         find_one_job(page, text, "nightly/report")
 
 
-def test_missed_run_is_a_gap_in_marks_and_history(cluster: GuardedCluster, page: Page) -> None:
+def test_missed_run_is_a_gap_in_marks_and_history(cluster: ConsoleCluster, page: Page) -> None:
     visit(page, "/#/jobs", cluster.admin)
     find_one_job(page, "report", "nightly/report")
     marks = page.get_by_role("table").get_by_role("img")
@@ -72,7 +73,7 @@ def test_missed_run_is_a_gap_in_marks_and_history(cluster: GuardedCluster, page:
     expect(page.get_by_text("were missed")).to_have_count(1)
 
 
-def test_long_messages_do_not_wrap_dates_and_owners(cluster: GuardedCluster, page: Page) -> None:
+def test_long_messages_do_not_wrap_dates_and_owners(cluster: ConsoleCluster, page: Page) -> None:
     page.set_viewport_size({"width": 1000, "height": 740})
     visit(page, "/#/job/nightly%2Freport", cluster.admin)
     rows = page.locator(".history tbody tr:not(.reason)")
@@ -80,7 +81,7 @@ def test_long_messages_do_not_wrap_dates_and_owners(cluster: GuardedCluster, pag
     assert max(rows.evaluate_all("rows => rows.map(row => row.offsetHeight)")) < 45
 
 
-def test_escape_returns_to_the_same_search(cluster: GuardedCluster, page: Page) -> None:
+def test_escape_returns_to_the_same_search(cluster: ConsoleCluster, page: Page) -> None:
     visit(page, "/#/jobs", cluster.admin)
     find_one_job(page, "report", "nightly/report")
     follow(page, "nightly/report")
@@ -91,7 +92,7 @@ def test_escape_returns_to_the_same_search(cluster: GuardedCluster, page: Page) 
     expect(page.locator("tbody a")).to_have_text(["nightly/report"])
 
 
-def test_jobs_with_problems_come_first(cluster: GuardedCluster, page: Page) -> None:
+def test_jobs_with_problems_come_first(cluster: ConsoleCluster, page: Page) -> None:
     visit(page, "/#/jobs", cluster.admin)
     expect_texts(page, "204 jobs", "1 hanging", "1 overdue", "1 failed", "4 more are not shown")
     rows = [

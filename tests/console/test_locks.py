@@ -4,14 +4,15 @@ import re
 from concurrent.futures import Executor
 
 import pytest
-from guarded_cluster import GuardedCluster, Rejected
+from console_cluster import ConsoleCluster
+from lab.node import Rejected
 from playwright.sync_api import Page, expect
 from steps import DATE, SCRIPT, expect_texts, follow, sign_in, visit
 
 WAIT_MS = 50_000
 
 
-def test_only_a_known_token_signs_in(cluster: GuardedCluster, page: Page) -> None:
+def test_only_a_known_token_signs_in(cluster: ConsoleCluster, page: Page) -> None:
     visit(page, "/", "guess")
     expect(page.get_by_role("alert")).to_contain_text("access token is not valid")
     sign_in(page, cluster.admin)
@@ -19,7 +20,7 @@ def test_only_a_known_token_signs_in(cluster: GuardedCluster, page: Page) -> Non
     expect_texts(page, "All 3 nodes are healthy.")
 
 
-def test_names_owners_and_values_are_never_markup(cluster: GuardedCluster, page: Page) -> None:
+def test_names_owners_and_values_are_never_markup(cluster: ConsoleCluster, page: Page) -> None:
     cluster.acquire(SCRIPT, "<img src=x onerror=alert(2)>", value="<b>bold</b>\u202e")
     visit(page, "/", cluster.admin)
     page.get_by_role("searchbox").fill("<script>")
@@ -32,7 +33,7 @@ def test_names_owners_and_values_are_never_markup(cluster: GuardedCluster, page:
     expect(page.locator("b img, dd b")).to_have_count(0)
 
 
-def test_force_release_grants_the_next_request(cluster: GuardedCluster, page: Page, background: Executor) -> None:
+def test_force_release_grants_the_next_request(cluster: ConsoleCluster, page: Page, background: Executor) -> None:
     cluster.acquire("contended/lock", "alice", value="step 1")
     visit(page, "/", cluster.admin)
     page.get_by_role("searchbox").fill("contended/")
@@ -52,7 +53,7 @@ def test_force_release_grants_the_next_request(cluster: GuardedCluster, page: Pa
     assert bob.result()["token"]
 
 
-def test_list_shows_modes_and_permits(cluster: GuardedCluster, page: Page) -> None:
+def test_list_shows_modes_and_permits(cluster: ConsoleCluster, page: Page) -> None:
     cluster.acquire("modes/single", "alice")
     cluster.acquire("modes/pool", "gina", mode="permits", limit=5, permits=2)
     cluster.acquire("modes/pool", "hank", mode="permits", limit=5, permits=1)
@@ -61,11 +62,11 @@ def test_list_shows_modes_and_permits(cluster: GuardedCluster, page: Page) -> No
     expect(page.get_by_role("row", name="modes/single")).to_contain_text("exclusive")
 
 
-def test_readers_cannot_release_and_see_only_their_prefixes(cluster: GuardedCluster, page: Page) -> None:
+def test_readers_cannot_release_and_see_only_their_prefixes(cluster: ConsoleCluster, page: Page) -> None:
     for prefix in ["secret", "billing"]:
-        cluster.finish(f"{prefix}/job", cluster.start(f"{prefix}/job", "cron"), "succeeded")
+        cluster.finish(f"{prefix}/job", cluster.start_job(f"{prefix}/job", "cron"), "succeeded")
         cluster.acquire(f"{prefix}/lock", "bob")
-    visit(page, f"{cluster.urls[1]}/#/lock/billing%2Flock", cluster.reader)
+    visit(page, f"{cluster.nodes['b'].url}/#/lock/billing%2Flock", cluster.reader)
     expect_texts(page, "Held by bob", "dashboard", "Leases")
     expect(page.get_by_text("Force-release")).to_be_hidden()
 
@@ -80,9 +81,9 @@ def test_readers_cannot_release_and_see_only_their_prefixes(cluster: GuardedClus
     expect(page.get_by_role("table").get_by_role("link")).to_have_text(["billing/job"])
 
 
-def test_history_grows_and_outlives_the_hold(cluster: GuardedCluster, page: Page, background: Executor) -> None:
+def test_history_grows_and_outlives_the_hold(cluster: ConsoleCluster, page: Page, background: Executor) -> None:
     lock, run = "nightly", "<i>monday</i>"
-    first = cluster.start(lock, "dave", once=run)
+    first = cluster.start_job(lock, "dave", once=run)
     visit(page, "/#/jobs", cluster.admin)
     expect(page.get_by_role("row", name=lock)).to_contain_text("dave no success running for", use_inner_text=True)
     follow(page, lock)
@@ -92,8 +93,8 @@ def test_history_grows_and_outlives_the_hold(cluster: GuardedCluster, page: Page
     failure = rf"{DATE}\s+failed\s+{run}\s+1\s+dave\s+{first['token']}\t.+\s+{re.escape(SCRIPT)}"
     expect(page.locator(".history")).to_contain_text(re.compile(failure), use_inner_text=True)
 
-    second = cluster.start(lock, "erin", once=run, retry_failed=True)
-    frank = background.submit(cluster.start, lock, "frank", once=run, retry_failed=True, wait_ms=WAIT_MS)
+    second = cluster.start_job(lock, "erin", once=run, retry_failed=True)
+    frank = background.submit(cluster.start_job, lock, "frank", once=run, retry_failed=True, wait_ms=WAIT_MS)
     expect_texts(page, "1 request is waiting")
     cluster.finish(lock, second, "succeeded")
     expect_texts(page, "It is free.", "It last succeeded")
@@ -103,32 +104,33 @@ def test_history_grows_and_outlives_the_hold(cluster: GuardedCluster, page: Page
         frank.result()
 
 
-def test_events_omit_what_the_history_shows(cluster: GuardedCluster, page: Page) -> None:
+def test_events_omit_what_the_history_shows(cluster: ConsoleCluster, page: Page) -> None:
     for owner, result in [("dave", "failed"), ("erin", "succeeded")]:
-        cluster.finish("weekly", cluster.start("weekly", owner), result)
+        cluster.finish("weekly", cluster.start_job("weekly", owner), result)
     visit(page, "/#/job/weekly", cluster.admin)
     expect_texts(page, "It last succeeded")
     cluster.revoke(cluster.acquire("weekly", "ivan"))
     expect(page.locator(".events td:last-child")).to_have_text(["ivan released it", "ivan got it"])
 
 
-def test_older_node_without_histories(cluster: GuardedCluster, page: Page) -> None:
-    cluster.finish("monthly", cluster.start("monthly", "dave"), "succeeded")
+def test_older_node_without_histories(cluster: ConsoleCluster, page: Page) -> None:
+    cluster.finish("monthly", cluster.start_job("monthly", "dave"), "succeeded")
     visit(page, "/#/job/monthly", cluster.admin)
     history = page.get_by_role("heading", name="History")
     expect(history).to_be_visible()
-    page.route(re.compile("/console/jobs?"), lambda route: route.continue_(url=f"{cluster.urls[0]}/v1/unknown"))
+    unknown = f"{cluster.nodes['a'].url}/v1/unknown"
+    page.route(re.compile("/console/jobs?"), lambda route: route.continue_(url=unknown))
     expect(history).to_be_hidden()
     expect_texts(page, "It is free.", "dave got it")
     follow(page, "Jobs")
     expect_texts(page, "This node has an older version")
 
 
-def test_every_view_fits_on_a_phone(cluster: GuardedCluster, page: Page) -> None:
+def test_every_view_fits_on_a_phone(cluster: ConsoleCluster, page: Page) -> None:
     long, width = "x" * 200, 360
     cluster.acquire("long", long)
     cluster.acquire("short", "bob")
-    cluster.finish(long, cluster.start(long, long, once=long[:128]), "failed", message=long)
+    cluster.finish(long, cluster.start_job(long, long, once=long[:128]), "failed", message=long)
     page.set_viewport_size({"width": width, "height": 740})
     visit(page, "/", cluster.admin)
     views = {"": long, "jobs": long, f"job/{long}": "History", "leases": long, "events": long}

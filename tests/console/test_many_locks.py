@@ -2,12 +2,12 @@
 
 import re
 
-from guarded_cluster import GuardedCluster
+from console_cluster import ConsoleCluster
 from playwright.sync_api import Page, expect
 from steps import DATE, expect_texts, follow, visit
 
 
-def test_open_page_follows_10_000_grants(cluster: GuardedCluster, page: Page) -> None:
+def test_open_page_follows_10_000_grants(cluster: ConsoleCluster, page: Page) -> None:
     page.clock.install()
     visit(page, "/", cluster.admin)
     expect_texts(page, "No lock is held.")

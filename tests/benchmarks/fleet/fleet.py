@@ -20,7 +20,7 @@ from pathlib import Path
 from client_program import ROOT
 from etcd_cluster import GO_SOURCES
 from figures import alternate
-from secured_cluster import System
+from measured_cluster import System
 from trial import FAULTS, WINDOW_SECONDS, Fleet, Limits, Trial
 
 FLEETS = [Fleet(holders, 2 * holders) for holders in (125, 250, 500, 750, 1000, 1500, 2000)]

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from client_program import cpu_time_of
 from cluster import PATIENCE
 from cpu_limit import cpu_limit
-from secured_cluster import URLS, SecuredCluster, System
+from measured_cluster import MeasuredCluster, System
 
 FAULTS = {"restart": signal.SIGTERM, "kill": signal.SIGKILL, "freeze": signal.SIGSTOP}
 # One renewal period.
@@ -56,10 +56,12 @@ class Trial:
     """`stack` stops the cluster and the clients."""
 
     def __init__(self, stack: contextlib.ExitStack, system: System, fleet: Fleet, parent: Path, limits: Limits) -> None:
-        self.fleet, self.cluster = fleet, SecuredCluster(stack, system, parent / "cluster", limits.cores_per_node)
+        self.fleet, self.cluster = fleet, stack.enter_context(MeasuredCluster(parent))
+        self.cluster.begin(system, limits.cores_per_node)
+        endpoints = self.cluster.environment["PALISADE_ENDPOINTS"]
         parts = math.ceil(DESCRIPTORS_PER_CLIENT * sum(fleet) / resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         command = [*stack.enter_context(cpu_limit(os.cpu_count() or 1)), str(system.generator)]
-        command += [f"-endpoints={','.join(URLS.values())}", f"-holders={fleet.holders}", f"-standbys={fleet.standbys}"]
+        command += [f"-endpoints={endpoints}", f"-holders={fleet.holders}", f"-standbys={fleet.standbys}"]
         command += [f"-ca={self.cluster.ca}", f"-token-file={self.cluster.token_file}"]
         command += [f"-rate={limits.starts_per_second}", f"-parts={parts}"]
         # A garbage collection stalls all clients together, which separate processes would not do.
@@ -94,8 +96,8 @@ class Trial:
         return max(counts["lost"], counts["taken_over"], self.fleet.holders - counts["held"])
 
     def measure(self, windows: int = 1) -> Load:
-        nodes = self.cluster.processes
-        pids = [it.pid for it in nodes.values()] + [it.pid for it in self._generators]
+        nodes = self.cluster.nodes
+        pids = [it.process.pid for it in nodes.values()] + [it.pid for it in self._generators]
         before, accepted = [cpu_time_of(it) for it in pids], tcp_counter("PassiveOpens")
         seconds = windows * WINDOW_SECONDS
         time.sleep(seconds)
@@ -107,14 +109,14 @@ class Trial:
     def fail_leader(self, fault: str) -> list[Load]:
         """Returns the load in each window after the fault. A killed or frozen node stays down for all of them."""
         leader = self.cluster.leader()
-        process = self.cluster.processes[leader]
+        process = leader.process
         process.send_signal(FAULTS[fault])
         if fault == "restart":
             process.wait(PATIENCE)
-            self.cluster.start(leader)
+            leader.start()
         loads = [self.measure() for _ in range(SETTLE_WINDOWS + 1)]
         if fault == "kill":
-            self.cluster.start(leader)
+            leader.start()
         elif fault == "freeze":
             process.send_signal(signal.SIGCONT)
         return [*loads, self.measure(), self.measure()]

@@ -7,20 +7,19 @@ import contextlib
 import json
 import os
 import subprocess
-import tempfile
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from cluster import ANY_CERTIFICATE, PATIENCE, Cluster, eventually, free_ports, serving
+from cluster import ANY_CERTIFICATE, PATIENCE, eventually, free_ports, serving
+from lab.node import Node
+from lab.secured_cluster import SecuredCluster
 from proxies.servers import make_certificates
 
-NODES = range(3)
 KEY = "RS256-first"
 CREDENTIALS = "what-the-issuer-wants"
 
@@ -86,24 +85,23 @@ class Issuer(contextlib.ExitStack):
         return sum(request["path"] == "/jwks" for request in self.requests())
 
 
-class Lab(contextlib.ExitStack):
+class Lab(SecuredCluster):
     """The nodes have a CA and credentials for `issuer`, only a CA for `other`, and nothing for `untrusted`."""
 
-    def start(self) -> None:
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        make_certificates(self.folder)
-        (self.folder / "credentials").write_text(CREDENTIALS + "\n")
-        self.issuers = [self.enter_context(Issuer(self.folder, port)) for port in free_ports(3)]
+    def begin(self) -> None:
+        make_certificates(self.directory)
+        self.write("credentials", CREDENTIALS + "\n")
+        self.issuers = [self.enter_context(Issuer(self.directory, port)) for port in free_ports(3)]
         self.issuer, self.other, self.untrusted = self.issuers
-        ca = self.folder / "ca.crt"
-        options = ["--issuer-ca", f"{self.issuer.url}={ca},{self.other.url}={ca}"]
-        options += ["--issuer-token-file", f"{self.issuer.url}={self.folder}/credentials"]
-        self.cluster = self.enter_context(contextlib.closing(Cluster(options=options)))
-        self.token_file = self.folder / "workload.token"
-        self.output = self.folder / "commands.log"
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("PALISADE_")}
-        self.environment |= {"PALISADE_ENDPOINTS": ",".join(self.cluster.urls), "XDG_CONFIG_HOME": str(self.folder)}
-        self.run("palisade token add admin --role admin --yes --out admin.token")
+        [self.redis_port] = free_ports(1)
+        for node in self.set_up():
+            node.configure(listen_redis=f"{node.host}:{self.redis_port}")
+            node.command += f" --issuer-ca {self.issuer.url}=../../ca.crt,{self.other.url}=../../ca.crt"
+            node.command += f" --issuer-token-file {self.issuer.url}=../../credentials"
+        self.start()
+        self.first = self.nodes["a"]
+        self.workload_token = self.directory / "workload.token"
+        del self.environment["PALISADE_TOKEN_FILE"]
 
     def trust(self, issuer: Issuer, *keys: str) -> str:
         """Starts the issuer, and adds an access token for its workload. Returns what `token add` has printed."""
@@ -111,18 +109,8 @@ class Lab(contextlib.ExitStack):
         claims = f"--issuer {issuer.url} --audience palisade --subject worker"
         return self.administer(f"token add worker-{issuer.port} --prefixes deploy/ {claims} 2>&1")
 
-    def run(self, script: str, status: int = 0, **variables: str) -> str:
-        done = subprocess.run(
-            ["bash", "-eo", "pipefail", "-c", script], cwd=self.folder, env=self.environment | variables,
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=PATIENCE,
-        )  # fmt: skip
-        with self.output.open("a") as output:
-            output.write(done.stderr)
-        assert done.returncode == status, f"`{script}` has exited with {done.returncode}: {done.stdout}{done.stderr}"
-        return done.stdout
-
     def administer(self, arguments: str) -> str:
-        return self.run(f"palisade {arguments}", PALISADE_TOKEN_FILE="admin.token")
+        return self.run(f"palisade {arguments}", PALISADE_TOKEN_FILE=str(self.token_file))
 
     def read_lock(self) -> dict[str, Any]:
         return json.loads(self.administer("lock-info deploy/prod --json"))
@@ -130,19 +118,16 @@ class Lab(contextlib.ExitStack):
     def read_results(self) -> list[str]:
         return [hold.get("result") for hold in json.loads(self.administer("history deploy/prod --json"))["holds"]]
 
-    def post(self, node: int, token: str, route: str, **body: Any) -> tuple[int, Any]:
+    def acquire(self, node: Node, token: str) -> tuple[int, Any]:
         headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
         headers["palisade-timeout-ms"] = "50000"
-        return send(f"{self.cluster.urls[node]}/v1/{route}", json.dumps(body).encode(), headers)
-
-    def acquire(self, node: int, token: str) -> tuple[int, Any]:
-        return self.post(node, token, "acquire", lock="deploy/shared", mode="shared")
+        return send(f"{node.url}/v1/acquire", b'{"lock": "deploy/shared", "mode": "shared"}', headers)
 
     def wait_for_answer(self, token: str, status: int, words: str = "") -> None:
         """Waits until the first node answers an acquire in this way."""
 
         def is_expected() -> bool:
-            found, answer = self.acquire(0, token)
+            found, answer = self.acquire(self.first, token)
             return found == status and words in answer.get("detail", "")
 
         eventually(f"the answer is {status} {words}", is_expected)
@@ -152,21 +137,21 @@ class Lab(contextlib.ExitStack):
         of_unknown_key = self.issuer.issue(header={"kid": "unknown"})
 
         def is_reported() -> bool:
-            self.acquire(0, of_unknown_key)
-            return words in self.administer(f"token list --endpoints {self.cluster.urls[0]} 2>&1")
+            self.acquire(self.first, of_unknown_key)
+            return words in self.administer(f"token list --endpoints {self.first.url} 2>&1")
 
         eventually(f"the node reports: {words}", is_reported)
 
     def assert_accepted(self, token: str) -> None:
         """A client that knows only one node gets a lock, whichever node that is."""
-        for url in self.cluster.urls:
-            self.run(f"palisade lock deploy/any --wait 50s --endpoints {url} -- true", PALISADE_TOKEN=token)
+        for node in self.nodes.values():
+            self.run(f"palisade lock deploy/any --wait 50s --endpoints {node.url} -- true", PALISADE_TOKEN=token)
 
-    def restart_all_nodes(self) -> None:
-        for node in NODES:
-            self.cluster.kill(node)
-        with ThreadPoolExecutor(len(NODES)) as threads:
-            list(threads.map(self.cluster.restart, NODES))
+    def restart(self, *nodes: Node) -> None:
+        """Kills and starts these nodes, by default all."""
+        for node in nodes or self.nodes.values():
+            node.kill()
+        self.start(*nodes)
 
     def outlive_token(self, script: str, has_begun: Callable[[], Any]) -> subprocess.Popen[bytes]:
         """Starts the script with a token of a few seconds in its file, and returns when this token has expired.
@@ -175,14 +160,8 @@ class Lab(contextlib.ExitStack):
         """
         for seconds in (3, 6, 12, 24, 48):
             token = self.issuer.issue(seconds=seconds)
-            self.token_file.write_text(token)
-            with self.output.open("a") as output:
-                process = subprocess.Popen(
-                    ["bash", "-ec", script], cwd=self.folder, stdin=subprocess.PIPE, stdout=output, stderr=output,
-                    env=self.environment | {"PALISADE_TOKEN_FILE": str(self.token_file)},
-                )  # fmt: skip
-            self.callback(process.communicate)
-            self.callback(process.kill)
+            self.workload_token.write_text(token)
+            process = self.spawn(f"set -e\n{script}", PALISADE_TOKEN_FILE=str(self.workload_token))
             wait_for_expiry(token)
             with contextlib.suppress(OSError):
                 if has_begun():
@@ -191,11 +170,7 @@ class Lab(contextlib.ExitStack):
             process.wait(PATIENCE)
         raise AssertionError(f"`{script}` has never begun")
 
-    def read_logs(self) -> str:
-        """What the nodes and the commands have logged."""
-        return "\n".join(file.read_text() for file in [*map(self.cluster.log, NODES), self.output])
-
     def assert_no_secret_is_logged(self) -> None:
         signatures = [token.split(".")[2] for issuer in self.issuers for token in issuer.tokens]
-        logs = self.read_logs()
+        logs = "\n".join(it.log.read_text() for it in [self, *self.nodes.values()])
         assert not [secret for secret in [CREDENTIALS, *signatures] if secret in logs], "a log contains a secret"

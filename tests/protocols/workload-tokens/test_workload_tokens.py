@@ -1,4 +1,4 @@
-"""Each case has its own cluster and issuers. tests/protocols/workload-tokens/run starts this script."""
+"""Each test has its own cluster and issuers."""
 
 from __future__ import annotations
 
@@ -8,27 +8,36 @@ import json
 import re
 import select
 import socket
-import sys
 import textwrap
 import threading
 import time
-import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
+import pytest
 import redis
-from client_program import ROOT
 from cluster import PATIENCE, SHORT_TTL, eventually, free_ports
-from lab import CREDENTIALS, KEY, NODES, Lab, send, wait_for_expiry
+from lab.shell import ROOT
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from workloads import CREDENTIALS, KEY, Lab, send, wait_for_expiry
 
 # A node asks an issuer at most once in this many seconds.
 FETCH_INTERVAL = 2
 
 
-def sidecar_leads_with_an_expired_token_and_finds_a_new_one(lab: Lab) -> None:
+@pytest.fixture
+def lab(tmp_path: Path) -> Iterator[Lab]:
+    with Lab(tmp_path) as lab:
+        lab.begin()
+        yield lab
+        lab.print_logs()
+        lab.assert_no_secret_is_logged()
+
+
+def test_sidecar_leads_with_an_expired_token_and_finds_a_new_one(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
@@ -46,20 +55,19 @@ def sidecar_leads_with_an_expired_token_and_finds_a_new_one(lab: Lab) -> None:
     lab.administer("force-release deploy/prod --now --yes")
     eventually("the sidecar learns of its loss", lambda: not is_leader())
     assert not lab.read_lock()["holders"]
-    lab.token_file.write_text(lab.issuer.issue())
+    lab.workload_token.write_text(lab.issuer.issue())
     eventually("the sidecar leads again", is_leader)
     sidecar.terminate()
     assert sidecar.wait(PATIENCE) == 0
 
 
-def command_outlives_its_token_and_the_leader(lab: Lab) -> None:
+def test_command_outlives_its_token_and_the_leader(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     command = lab.outlive_token(
         "exec palisade lock deploy/prod --record --ttl 30s -- sh -c 'touch begun; read line'",
-        (lab.folder / "begun").exists,
+        (lab.directory / "begun").exists,
     )
-    status = json.loads(lab.administer("status --json"))
-    lab.cluster.kill(int(status["leader"]["name"][1:]))
+    lab.leader().kill()
     lab.administer("lock another --wait 50s -- true")
 
     remaining: list[int] = []
@@ -76,19 +84,18 @@ def command_outlives_its_token_and_the_leader(lab: Lab) -> None:
     assert not lab.read_lock()["holders"]
 
 
-def waiter_keeps_its_place_with_an_expired_token(lab: Lab) -> None:
+def test_waiter_keeps_its_place_with_an_expired_token(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     lab.administer("acquire deploy/prod --file admin.hold")
     # As in GitLab, the token is in a variable. The waiter knows one node, so it must repeat its request there.
     # With this TTL, its retries reach the longest time limit that a node accepts.
     waiter = lab.outlive_token(
         "export PALISADE_TOKEN=$(cat $PALISADE_TOKEN_FILE); unset PALISADE_TOKEN_FILE\n"
-        f"exec palisade lock deploy/prod --record --wait 1h --ttl 2m --endpoints {lab.cluster.urls[0]} -- true",
+        f"exec palisade lock deploy/prod --record --wait 1h --ttl 2m --endpoints {lab.first.url} -- true",
         lambda: lab.read_lock()["queue"],
     )
     place = lab.read_lock()["queue"][0]["queued_position"]
-    lab.cluster.kill(0)
-    lab.cluster.restart(0)
+    lab.restart(lab.first)
     eventually("the waiter is back", lambda: not lab.read_lock()["queue"][0].get("away"))
     assert lab.read_lock()["queue"][0]["queued_position"] == place
     lab.administer("release --file admin.hold")
@@ -96,7 +103,7 @@ def waiter_keeps_its_place_with_an_expired_token(lab: Lab) -> None:
     assert lab.read_results() == ["succeeded"]
 
 
-def recipe_for_github_goes_on_after_its_token_has_expired(lab: Lab) -> None:
+def test_recipe_for_github_goes_on_after_its_token_has_expired(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     page = (ROOT / "docs/recipes/pipeline.md").read_text()
     acquire, deploy, release = (textwrap.dedent(step) for step in re.findall(r"run: \|\n((?: {10}.*\n)+)", page))
@@ -108,7 +115,7 @@ def recipe_for_github_goes_on_after_its_token_has_expired(lab: Lab) -> None:
             assert (self.path, self.headers["authorization"]) == ("/?api-version=2.0&audience=palisade", "Bearer job")
             self.send_response(200)
             self.end_headers()
-            self.wfile.write(json.dumps({"value": lab.token_file.read_text()}).encode())
+            self.wfile.write(json.dumps({"value": lab.workload_token.read_text()}).encode())
 
         def log_message(self, *_: object) -> None:
             pass
@@ -120,42 +127,42 @@ def recipe_for_github_goes_on_after_its_token_has_expired(lab: Lab) -> None:
     lab.environment |= {
         "ACTIONS_ID_TOKEN_REQUEST_URL": f"http://127.0.0.1:{runner.server_port}/?api-version=2.0",
         "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "job",
-        "RUNNER_TEMP": str(lab.folder),
+        "RUNNER_TEMP": str(lab.directory),
         "GITHUB_ENV": "variables",
     }
 
     first_step = lab.outlive_token(f"unset PALISADE_TOKEN_FILE\n{acquire}", lambda: lab.read_lock()["holders"])
     assert first_step.wait(PATIENCE) == 0
-    variables = dict(line.split("=", 1) for line in (lab.folder / "variables").read_text().splitlines())
+    variables = dict(line.split("=", 1) for line in (lab.directory / "variables").read_text().splitlines())
     fencing_token = lab.read_lock()["holders"][0]["token"]
     lab.run(deploy, **variables)
-    assert int((lab.folder / "deployed").read_text()) == fencing_token
+    assert int((lab.directory / "deployed").read_text()) == fencing_token
     lab.run(release.replace("${{ job.status }}", "success"), **variables)
     assert lab.read_results() == ["succeeded"]
     assert not lab.read_lock()["holders"]
 
 
-def keys_of_both_kinds_outlast_the_issuer_and_a_restart(lab: Lab) -> None:
+def test_keys_of_both_kinds_outlast_the_issuer_and_a_restart(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY, "ES256-second")
-    eventually("all nodes fetch the keys before anybody needs them", lambda: lab.issuer.count_fetches() >= len(NODES))
+    eventually("all nodes fetch the keys before they are needed", lambda: lab.issuer.count_fetches() >= len(lab.nodes))
     tokens = [lab.issuer.issue(KEY), lab.issuer.issue("ES256-second")]
     of_unknown_key = lab.issuer.issue(header={"kid": "unknown"})
     expired = lab.issuer.issue(seconds=1)
     lab.assert_accepted(tokens[0])
 
     lab.issuer.close()
-    lab.restart_all_nodes()
+    lab.restart()
     for token in tokens:
         lab.assert_accepted(token)
     wait_for_expiry(expired)
-    status, problem = lab.acquire(0, expired)
+    status, problem = lab.acquire(lab.first, expired)
     assert status == 401 and "exp" in problem["detail"], problem
     # Another node might know this key.
-    status, problem = lab.acquire(0, of_unknown_key)
+    status, problem = lab.acquire(lab.first, of_unknown_key)
     assert status == 503 and problem["retryable"], problem
 
 
-def new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold(lab: Lab) -> None:
+def test_new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     old = lab.issuer.issue()
     lab.assert_accepted(old)
@@ -163,16 +170,16 @@ def new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold(lab: Lab) -> None:
 
     lab.issuer.start("RS256-next")
     lab.assert_accepted(lab.issuer.issue("RS256-next"))
-    lab.restart_all_nodes()
-    for node in NODES:
+    lab.restart()
+    for node in lab.nodes.values():
         status, problem = lab.acquire(node, old)
         assert status == 401, problem
-        lab.run(f"palisade renew --endpoints {lab.cluster.urls[node]}", PALISADE_TOKEN=old, PALISADE_HOLD=hold)
+        lab.run(f"palisade renew --endpoints {node.url}", PALISADE_TOKEN=old, PALISADE_HOLD=hold)
     lab.run("palisade release --result success", PALISADE_TOKEN=old, PALISADE_HOLD=hold)
     assert lab.read_results() == ["succeeded"]
 
 
-def unknown_keys_cause_few_fetches(lab: Lab) -> None:
+def test_unknown_keys_cause_few_fetches(lab: Lab) -> None:
     begun = time.monotonic()
     lab.trust(lab.issuer, KEY)
     until = time.monotonic() + 2 * FETCH_INTERVAL
@@ -180,7 +187,7 @@ def unknown_keys_cause_few_fetches(lab: Lab) -> None:
     def send_tokens(client: int) -> None:
         for number in range(100):
             token = lab.issuer.issue(header={"kid": f"unknown-{client}-{number}"})
-            status, problem = lab.acquire(client % len(NODES), token)
+            status, problem = lab.acquire(lab.nodes["abc"[client % 3]], token)
             assert status in (401, 503), problem
             if time.monotonic() > until:
                 break
@@ -188,22 +195,22 @@ def unknown_keys_cause_few_fetches(lab: Lab) -> None:
     with ThreadPoolExecutor(30) as threads:
         list(threads.map(send_tokens, range(30)))
     fetches = lab.issuer.count_fetches()
-    assert fetches <= len(NODES) * (1 + (time.monotonic() - begun) / FETCH_INTERVAL), fetches
+    assert fetches <= len(lab.nodes) * (1 + (time.monotonic() - begun) / FETCH_INTERVAL), fetches
     lab.assert_accepted(lab.issuer.issue())
 
 
-def addresses_in_a_token_are_not_fetched(lab: Lab) -> None:
+def test_addresses_in_a_token_are_not_fetched(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     lab.other.start("RS256-foreign")
     lab.assert_accepted(lab.issuer.issue())
     header = {"jku": f"{lab.other.url}/jwks", "x5u": f"{lab.other.url}/certificate"}
     forged = lab.other.issue("RS256-foreign", header=header, claims={"iss": lab.issuer.url})
     for token in (forged, lab.other.issue("RS256-foreign")):
-        eventually("the token is refused", lambda token=token: lab.acquire(0, token)[0] == 401)
+        eventually("the token is refused", lambda token=token: lab.acquire(lab.first, token)[0] == 401)
     assert lab.other.requests() == []
 
 
-def credentials_and_ca_serve_only_their_issuer(lab: Lab) -> None:
+def test_credentials_and_ca_serve_only_their_issuer(lab: Lab) -> None:
     for issuer, sent in ((lab.issuer, f"Bearer {CREDENTIALS}"), (lab.other, None)):
         lab.trust(issuer, KEY)
         lab.assert_accepted(issuer.issue())
@@ -212,12 +219,12 @@ def credentials_and_ca_serve_only_their_issuer(lab: Lab) -> None:
     warning = lab.trust(lab.untrusted, KEY)
     assert "certificate" in warning and "--issuer-ca" in warning, warning
     assert "certificate" in lab.administer("token list 2>&1")
-    status, problem = lab.acquire(0, lab.untrusted.issue())
+    status, problem = lab.acquire(lab.first, lab.untrusted.issue())
     assert status == 503, problem
     assert lab.untrusted.requests() == []
 
 
-def issuer_can_have_a_self_signed_certificate(lab: Lab) -> None:
+def test_issuer_can_have_a_self_signed_certificate(lab: Lab) -> None:
     lab.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=issuer "
         "-addext subjectAltName=IP:127.0.0.1 -keyout own.key -out own.crt; cat own.crt own.key >server.pem"
@@ -228,7 +235,7 @@ def issuer_can_have_a_self_signed_certificate(lab: Lab) -> None:
     assert "self-signed" in warning, warning
 
 
-def all_algorithms_work_with_keys_as_issuers_write_them(lab: Lab) -> None:
+def test_all_algorithms_work_with_keys_as_issuers_write_them(lab: Lab) -> None:
     algorithms = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"]
     lab.issuer.start(*algorithms)
     keys = {name: key | {"alg": name} for name, key in lab.issuer.read_keys().items()}
@@ -254,7 +261,7 @@ def all_algorithms_work_with_keys_as_issuers_write_them(lab: Lab) -> None:
     lab.wait_for_answer(lab.issuer.issue("RS256", header={"kid": "encrypts"}), 401, "its `use`")
 
 
-def removed_key_ends_whatever_else_the_list_has(lab: Lab) -> None:
+def test_removed_key_ends_whatever_else_the_list_has(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY, "ES256-next")
     key = lab.issuer.read_keys()["ES256-next"]
     old, new = lab.issuer.issue(), lab.issuer.issue("ES256-next", header={"kid": "39"})
@@ -268,12 +275,11 @@ def removed_key_ends_whatever_else_the_list_has(lab: Lab) -> None:
         lab.wait_for_key_problem(cause)
         lab.wait_for_answer(new, 401, "withdrawn")
     lab.issuer.close()
-    lab.cluster.kill(0)
-    lab.cluster.restart(0)
+    lab.restart(lab.first)
     lab.wait_for_answer(new, 401, "withdrawn")
 
 
-def failed_fetch_names_its_cause_and_never_uses_plain_http(lab: Lab) -> None:
+def test_failed_fetch_names_its_cause_and_never_uses_plain_http(lab: Lab) -> None:
     lab.trust(lab.issuer, KEY)
     lab.wait_for_answer(lab.issuer.issue(), 200)
     listener = lab.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -290,72 +296,32 @@ def failed_fetch_names_its_cause_and_never_uses_plain_http(lab: Lab) -> None:
     assert not select.select([listener], [], [], 0)[0], "a node has connected without TLS"
 
 
-def pool_of_redis_py_keeps_its_lock_and_gets_new_ones_after_an_expiry(lab: Lab) -> None:
+def test_pool_of_redis_py_keeps_its_lock_and_gets_new_ones_after_an_expiry(lab: Lab) -> None:
     class TokenFile(redis.CredentialProvider):
         def get_credentials(self) -> tuple[str]:
-            return (lab.token_file.read_text().strip(),)
+            return (lab.workload_token.read_text().strip(),)
 
     lab.trust(lab.issuer, KEY)
     lab.wait_for_answer(lab.issuer.issue(), 200)
-    port, options = lab.cluster.redis_ports[0], {"credential_provider": TokenFile(), "socket_timeout": PATIENCE}
+    port = lab.redis_port
+    options = {"credential_provider": TokenFile(), "socket_timeout": PATIENCE, "ssl_ca_certs": str(lab.ca)}
     pools = [
-        lab.enter_context(redis.Redis("127.0.0.1", port, **options)),
-        lab.enter_context(redis.from_url(f"redis://127.0.0.1:{port}", retry=Retry(NoBackoff(), 1), **options)),
+        lab.enter_context(redis.Redis("127.0.0.1", port, ssl=True, **options)),
+        lab.enter_context(redis.from_url(f"rediss://127.0.0.1:{port}", retry=Retry(NoBackoff(), 1), **options)),
     ]
     # A slow machine needs a longer token.
     for seconds in (3, 12, 48):
-        lab.token_file.write_text(lab.issuer.issue(seconds=seconds))
+        lab.workload_token.write_text(lab.issuer.issue(seconds=seconds))
         locks = [pool.lock(f"deploy/{seconds}/{number}", timeout=600) for number, pool in enumerate(pools)]
         with contextlib.suppress(redis.AuthenticationError):
             assert all(lock.acquire(blocking=False) for lock in locks)
             break
-    wait_for_expiry(lab.token_file.read_text())
+    wait_for_expiry(lab.workload_token.read_text())
     assert all(lock.reacquire() for lock in locks)
 
-    lab.token_file.write_text(lab.issuer.issue())
+    lab.workload_token.write_text(lab.issuer.issue())
     for pool, lock in zip(pools, locks):
         assert pool.lock(f"{lock.name}/next", timeout=600).acquire(blocking=False)
         assert not pool.lock(lock.name, timeout=600).acquire(blocking=False)
         assert lock.reacquire()
         lock.release()
-
-
-# The longest first.
-CASES = [
-    sidecar_leads_with_an_expired_token_and_finds_a_new_one,
-    command_outlives_its_token_and_the_leader,
-    waiter_keeps_its_place_with_an_expired_token,
-    new_key_is_accepted_and_withdrawn_key_only_keeps_its_hold,
-    keys_of_both_kinds_outlast_the_issuer_and_a_restart,
-    removed_key_ends_whatever_else_the_list_has,
-    failed_fetch_names_its_cause_and_never_uses_plain_http,
-    all_algorithms_work_with_keys_as_issuers_write_them,
-    pool_of_redis_py_keeps_its_lock_and_gets_new_ones_after_an_expiry,
-    unknown_keys_cause_few_fetches,
-    recipe_for_github_goes_on_after_its_token_has_expired,
-    credentials_and_ca_serve_only_their_issuer,
-    addresses_in_a_token_are_not_fetched,
-    issuer_can_have_a_self_signed_certificate,
-]
-
-
-def run_case(case: Callable[[Lab], None]) -> bool:
-    begun = time.monotonic()
-    with Lab() as lab:
-        lab.start()
-        try:
-            case(lab)
-            lab.assert_no_secret_is_logged()
-        except Exception:
-            print(f"FAILED   {case.__name__}\n{lab.read_logs()}\n{traceback.format_exc()}", flush=True)
-            return False
-    print(f"ok       {case.__name__} ({time.monotonic() - begun:.0f} s)", flush=True)
-    return True
-
-
-if __name__ == "__main__":
-    chosen = [case for case in CASES if sys.argv[1] in case.__name__]
-    # The cases mostly wait.
-    with ThreadPoolExecutor(3) as threads:
-        results = list(threads.map(run_case, chosen))
-    sys.exit(0 if results and all(results) else 1)
