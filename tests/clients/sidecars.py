@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import http.client
 import os
-import signal
 import subprocess
 import threading
 import time
@@ -86,9 +85,6 @@ class Candidates:
 
     def leaders(self) -> list[Candidate]:
         return [candidate for candidate in self.all if candidate.sidecar.poll() is None and candidate.is_leader()]
-
-    def kill_leader(self) -> None:
-        self.wait_for_leader(TTL).sidecar.send_signal(signal.SIGKILL)
 
     def reigns(self) -> list[Reign]:
         return sorted((reign for candidate in self.all for reign in candidate.reigns), key=lambda reign: reign.begin)
