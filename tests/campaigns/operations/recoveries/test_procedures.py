@@ -131,8 +131,9 @@ def test_both_cas_are_rotated(cluster: Incident, site: Site, tmp_path: Path) -> 
     assert "`b` still needs the old CA" in cluster.run_failing("palisaded rotate-ca peer --finish")
     site.renew("b", "c")
     site.do("rotate-ca peer --finish")
-    cluster.run_failing("openssl verify -CAfile m1/peer-ca.crt peer-ca.crt")
-    assert (tmp_path / "m1/peer-ca.crt").read_text().count("BEGIN") == 1
+    trusted = (tmp_path / "m1/peer-ca.crt").read_text()
+    assert (tmp_path / "peer-ca.crt").read_text() not in trusted
+    assert trusted.count("BEGIN") == 1
 
     cluster.run("palisaded rotate-ca http")
     site.log_in(site.first_steps)
