@@ -67,7 +67,7 @@ def wait_for_one_verdict(monitor: Monitor, *nodes: Node) -> None:
     def check() -> None:
         views: dict[str, Json] = {}
         for node in nodes:
-            status = monitor.cluster.attempt(f"palisade status --json --endpoints {node.url}")
+            status = monitor.cluster.execute(f"palisade status --json --endpoints {node.url}")
             views[f"status of {node.name}"] = read_response(status.stdout)
             views[f"console of {node.name}"] = read_response(node.get("/v1/cluster"))
             views[f"metrics of {node.name}"] = read_metrics(node.get("/metrics"))

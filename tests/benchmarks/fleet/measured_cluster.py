@@ -52,7 +52,7 @@ class MeasuredCluster(SecuredCluster):
             return super().leader()
 
         def leads(node: Node) -> bool:
-            metrics = self.attempt(f"curl --cacert '{self.ca}' https://{node.host}:7102/metrics").stdout
+            metrics = self.execute(f"curl --cacert '{self.ca}' https://{node.host}:7102/metrics").stdout
             return "\netcd_server_is_leader 1\n" in metrics
 
         return eventually("etcd has a leader", lambda: list(filter(leads, self.running())))[0]

@@ -32,13 +32,13 @@ class Incident(SecuredCluster):
 
     def wait_for_status(self, words: str, limit: float = PATIENCE) -> None:
         def check() -> None:
-            status = self.attempt("palisade status 2>&1").stdout
+            status = self.execute("palisade status 2>&1").stdout
             assert words in status, f"{words!r} is not in: {status}"
 
         retry(check, limit)
 
     def wait_for_failing_status(self, limit: float) -> None:
-        eventually("status fails", lambda: self.attempt("palisade status").returncode == 69, limit)
+        eventually("status fails", lambda: self.execute("palisade status").returncode == 69, limit)
 
     def wait_for_alert(self, start: str, fires: bool = True) -> None:
         self.monitor.wait_for(start, fires)
@@ -50,11 +50,11 @@ class Incident(SecuredCluster):
         eventually("b or c leads", lambda: self.nodes["b"].is_leader() or self.nodes["c"].is_leader(), limit)
 
     def may_stop(self, node: Node) -> bool:
-        return self.attempt(f"palisade members may-stop {node.name}").returncode == 0
+        return self.execute(f"palisade members may-stop {node.name}").returncode == 0
 
     def must_not_stop(self, node: Node) -> bool:
         """Unlike `not may_stop`, this is false if the command gets no response."""
-        return self.attempt(f"palisade members may-stop {node.name}").stdout.startswith("no:")
+        return self.execute(f"palisade members may-stop {node.name}").stdout.startswith("no:")
 
     def hold_job(self, ttl: str = "10m", **variables: str) -> int:
         """Starts a program that holds the lock `job`, and returns its fencing token."""
@@ -82,7 +82,7 @@ class Incident(SecuredCluster):
         eventually(f"the members are {hosts}", lambda: reachable() == set(hosts))
 
     def _members(self) -> list[Json]:
-        return list(json.loads(self.attempt("palisade status --json").stdout or "{}").get("members", []))
+        return list(json.loads(self.execute("palisade status --json").stdout or "{}").get("members", []))
 
     def stop_all(self) -> None:
         for node in self.running():

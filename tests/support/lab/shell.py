@@ -49,7 +49,7 @@ class Shell(contextlib.ExitStack):
         self.callback(kill_group, process)
         return process
 
-    def attempt(self, script: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    def execute(self, script: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs the script until its first failed command."""
         # A pipe would stay open as long as the processes that the script leaves behind.
         with tempfile.TemporaryFile("w+") as stdout, tempfile.TemporaryFile("w+") as stderr:
@@ -66,13 +66,13 @@ class Shell(contextlib.ExitStack):
 
     def run(self, script: str, **variables: str) -> str:
         """Asserts that the script succeeds, and returns its standard output."""
-        done = self.attempt(script, **variables)
+        done = self.execute(script, **variables)
         assert done.returncode == 0, f"`{script}` has exited with {done.returncode}: {done.stdout}{done.stderr}"
         return done.stdout
 
     def run_failing(self, script: str, **variables: str) -> str:
         """Asserts that the script fails, and returns all its output."""
-        done = self.attempt(script, **variables)
+        done = self.execute(script, **variables)
         assert done.returncode != 0, f"`{script}` has succeeded: {done.stdout}{done.stderr}"
         return done.stdout + done.stderr
 

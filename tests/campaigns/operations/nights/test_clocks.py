@@ -15,7 +15,7 @@ def test_certificates_that_all_expire_on_one_day_are_reported(cluster: Incident)
     cluster.write("clock", "+20y")
 
     def blames_certificates() -> bool:
-        status = cluster.attempt("palisade status").stdout
+        status = cluster.execute("palisade status").stdout
         assert "network  " not in status
         return "tls      " in status and "may fail 0 more nodes" in status
 

@@ -104,7 +104,7 @@ def test_comparison_stops_a_node_with_a_flipped_bit(cluster: Incident) -> None:
     data = snapshot.read_bytes()[:-4].replace(b"alice", b"alicd")
     snapshot.write_bytes(data + zlib.crc32(data).to_bytes(4, "little"))
     c.start()
-    eventually("a comparison stops c", lambda: cluster.attempt("palisade members compare") and not c.is_running())
+    eventually("a comparison stops c", lambda: cluster.execute("palisade members compare") and not c.is_running())
     assert "its state at log index" in c.log.read_text()
     cluster.wait_for_grant()
     cluster.wait_for_status("has diverged")

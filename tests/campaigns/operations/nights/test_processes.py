@@ -62,5 +62,5 @@ def test_leader_serves_and_stops_while_nobody_reads_its_log(cluster: Incident) -
 
     cluster.retry("timeout 1 cat a.pipe >>a.log || grep 'log lines were dropped' a.log")
     fill = "timeout 1 dd if=/dev/zero of=a.pipe bs=4096 count=1 status=none"
-    eventually("the pipe is full again", lambda: cluster.attempt(fill).returncode, 10)
+    eventually("the pipe is full again", lambda: cluster.execute(fill).returncode, 10)
     a.stop(limit=20)

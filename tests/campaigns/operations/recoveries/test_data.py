@@ -95,7 +95,7 @@ def test_node_with_a_full_disk_exits_and_returns_with_free_space(cluster: Incide
     cluster.begin()
     cluster.run_failing(f"dd if=/dev/zero of='{disk}/filler' bs=64k")
     load = "palisade bench --clients 16 --duration 2s --warm-up 0s"
-    eventually("c exits", lambda: cluster.attempt(load) and not c.is_running())
+    eventually("c exits", lambda: cluster.execute(load) and not c.is_running())
     assert "No space left" in c.log.read_text()
     cluster.run(TAKE_JOB)
     (disk / "filler").unlink()
