@@ -95,15 +95,12 @@ def kind_of(error: BaseException) -> str:
     return next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
 
 
-def broken_observer(_: palisade.Observation) -> None:
-    raise RuntimeError("broken observer")
-
-
 class Election:
     """A call of `lead` whose work runs until the test ends it, even after a loss."""
 
     def __init__(self, client: Any, request: dict[str, Any]) -> None:
-        self.state: dict[str, Any] = {"terms": 0, "leader_reports": 0}
+        self.client, self.callbacks_fail = client, request.get("callbacks_fail")
+        self.state: dict[str, Any] = {"terms": 0, "leaders": []}
         self.leadership: Any = None
         self.endings: queue.SimpleQueue[str] = queue.SimpleQueue()
         self.stop = threading.Event()
@@ -111,7 +108,7 @@ class Election:
 
     async def lead(self, client: Any, request: dict[str, Any]) -> None:
         options = {"work": self.work, "stop": self.stop} if IS_BLOCKING else {"work": self.work_in_task}
-        on_leader = self.on_leader if request.get("callbacks_fail") else None
+        on_leader = self.on_leader if "follows" in request else None
         lead = functools.partial(client.lead, ttl=request["ttl_ms"] / 1000, on_leader=on_leader, **options)
         try:
             self.state["end"] = await call(lead, request["name"]) or "cancelled"
@@ -126,6 +123,8 @@ class Election:
             raise WorkFailed("the work has failed")
         if how == "wraps":
             raise RuntimeError("a task has failed") from THREADS.submit(leadership.check).exception()
+        if how == "loses_other":
+            self.client.lock("other").check()
         return "returned"
 
     async def work_in_task(self, leadership: palisade.AsyncLock) -> str:
@@ -135,9 +134,10 @@ class Election:
                 await asyncio.wait({work})
         return work.result()
 
-    def on_leader(self, _: object) -> None:
-        self.state["leader_reports"] += 1
-        raise RuntimeError("broken leader callback")
+    def on_leader(self, leader: Any) -> None:
+        self.state["leaders"].append(leader and {"value": leader["value"], "token": leader["token"]})
+        if self.callbacks_fail:
+            raise RuntimeError("broken leader callback")
 
 
 class User:
@@ -149,6 +149,7 @@ class User:
 
     def __init__(self) -> None:
         self.taken: list[Any] = []
+        self.observations: list[dict[str, Any]] = []
 
     async def answer(self, line: str) -> None:
         number = None
@@ -161,6 +162,7 @@ class User:
             calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
             calls |= {"lead": self.lead, "election": self.election_state, "end_work": self.end_work}
+            calls |= {"watch": self.watch, "fake": self.control_fake, "observations": self.list_observations}
             result = await calls[request["f"]](request)
         except BaseException as error:
             say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__})
@@ -170,20 +172,46 @@ class User:
     async def open(self, request: dict[str, Any]) -> dict[str, int]:
         token = Path(request["token_file"]) if request.get("token_file") else None
         options = {name: request.get(name) for name in ("ca", "proxy", "certificate", "key", "headers", "path_prefix")}
-        options["observer"] = broken_observer if request.get("callbacks_fail") else None
+        observer = functools.partial(self.observe, request.get("callbacks_fail")) if "observe" in request else None
+        if "fake" in request:
+            from palisade.testing import FakeCluster  # It imports httpx, which would distort the measurements.
+
+            self.fake = FakeCluster()
+            self.client = (self.fake.client if IS_BLOCKING else self.fake.async_client)(observer=observer, timeout=60)
+            return {}
         kind = palisade.Client if IS_BLOCKING else palisade.AsyncClient
         self.endpoints, timeout = request.get("endpoints"), request.get("request_timeout_ms", 5000) / 1000
-        self.client = kind(self.endpoints, token=token, timeout=timeout, **options)
+        self.client = kind(self.endpoints, token=token, timeout=timeout, observer=observer, **options)
         return {}
+
+    def observe(self, fails: bool | None, seen: palisade.Observation) -> None:
+        fields = {"kind": seen.kind, "locks": seen.locks, "token": seen.token or 0, "ms": seen.duration * 1000}
+        self.observations.append({**fields, "error": kind_of(seen.error) if seen.error else ""})
+        if fails:
+            raise RuntimeError("broken observer")
+
+    async def list_observations(self, _: dict[str, Any]) -> dict[str, Any]:
+        return {"all": self.observations}
+
+    async def control_fake(self, request: dict[str, Any]) -> dict[str, int]:
+        getattr(self.fake, request["step"])(request["name"])
+        return {}
+
+    async def watch(self, request: dict[str, Any]) -> dict[str, Any]:
+        events = self.client.watch(request.get("name"), prefix=request.get("prefix"), after=request.get("after"))
+        read = events.__next__ if IS_BLOCKING else events.__anext__
+        return {"events": [await call(read) for _ in range(request["count"])]}
 
     async def take(self, request: dict[str, Any]) -> dict[str, int]:
         if self.end_wait is not None or (self.lock is not None and self.lock.held):
             raise RuntimeError("this program holds one lock at a time")
         ttl, timeout = request["ttl_ms"] / 1000, request.get("timeout_ms")
         names, stop = [] if "one_of" in request else [request["name"], *request.get("and", [])], threading.Event()
+        options = ("one_of", "owner", "metadata", "value", "shared", "permits", "limit", "traceparent")
         lock = self.client.lock(
             *names,
-            **{name: request[name] for name in ("one_of", "owner", "metadata", "value") if name in request},
+            **{name: request[name] for name in options if name in request},
+            **{name[:-3]: ms / 1000 for name, ms in request.items() if name.endswith("_hold_ms")},
             stop=stop,
             ttl=ttl,
             timeout=None if timeout is None else timeout / 1000,
@@ -216,7 +244,7 @@ class User:
             return work(lock)
 
         ttl = request["ttl_ms"] / 1000
-        options = {name: request[name] for name in ("max_attempts", "retry_failed") if name in request}
+        options = {name: request[name] for name in ("max_attempts", "retry_failed", "metadata") if name in request}
         options |= {"ttl": ttl, "stop_time": min(1.0, ttl / 8), "timeout": request["timeout_ms"] / 1000}
         if "next_due_unix_ms" in request:
             not_utc = timezone(timedelta(hours=9))
@@ -241,10 +269,10 @@ class User:
         await call(self.client.close)
         return {}
 
-    async def check(self, _: dict[str, Any]) -> dict[str, int]:
+    async def check(self, request: dict[str, Any]) -> dict[str, int]:
         if self.lock is None:
             raise palisade.LockLost("no lock has been taken")
-        return {"token": self.lock.token}
+        return {"token": self.lock.tokens[request["name"]] if "name" in request else self.lock.token}
 
     async def unlock(self, _: dict[str, Any]) -> dict[str, int]:
         if self.lock is None:
@@ -261,8 +289,9 @@ class User:
     async def fence(self, request: dict[str, Any]) -> dict[str, str]:
         return {"verdict": await call(self.client.fence, request["name"], request["token"])}
 
-    async def holders(self, request: dict[str, Any]) -> dict[str, list[int]]:
-        return {"tokens": [holder["token"] for holder in await call(self.client.holders, request["name"])]}
+    async def holders(self, request: dict[str, Any]) -> dict[str, list[Any]]:
+        holders = await call(self.client.holders, request["name"])
+        return {f"{field}s": [holder.get(field) for holder in holders] for field in ("token", "owner", "value", "mode")}
 
     async def cancel(self, _: dict[str, Any]) -> dict[str, int]:
         if self.end_wait is not None:

@@ -16,11 +16,14 @@ import {
   RefusedError,
   RunFailedError,
   UnavailableError,
+  type Holder,
   type Lock,
+  type Observation,
 } from "../src/index.js";
 import { Lease } from "../src/lease.js";
 import { Question } from "../src/question.js";
 import { now } from "../src/clock.js";
+import { FakeCluster } from "../src/testing.js";
 
 interface Request {
   id: number;
@@ -45,6 +48,17 @@ interface Request {
   stops?: boolean;
   how: string;
   callbacks_fail?: boolean;
+  observe?: boolean;
+  follows?: boolean;
+  fake?: boolean;
+  step: "hold" | "free" | "lose";
+  after?: string;
+  shared?: boolean;
+  permits?: number;
+  limit?: number;
+  minimum_hold_ms?: number;
+  maximum_hold_ms?: number;
+  traceparent?: string;
   returns?: keyof typeof unended;
   owner?: string;
   metadata?: Record<string, string>;
@@ -102,7 +116,9 @@ let firstEndpoint = "";
 let lock: Lock | undefined;
 let waiting: AbortController | undefined;
 let taken: Lock[] = [];
-const election = { terms: 0, leader_reports: 0, end: "" };
+const fake = new FakeCluster();
+const observations: object[] = [];
+const election = { terms: 0, leaders: [] as unknown[], end: "" };
 let endWork: ((how: string) => void) | undefined;
 
 /** Runs until the test ends it, even after a loss. */
@@ -112,38 +128,52 @@ async function leaderWork(leadership: Lock): Promise<string> {
   const how = await new Promise<string>((resolve) => (endWork = resolve));
   if (how === "fails") throw new WorkFailed("the work has failed");
   if (how === "wraps") throw new AggregateError([leadership.signal.reason], "a task has failed");
+  if (how === "loses_other") (await client?.withLock("other", (other) => other))?.check();
   return "returned";
 }
 
-/** Throws at the first call, and rejects at later calls. */
-function brokenOnLeader(): unknown {
+/** If it `fails`, it throws at the first call, and rejects at later calls. */
+function noteLeader(fails: boolean, leader: Holder | undefined): unknown {
   const error = new Error("broken leader callback");
-  election.leader_reports += 1;
-  if (election.leader_reports === 1) throw error;
-  return Promise.reject(error);
+  election.leaders.push(leader ? { value: leader.value, token: leader.token } : null);
+  if (fails && election.leaders.length === 1) throw error;
+  return fails && Promise.reject(error);
+}
+
+/** If it `fails`, it throws at the first call, and rejects at later calls. */
+function observe(fails: boolean, { locks, token = 0, duration, error, ...seen }: Observation): unknown {
+  observations.push({ kind: seen.kind, locks, token, ms: duration, error: error ? kind(error) : "" });
+  if (fails && observations.length === 1) throw new Error("broken observer");
+  return fails && Promise.reject(new Error("broken observer"));
 }
 
 const functions: Record<string, (request: Request) => object | Promise<object>> = {
-  open({
-    endpoints,
-    ca,
-    token_file,
-    proxy,
-    certificate,
-    key,
-    headers,
-    path_prefix,
-    request_timeout_ms,
-    callbacks_fail,
-  }) {
-    const observer = callbacks_fail ? () => Promise.reject(new Error("broken observer")) : undefined;
-    const gateway = { proxy, certificate, key, headers, pathPrefix: path_prefix };
-    client = new Client(endpoints, { ca, tokenFile: token_file, timeout: request_timeout_ms, observer, ...gateway });
+  open({ endpoints, ca, token_file, proxy, certificate, key, headers, path_prefix, callbacks_fail, ...request }) {
+    const observer = request.observe ? observe.bind(null, callbacks_fail === true) : undefined;
+    const options = { timeout: request.request_timeout_ms, observer };
+    const connection = { ca, tokenFile: token_file, proxy, certificate, key, headers, pathPrefix: path_prefix };
+    client = request.fake ? fake.client(options) : new Client(endpoints, { ...options, ...connection });
     firstEndpoint = endpoints?.split(",")[0] ?? "";
     return {};
   },
 
-  async lock({ name, and = [], one_of, ttl_ms, timeout_ms, owner, metadata, value }) {
+  fake({ step, name }) {
+    fake[step](name);
+    return {};
+  },
+
+  observations() {
+    return { all: observations };
+  },
+
+  async watch({ name, prefix, after, count }) {
+    if (!client) throw new TypeError("open comes first");
+    const events = [];
+    for await (const event of client.watch(name || { prefix }, { after })) if (events.push(event) === count) break;
+    return { events };
+  },
+
+  async lock({ name, and = [], one_of, ttl_ms, timeout_ms, owner, metadata, value, ...request }) {
     if (!client) throw new TypeError("open comes first");
     if (waiting || lock?.held) throw new TypeError("it has a lock, or waits for one");
     waiting = new AbortController();
@@ -155,6 +185,12 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
         timeout: timeout_ms,
         stopTime: Math.min(1000, ttl_ms / 8),
         signal: waiting.signal,
+        shared: request.shared,
+        permits: request.permits,
+        limit: request.limit,
+        minimumHold: request.minimum_hold_ms,
+        maximumHold: request.maximum_hold_ms,
+        traceparent: request.traceparent,
       };
       const names = one_of ? { oneOf: one_of } : [name, ...and];
       const taken = (lock = await client.lock(names, { ...options, owner, metadata, value: value ?? undefined }));
@@ -168,7 +204,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     }
   },
 
-  async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, next_due_unix_ms, fails, stops, returns }) {
+  async once({ name, run, ttl_ms, timeout_ms, next_due_unix_ms, fails, stops, returns, ...request }) {
     if (!client) throw new TypeError("open comes first");
     const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: Math.min(1000, ttl_ms / 8) };
     const nextDue = next_due_unix_ms === undefined ? undefined : new Date(next_due_unix_ms);
@@ -176,8 +212,9 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const options = {
       ...times,
       signal: stopping.signal,
-      maxAttempts: max_attempts,
-      retryFailed: retry_failed,
+      maxAttempts: request.max_attempts,
+      retryFailed: request.retry_failed,
+      metadata: request.metadata,
       nextDue,
     };
     const result = await client.once(name, run, options, (_, { number, previous = null }) => {
@@ -188,10 +225,11 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return result.ran ? { ran: true, ...result.value } : result;
   },
 
-  lead({ name, ttl_ms, callbacks_fail }) {
+  lead({ name, ttl_ms, follows, callbacks_fail }) {
     if (!client) throw new TypeError("open comes first");
     waiting = new AbortController();
-    const options = { ttl: ttl_ms, signal: waiting.signal, onLeader: callbacks_fail ? brokenOnLeader : undefined };
+    const onLeader = follows ? noteLeader.bind(null, callbacks_fail === true) : undefined;
+    const options = { ttl: ttl_ms, signal: waiting.signal, onLeader };
     const leading = client.lead(name, options, leaderWork);
     void leading.catch(kind).then((end) => (election.end = end));
     return {};
@@ -211,9 +249,9 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return {};
   },
 
-  check() {
+  check({ name }) {
     if (!lock) throw new TypeError("it never had a lock");
-    return { token: lock.token };
+    return { token: name ? lock.tokenOf(name) : lock.token };
   },
 
   async unlock() {
@@ -235,7 +273,9 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
 
   async holders({ name }) {
     if (!client) throw new TypeError("open comes first");
-    return { tokens: (await client.holders(name)).map(({ token }) => token) };
+    const holders = await client.holders(name);
+    const fields = ["token", "owner", "value", "mode"];
+    return Object.fromEntries(fields.map((field) => [`${field}s`, holders.map((holder) => holder[field])]));
   },
 
   cancel() {

@@ -85,6 +85,8 @@ class HealthyCluster:
             return {**answer, "lock": body["lock"], "token": int(body["token"]), "verdict": "superseded"}
         if path == "/v1/locks":
             return {**answer, "lock": body["name"], "holders": [], "queue": []}
+        if path == "/v1/events":
+            return answer
         if "leases" in body:
             renewals = [{"lease_id": lease_id(lease), "renewal": self.renewal(lease)} for lease in body["leases"]]
             return {**answer, "leases": renewals}
@@ -153,11 +155,10 @@ class Nodes:
     def to(self, *paths: str) -> list[Request]:
         return [request for request in list(self.requests) if request.path in paths]
 
-    def use_tls(self) -> tuple[str, str, str]:
+    def use_tls(self, names: str = "IP:127.0.0.1,DNS:localhost,DNS:node.invalid") -> tuple[str, str, str]:
         """Returns the files of a CA, and of a certificate and its key that serve both the nodes and a client."""
         ca, ca_key, certificate, key = (f"{self.folder.name}/{name}" for name in ("ca", "ca-key", "certificate", "key"))
         new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes".split()
-        names = "IP:127.0.0.1,DNS:localhost,DNS:node.invalid"
         leaf = f"-addext basicConstraints=CA:FALSE -addext subjectAltName={names}".split()
         for options in (
             ["-subj", "/CN=CA", "-out", ca, "-keyout", ca_key],

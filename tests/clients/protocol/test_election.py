@@ -34,20 +34,11 @@ REQUEST_TIMEOUT_MS = 2_000
 LONG_OUTAGE = SHORT_TTL_MS / 1000 + 5
 
 
-def wait_for_term(user: User, term: int) -> None:
-    def has_started() -> bool:
-        state = user.ok("election")
-        assert not state.get("end"), f"the candidate has left the election: {state}"
-        return bool(state["terms"] == term)
-
-    eventually(f"term {term} starts", has_started)
-
-
 def start_leading(user: User, ttl_ms: int = RENEWED_TTL_MS, **options: bool) -> str:
     """Returns the secret of the leader's lease."""
     user.open(healthy, request_timeout_ms=REQUEST_TIMEOUT_MS)
     user.ok("lead", name="a", ttl_ms=ttl_ms, **options)
-    wait_for_term(user, 1)
+    user.wait_for_term(1)
     return str(user.nodes.to(ACQUIRE)[-1].body["lease"])
 
 
@@ -67,10 +58,6 @@ def start_outage(user: User) -> None:
     wait_for_loss(user)
 
 
-def wait_for_end(user: User) -> str:
-    return str(eventually("`lead` returns", lambda: user.ok("election").get("end")))
-
-
 def releases_of(user: User, lease: str) -> int:
     return sum(it.body["lease"] == lease for it in user.nodes.to(*RELEASES))
 
@@ -84,31 +71,57 @@ def wait_until_releases_stop(user: User, lease: str) -> None:
     eventually("the client stops revoking", is_quiet)
 
 
-def assert_logged(user: User, *texts: str) -> None:
-    user.program.end()
-    log = user.program.close()
-    for text in texts:
-        assert text in log, f"{text!r} is not logged"
-
-
 @pytest.mark.without("rust")
 def test_lead_campaigns_again_however_the_work_ends_after_a_loss(user: User) -> None:
     start_leading(user)
     for term, how in enumerate(("wraps", "fails", "returns"), start=2):
         take_leadership_away(user)
         user.ok("end_work", how=how)
-        wait_for_term(user, term)
+        user.wait_for_term(term)
     user.ok("end_work", how="returns")
-    assert wait_for_end(user) == "returned"
-    assert_logged(user, "a task has failed", "the work has failed")
+    assert user.wait_for_end() == "returned"
+    user.assert_logged("a task has failed", "the work has failed")
 
 
 @pytest.mark.without("rust")
 def test_lead_returns_the_error_of_work_that_fails_without_a_loss(user: User) -> None:
     lease = start_leading(user)
     user.ok("end_work", how="fails")
-    assert wait_for_end(user) == "work"
+    assert user.wait_for_end() == "work"
     eventually("the lease is revoked", lambda: releases_of(user, lease))
+
+
+@pytest.mark.without("rust")
+def test_lead_returns_the_loss_of_another_lock_unless_its_own_is_lost_too(user: User) -> None:
+    start_leading(user)
+    take_leadership_away(user)
+    user.ok("end_work", how="loses_other")
+    user.wait_for_term(2)
+    user.ok("end_work", how="loses_other")
+    assert user.wait_for_end() == "lost"
+
+
+@pytest.mark.without("rust", "java")
+def test_close_ends_lead_only_during_an_outage(user: User) -> None:
+    """In Java, `close` is final."""
+
+    def wait_for_requests() -> None:
+        before = len(user.nodes.to(ACQUIRE))
+        eventually("the candidate asks again", lambda: len(user.nodes.to(ACQUIRE)) > before + 3)
+
+    def queue(request: Request, answer: Json) -> Answer:
+        time.sleep(0.05)
+        return STILL_WAITING if request.body.get("wait_ms") else LOCK_HELD
+
+    user.open(always(ACQUIRE, queue))
+    user.ok("lead", name="a", ttl_ms=LONG_TTL_MS)
+    wait_for_requests()
+    user.ok("close")
+    user.nodes.script = reply(NO_LEADER)
+    wait_for_requests()
+    assert not user.ok("election").get("end")
+    user.ok("close")
+    assert user.wait_for_end() == "unavailable"
 
 
 def test_lead_revokes_its_old_lease_after_the_work_and_a_long_outage(user: User) -> None:
@@ -126,7 +139,7 @@ def test_lead_revokes_its_old_lease_after_the_work_and_a_long_outage(user: User)
     time.sleep(LONG_OUTAGE)
     user.nodes.script = note_revocation
     eventually("the old lease is revoked", lambda: lease in revoked)
-    wait_for_term(user, 2)
+    user.wait_for_term(2)
     wait_until_releases_stop(user, lease)
     assert user.nodes.to(ACQUIRE)[-1].body["lease"] not in revoked
 
@@ -152,7 +165,7 @@ def test_lead_resumes_or_withdraws_its_wait_after_a_long_outage(user: User) -> N
     time.sleep(SHORT_TTL_MS / 1000 + LONG_OUTAGE)
     user.nodes.script = note_lease
     eventually("the old request is resumed or withdrawn", lambda: queued[0] in settled)
-    wait_for_term(user, 1)
+    user.wait_for_term(1)
 
 
 def test_lead_stops_after_a_cancellation_in_an_outage(user: User) -> None:
@@ -161,7 +174,7 @@ def test_lead_stops_after_a_cancellation_in_an_outage(user: User) -> None:
     user.ok("cancel")
     user.ok("end_work", how="fails")
     # Java's work wraps the `InterruptedException`, and `lead` throws the wrapper.
-    assert wait_for_end(user) in ("cancelled", "work")
+    assert user.wait_for_end() in ("cancelled", "work")
     eventually("the client tries to revoke the lease", lambda: releases_of(user, lease))
     wait_until_releases_stop(user, lease)
 
@@ -176,8 +189,8 @@ def test_lead_revokes_its_old_lease_only_after_the_loss_callback(user: User) -> 
     assert not releases_of(user, lease), "the lease was revoked while the callback ran"
     user.ok("fail_loss_callback")
     eventually("the old lease is revoked", lambda: releases_of(user, lease))
-    wait_for_term(user, 2)
-    assert_logged(user, "broken loss callback")
+    user.wait_for_term(2)
+    user.assert_logged("broken loss callback")
 
 
 @pytest.mark.without("go", "java", "python", "python-sync", "typescript")
@@ -188,7 +201,7 @@ def test_lead_leaves_the_lease_of_a_dropped_leadership_to_expire(user: User) -> 
     time.sleep(QUIET_TIME)
     user.nodes.script = healthy
     user.ok("end_work", how="drops")
-    wait_for_term(user, 2)
+    user.wait_for_term(2)
     time.sleep(QUIET_TIME)
     assert not releases_of(user, lease)
 
@@ -197,7 +210,7 @@ def test_lead_leaves_the_lease_of_a_dropped_leadership_to_expire(user: User) -> 
 @pytest.mark.without("rust")
 def test_lead_logs_failing_callbacks_and_calls_them_again(user: User) -> None:
     def wait_for_reports(count: int) -> None:
-        eventually(f"{count} leaders are reported", lambda: user.ok("election")["leader_reports"] >= count)
+        eventually(f"{count} leaders are reported", lambda: len(user.ok("election")["leaders"]) >= count)
 
     def acquire(lease: str) -> None:
         rival.ask("/v1/acquire", lock="a", lease=lease, request_id="1" * 32, ttl_ms=LONG_TTL_MS, wait_ms=LONG_TTL_MS)
@@ -208,14 +221,14 @@ def test_lead_logs_failing_callbacks_and_calls_them_again(user: User) -> None:
         acquire(leases[0])
         successor = background.submit(acquire, leases[1])
         eventually("the second rival waits", lambda: rival.view("a")["queue"])
-        user.open(healthy, endpoints=rival.url, callbacks_fail=True)
-        user.ok("lead", name="a", ttl_ms=LONG_TTL_MS, callbacks_fail=True)
+        user.open(healthy, endpoints=rival.url, observe=True, callbacks_fail=True)
+        user.ok("lead", name="a", ttl_ms=LONG_TTL_MS, follows=True, callbacks_fail=True)
         wait_for_reports(1)
         rival.ask("/v1/leases/revoke", lease=leases[0])
         successor.result()
         wait_for_reports(2)
         rival.ask("/v1/leases/revoke", lease=leases[1])
-        wait_for_term(user, 1)
+        user.wait_for_term(1)
         user.ok("end_work", how="returns")
-        assert wait_for_end(user) == "returned"
-        assert_logged(user, "broken leader callback", "broken observer")
+        assert user.wait_for_end() == "returned"
+        user.assert_logged("broken leader callback", "broken observer")

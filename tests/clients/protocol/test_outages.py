@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,7 @@ from client_program import PATIENCE
 from cluster import eventually
 from scripted_nodes import DROP, HANG, Answer, Json, Request, Server, problem
 from users import (
+    ACQUIRE,
     FINISH,
     LOCK_HELD,
     LONG_TTL_MS,
@@ -66,6 +68,24 @@ def test_work_that_returns_an_iterator_has_succeeded(user: User) -> None:
     answer = user.once(returns="iterator")
     assert answer.get("ok", {}).get("ran"), answer
     assert {it.body["result"] for it in user.nodes.to(FINISH)} == {"succeeded"}
+
+
+@pytest.mark.without("rust")
+def test_lease_with_metadata_is_revoked_after_a_job(user: User) -> None:
+    """It does not end with its lock. Rust's program gives a job no metadata."""
+    user.open(healthy, observe=True)
+    assert "ok" in user.once(metadata={"zone": "b"})
+    eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))
+    user.ok("close")
+    assert [it["kind"] for it in user.ok("observations")["all"]] == ["waiting", "acquired", "released"]
+
+
+@pytest.mark.without("go", "python", "python-sync")
+def test_job_without_metadata_needs_no_revocation(user: User) -> None:
+    """The other clients revoke every lease."""
+    user.open(healthy)
+    assert "ok" in user.once()
+    assert not user.nodes.to(*RELEASES)
 
 
 def assert_job_waits_until_its_limit(user: User, end_outage: Callable[[], object]) -> None:
@@ -141,6 +161,34 @@ def test_outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
             if user.nodes.script is not before_fault:
                 break
         assert answer.get("error") == "unavailable" and re.search(UNKNOWN_OUTCOME, answer["message"]), answer
+
+
+def is_outcome_unknown(user: User, **options: str) -> bool:
+    user.open(user.nodes.script, request_timeout_ms=REQUEST_TIMEOUT_MS, **options)
+    answer = user.lock()
+    assert answer.get("error") == "unavailable", answer
+    return bool(re.search(UNKNOWN_OUTCOME, answer["message"]))
+
+
+@pytest.mark.without("rust", "go")
+def test_outcome_is_unknown_only_if_the_request_was_sent(user: User) -> None:
+    """Rust is more cautious: it also counts a TLS handshake that hangs."""
+    with socket.socket() as refusing, socket.create_server(("127.0.0.1", 0)) as silent:
+        refusing.bind(("127.0.0.1", 0))
+        assert not is_outcome_unknown(user, endpoints=f"127.0.0.1:{refusing.getsockname()[1]}")
+        assert not is_outcome_unknown(user, endpoints=f"https://127.0.0.1:{silent.getsockname()[1]}")
+    for fault in (DROP, Answer("<html>", 502)):
+        user.nodes.script = always(ACQUIRE, reply(fault))
+        # On a busy machine, a call can end before it has a connection.
+        eventually("the outcome is unknown", lambda: is_outcome_unknown(user))
+
+
+@pytest.mark.without("rust", "go", "python-sync")
+def test_outcome_is_known_if_a_proxy_opens_no_tunnel(user: User) -> None:
+    """Python's blocking client is as cautious as Rust here."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        proxy = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        assert not is_outcome_unknown(user, endpoints="https://127.0.0.1:1", proxy=proxy)
 
 
 def test_job_does_not_wait_for_a_node_that_it_does_not_trust(user: User) -> None:

@@ -1,11 +1,26 @@
-"""Cases for the loop that renews all leases of a client: when it renews, and which leases share a request."""
+"""Cases for the loop that renews all leases of a client: which leases it renews, when, and until when."""
 
 from __future__ import annotations
 
+import re
 import time
 
+import pytest
 from cluster import eventually
-from users import ACQUIRE, NO_LEADER, RENEW, User, always, healthy, leases_of, reply
+from scripted_nodes import HANG
+from users import (
+    ACQUIRE,
+    NO_LEADER,
+    RELEASES,
+    RENEW,
+    RENEWED_TTL_MS,
+    SHORT_TTL_MS,
+    User,
+    always,
+    healthy,
+    leases_of,
+    reply,
+)
 
 
 def test_node_cannot_ask_for_a_renewal_before_a_twentieth_of_the_ttl(user: User) -> None:
@@ -39,3 +54,49 @@ def test_batch_outlasts_its_most_urgent_lease(user: User) -> None:
     user.wait_for_renewals(3)
     assert user.count_held() == 1
     assert len(leases_of(user.nodes.to(RENEW)[-1])) == 1, "the lost lease is still renewed"
+
+
+def test_release_during_a_batch_harms_no_other_lease(user: User) -> None:
+    user.open(healthy)
+    user.take(1, RENEWED_TTL_MS)
+    user.hold(ttl_ms=RENEWED_TTL_MS)
+    kept = user.nodes.to(ACQUIRE)[0].body["lease"]
+    eventually("one request has both", lambda: any(len(leases_of(it)) == 2 for it in user.nodes.to(RENEW)))
+    user.nodes.script = always(RENEW, reply(NO_LEADER))
+    user.wait_for_renewals(2)
+    user.ok("unlock")
+    user.nodes.script = healthy
+    eventually("the other lease is renewed alone", lambda: leases_of(user.nodes.to(RENEW)[-1]) == [kept])
+    assert user.count_held() == 1
+
+
+def test_loss_says_that_no_node_has_responded(user: User) -> None:
+    user.open(healthy)
+    user.hold(ttl_ms=SHORT_TTL_MS)
+    user.nodes.script = always(RENEW, reply(HANG))
+    why = user.wait_for_loss()
+    assert re.search("no node confirmed a renewal.*no response", why), why
+
+
+@pytest.mark.without("rust")
+def test_maximum_hold_ends_a_lock_and_frees_it_after_the_stop_time(user: User) -> None:
+    """Rust has a test on a simulated clock."""
+    user.open(healthy)
+    user.node_of_a_read()  # A program's first request can be slow by itself.
+    began = time.monotonic()
+    user.hold(maximum_hold_ms=300)
+    assert re.search(r"longer than its maximum hold of (300 ?ms|0\.3 s)", user.wait_for_loss())
+    eventually("the lock is freed", lambda: user.nodes.to(*RELEASES))
+    assert time.monotonic() - began > 1.25
+    assert user.program.ask("unlock").get("error") == "lost"
+
+
+@pytest.mark.without("rust", "go")
+def test_trace_is_passed_on_except_with_renewals(user: User) -> None:
+    """In the other languages, the trace comes from the caller's context."""
+    parent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01"
+    user.open(healthy)
+    user.hold(ttl_ms=RENEWED_TTL_MS, traceparent=parent)
+    user.wait_for_renewals(1)
+    traces = {(it.path, it.headers["traceparent"]) for it in user.nodes.requests}
+    assert traces == {(ACQUIRE, parent), (RENEW, None)}

@@ -41,6 +41,7 @@ from users import (
     change,
     healthy,
     leases_of,
+    proxy,
     reply,
 )
 
@@ -282,7 +283,7 @@ def test_reads_believe_no_foreign_answer(user: User) -> None:
     assert user.ok("fence", name="a", token=7) == {"verdict": "superseded"}
     holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": 7, "age_ms": 1, "remaining_ms": 1}
     user.nodes.script = at_first(("/v1/locks",), change(lock="b", holders=[holder]))
-    assert user.ok("holders", name="a") == {"tokens": []}
+    assert user.ok("holders", name="a")["tokens"] == []
 
 
 def test_grant_counts_only_with_its_remaining_time(user: User) -> None:
@@ -309,6 +310,10 @@ def test_renewal_of_another_lease_is_ignored(user: User) -> None:
 
 def test_renewal_with_an_old_position_is_ignored(user: User) -> None:
     spoil_renewals(user, change(position="1.0"))
+
+
+def test_renewal_with_a_repeated_position_is_ignored(user: User) -> None:
+    spoil_renewals(user, change(position="9000000.0"))
 
 
 def test_renewal_without_one_of_the_locks_is_a_loss(user: User) -> None:
@@ -510,9 +515,9 @@ def test_value_is_not_confirmed_by_an_old_answer(user: User) -> None:
     assert_repeated_elsewhere(user.nodes.to(UPDATE))
 
 
-@pytest.mark.without("rust", "java")
+@pytest.mark.without("rust")
 def test_new_value_waits_for_the_older_one(user: User) -> None:
-    """The programs for Rust and Java cannot set two values at the same time."""
+    """Rust's program cannot set two values at the same time."""
     user.open(at_first((UPDATE,), reply(HANG)))
     user.hold()
     user.program.send("set_value", value="old")
@@ -812,6 +817,7 @@ def test_wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User) 
         script = if_waiting(lambda request, answer: next(accepted, None) or reject_old_token(request, answer))
         user.open(script, token_file=str(file))
         user.hold(timeout_ms=50_000)
+        assert len({it.body["request_id"] for it in waits(user)}) == 1, "it has lost its place"
 
 
 def test_deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:
@@ -894,7 +900,7 @@ def read_in_form(user: User, form: Callable[[bytes], bytes]) -> Request:
         return Answer(raw=[form(json.dumps({**answer, "holders": [holder]}).encode())])
 
     token, user.nodes.script = next(user.nodes.cluster.counter), answer_in_form
-    assert user.ok("holders", name="a") == {"tokens": [token]}
+    assert user.ok("holders", name="a")["tokens"] == [token]
     return user.nodes.requests[-1]
 
 
@@ -956,10 +962,6 @@ def test_http_headers_and_path_prefix_go_with_every_request(user: User) -> None:
         assert it.target.startswith("/a/locks/") and {name: it.headers[name] for name in headers} == headers, it
 
 
-def proxy(user: User, password: str = "sesame%40+") -> str:
-    return user.nodes.urls[0].replace("//", f"//me:{password}@")
-
-
 @pytest.mark.nodes(2)
 def test_http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> None:
     ca, _, _ = user.nodes.use_tls()
@@ -1010,4 +1012,3 @@ def test_http_gateway_gets_the_certificate_of_the_client(user: User) -> None:
         Path(certificate).write_text(text, encoding)
         user.open(healthy, certificate=certificate, **gateway)
         user.node_of_a_read()
-    user.expect_unavailable("", healthy, **gateway)

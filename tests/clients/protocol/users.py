@@ -7,6 +7,7 @@ import json
 import re
 import urllib.request
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from client_program import Program
@@ -14,7 +15,7 @@ from cluster import ANY_CERTIFICATE, PATIENCE, eventually
 from scripted_nodes import Answer, Json, Nodes, Request, Script, problem
 
 ACQUIRE, RENEW, UPDATE = "/v1/acquire", "/v1/renew", "/v1/update"
-START, FINISH = "/v1/start", "/v1/finish"
+START, FINISH, EVENTS = "/v1/start", "/v1/finish", "/v1/events"
 RELEASES = ("/v1/release", "/v1/leases/revoke")
 # The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
 LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
@@ -46,9 +47,10 @@ class User:
         name = {} if "one_of" in options else {"name": "a"}
         return self.program.ask("lock", **{**name, "ttl_ms": LONG_TTL_MS, "timeout_ms": 0, **options})
 
-    def hold(self, **options: Any) -> None:
+    def hold(self, **options: Any) -> int:
         answer = self.lock(**options)
         assert "ok" in answer, answer
+        return int(answer["ok"]["token"])
 
     def once(self, **options: Any) -> Json:
         """The work succeeds, or with `fails` it ends with an error of the kind "work"."""
@@ -75,6 +77,28 @@ class User:
     def wait_for_loss(self) -> str:
         eventually("the lock is lost", lambda: self.program.ask("check").get("error") == "lost")
         return str(self.program.ask("check")["message"])
+
+    def wait_for_term(self, term: int) -> None:
+        def has_started() -> bool:
+            state = self.ok("election")
+            assert not state.get("end"), f"the candidate has left the election: {state}"
+            return bool(state["terms"] == term)
+
+        eventually(f"term {term} starts", has_started)
+
+    def wait_for_end(self) -> str:
+        return str(eventually("`lead` returns", lambda: self.ok("election").get("end")))
+
+    def assert_logged(self, *texts: str) -> None:
+        self.program.end()
+        log = self.program.close()
+        for text in texts:
+            assert text in log, f"{text!r} is not logged"
+
+    def token_file(self, token: str) -> str:
+        file = Path(self.nodes.folder.name, "token")
+        file.write_text(token)
+        return str(file)
 
     def count_held(self) -> int:
         return int(self.ok("count_held")["held"])
@@ -105,6 +129,10 @@ class Rival:
 
     def view(self, name: str) -> Json:
         return self.ask(f"/v1/locks?name={name}")
+
+
+def proxy(user: User, password: str = "sesame%40+") -> str:
+    return user.nodes.urls[0].replace("//", f"//me:{password}@")
 
 
 def leases_of(request: Request) -> list[str]:

@@ -10,13 +10,16 @@ import (
 
 // election is a call of Lead whose work runs until the test ends it, even after a loss.
 type election struct {
+	client        *palisade.Client
+	callbacksFail bool
 	// How the work is to end.
 	endings chan string
 
-	mutex                sync.Mutex
-	terms, leaderReports int
-	leadership           *palisade.Lock
-	end                  string
+	mutex      sync.Mutex
+	terms      int
+	leaders    []message
+	leadership *palisade.Lock
+	end        string
 }
 
 func (u *user) lead(r request) error {
@@ -24,10 +27,10 @@ func (u *user) lead(r request) error {
 	if err != nil {
 		return err
 	}
-	e := &election{endings: make(chan string, 1)}
+	e := &election{client: u.client, callbacksFail: r.CallbacksFail, endings: make(chan string, 1), leaders: []message{}}
 	u.election = e
 	name, options := lockArguments(r)
-	if r.CallbacksFail {
+	if r.Follows {
 		options = append(options, palisade.OnLeader(e.onLeader))
 	}
 	go func() {
@@ -42,7 +45,7 @@ func (u *user) lead(r request) error {
 	return nil
 }
 
-func (e *election) work(_ context.Context, leadership *palisade.Lock) error {
+func (e *election) work(ctx context.Context, leadership *palisade.Lock) error {
 	e.mutex.Lock()
 	e.terms++
 	e.leadership = leadership
@@ -52,20 +55,30 @@ func (e *election) work(_ context.Context, leadership *palisade.Lock) error {
 		return errWork
 	case "wraps":
 		return fmt.Errorf("a task has failed: %w", leadership.Check())
+	case "loses_other":
+		return e.client.WithLock(ctx, "other", func(held context.Context, _ *palisade.Lock) error {
+			<-held.Done()
+			return nil
+		}, palisade.MaximumHold(1))
 	}
 	return nil
 }
 
-func (e *election) onLeader(*palisade.Holder) {
+func (e *election) onLeader(leader *palisade.Holder) {
+	var seen message
+	if leader != nil {
+		seen = message{"value": leader.Value, "token": leader.Token}
+	}
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
-	e.leaderReports++
-	panic("broken leader callback")
+	if e.leaders = append(e.leaders, seen); e.callbacksFail {
+		panic("broken leader callback")
+	}
 }
 
 func (e *election) state() message {
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
 	isLeader := e.leadership != nil && e.leadership.Check() == nil
-	return message{"terms": e.terms, "is_leader": isLeader, "leader_reports": e.leaderReports, "end": e.end}
+	return message{"terms": e.terms, "is_leader": isLeader, "leaders": e.leaders, "end": e.end}
 }

@@ -12,9 +12,11 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
+	"example.invalid/palisade/lock-service/client-go/palisadetest"
 )
 
 type request struct {
@@ -42,6 +44,12 @@ type request struct {
 
 	How           string
 	CallbacksFail bool `json:"callbacks_fail"`
+
+	Observe, Follows, Fake, Shared bool
+	Step, After                    string
+	Permits, Limit                 int
+	MinimumHoldMS                  int64 `json:"minimum_hold_ms"`
+	MaximumHoldMS                  int64 `json:"maximum_hold_ms"`
 
 	RequestTimeoutMS int64 `json:"request_timeout_ms"`
 	Owner, Value     *string
@@ -79,8 +87,10 @@ type user struct {
 	// The locks that takeMany has acquired, and that giveBack releases.
 	kept []*palisade.Lock
 	// Cancels the running lock call.
-	interrupt context.CancelFunc
-	election  *election
+	interrupt    context.CancelFunc
+	election     *election
+	fake         *palisadetest.FakeCluster
+	observations []message
 }
 
 func main() {
@@ -107,7 +117,7 @@ func main() {
 				continue
 			}
 			work = func() any { return u.take(ctx, r) }
-		case "tasks", "take", "give_back", "set_value", "fence", "holders", "once":
+		case "tasks", "take", "give_back", "set_value", "fence", "holders", "once", "watch":
 		default:
 			u.answer(r.ID, work())
 			continue
@@ -180,8 +190,14 @@ func (u *user) do(r request) any {
 		for name, value := range r.Headers {
 			config.Headers.Set(name, value)
 		}
+		if r.Fake {
+			u.fake = palisadetest.NewFakeCluster(&testing.T{})
+			config.Endpoints, config.HTTPClient = u.fake.Config().Endpoints, u.fake.Config().HTTPClient
+		}
+		if r.Observe {
+			config.Observer = func(_ context.Context, seen palisade.Observation) { u.observe(seen, r.CallbacksFail) }
+		}
 		if r.CallbacksFail {
-			config.Observer = func(context.Context, palisade.Observation) { panic("broken observer") }
 			config.WaitContext = func(context.Context) context.Context { panic("broken WaitContext") }
 			config.Log = func(...any) { panic("broken logger") }
 		}
@@ -205,6 +221,9 @@ func (u *user) do(r request) any {
 		}
 		if err := u.lock.Check(); err != nil && !u.bug.believes() {
 			return err
+		}
+		if r.Name != "" {
+			return u.lock.TokenOf(r.Name)
 		}
 		return u.token
 	case "unlock":
@@ -240,6 +259,15 @@ func (u *user) do(r request) any {
 		return message{"verdict": verdict}
 	case "holders":
 		return u.holders(r)
+	case "watch":
+		return u.watch(r)
+	case "fake":
+		map[string]func(string){"hold": u.fake.Hold, "free": u.fake.Free, "lose": u.fake.Lose}[r.Step](r.Name)
+		return nil
+	case "observations":
+		u.mutex.Lock()
+		defer u.mutex.Unlock()
+		return message{"all": append([]message{}, u.observations...)}
 	case "once":
 		return u.once(r)
 	case "lead":
@@ -317,11 +345,37 @@ func (u *user) holders(r request) any {
 	if err != nil {
 		return err
 	}
-	tokens := []int64{}
+	tokens, owners, values, modes := []int64{}, []string{}, []string{}, []string{}
 	for _, holder := range holders {
-		tokens = append(tokens, holder.Token)
+		tokens, owners = append(tokens, holder.Token), append(owners, holder.Owner)
+		values, modes = append(values, holder.Value), append(modes, holder.Mode)
 	}
-	return message{"tokens": tokens}
+	return message{"tokens": tokens, "owners": owners, "values": values, "modes": modes}
+}
+
+func (u *user) watch(r request) (result any) {
+	var events []message
+	wanted := palisade.Events{Lock: r.Name, Prefix: r.Prefix, After: r.After}
+	u.client.Watch(context.Background(), wanted)(func(e palisade.Event, err error) bool {
+		events = append(events, message{"type": e.Type, "lock": e.Lock, "owner": e.Owner, "token": e.Token, "position": e.Position})
+		if result = (message{"events": events}); err != nil {
+			result = err
+		}
+		return err == nil && len(events) < r.Count
+	})
+	return result
+}
+
+func (u *user) observe(o palisade.Observation, fails bool) {
+	seen := message{"kind": o.Kind, "locks": o.Locks, "token": o.Token, "ms": o.Duration.Milliseconds(), "error": ""}
+	if o.Err != nil {
+		seen["error"] = kind(o.Err)
+	}
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	if u.observations = append(u.observations, seen); fails {
+		panic("broken observer")
+	}
 }
 
 func (u *user) cycle(name string) error {
@@ -400,6 +454,18 @@ func lockArguments(r request) (name string, options []palisade.Option) {
 	}
 	for _, other := range r.And {
 		options = append(options, palisade.And(other))
+	}
+	if r.Shared {
+		options = append(options, palisade.Shared())
+	}
+	if r.Limit > 0 {
+		options = append(options, palisade.Permits(r.Permits, r.Limit))
+	}
+	if r.MinimumHoldMS > 0 {
+		options = append(options, palisade.MinimumHold(time.Duration(r.MinimumHoldMS)*time.Millisecond))
+	}
+	if r.MaximumHoldMS > 0 {
+		options = append(options, palisade.MaximumHold(time.Duration(r.MaximumHoldMS)*time.Millisecond))
 	}
 	if len(r.OneOf) > 0 {
 		return r.OneOf[0], append(options, palisade.Or(r.OneOf[1:]...))

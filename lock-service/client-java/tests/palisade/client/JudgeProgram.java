@@ -22,11 +22,14 @@ import java.util.Set;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.LongAdder;
+import java.util.function.Consumer;
 import java.util.function.LongConsumer;
 import java.util.stream.LongStream;
+import palisade.client.testing.FakeCluster;
 
 /**
  * The program through which the judge tests this client. The judge compares the clients of all languages.
@@ -38,6 +41,8 @@ final class JudgeProgram {
     private static final String BUG = System.getenv().getOrDefault("PLANTED_BUG", "");
 
     private PalisadeClient client;
+    private FakeCluster fake;
+    private final List<Object> observations = new CopyOnWriteArrayList<>();
     private HttpClient plain;
     private HeldLock lock;
     private Thread taking;
@@ -56,6 +61,7 @@ final class JudgeProgram {
             switch (String.valueOf(request.get("f"))) {
                 case "lock" -> program.lockInBackground(request);
                 case "tasks", "take", "give_back", "once" -> measurements.add(start(() -> program.answer(request)));
+                case "set_value", "watch" -> start(() -> program.answer(request));
                 default -> program.answer(request);
             }
         }
@@ -77,42 +83,62 @@ final class JudgeProgram {
     }
 
     private void answer(Map<String, Object> request) {
-        String error;
-        String message;
         try {
             print(Map.of("id", request.get("id"), "ok", execute(request)));
-            return;
-        } catch (LockHeldException failure) {
-            error = "held";
-            message = failure.getMessage();
-        } catch (LockLostException failure) {
-            error = "lost";
-            message = failure.getMessage();
-        } catch (UnavailableException failure) {
-            error = "unavailable";
-            message = failure.getMessage();
-        } catch (RunFailedException failure) {
-            error = "run_failed";
-            message = failure.getMessage();
-        } catch (WorkFailed failure) {
-            error = "work";
-            message = "the work has failed";
-        } catch (RefusedException failure) {
-            error = "refused";
-            message = failure.getMessage();
-        } catch (InterruptedException failure) {
-            error = "cancelled";
-            message = "the thread was interrupted";
-        } catch (RuntimeException failure) {
-            error = "usage";
-            message = failure.toString();
+        } catch (InterruptedException | RuntimeException error) {
+            print(Map.of("id", request.get("id"), "error", kind(error), "message", error.toString()));
         }
-        print(Map.of("id", request.get("id"), "error", error, "message", message));
+    }
+
+    private static String kind(Throwable error) {
+        // A subclass comes before its superclass.
+        var kinds = List.of(Map.entry(LockHeldException.class, "held"), Map.entry(LockLostException.class, "lost"),
+                Map.entry(UnavailableException.class, "unavailable"), Map.entry(RunFailedException.class, "run_failed"),
+                Map.entry(WorkFailed.class, "work"), Map.entry(RefusedException.class, "refused"),
+                Map.entry(InterruptedException.class, "cancelled"));
+        return kinds.stream().filter(it -> it.getKey().isInstance(error)).map(Map.Entry::getValue).findFirst().orElse("usage");
+    }
+
+    private void setCommonOptions(PalisadeClient.Builder options, Map<String, Object> request) {
+        if (request.get("request_timeout_ms") != null) {
+            options.timeout(Duration.ofMillis(Json.number(request, "request_timeout_ms")));
+        }
+        if (request.containsKey("observe")) {
+            options.observer(seen -> {
+                observations.add(Map.of("kind", seen.kind().name().toLowerCase(Locale.ROOT), "locks", seen.locks(),
+                        "token", seen.token(), "ms", seen.duration().toMillis(),
+                        "error", seen.error() == null ? "" : kind(seen.error())));
+                if (request.containsKey("callbacks_fail")) {
+                    throw new IllegalStateException("broken observer");
+                }
+            });
+        }
+    }
+
+    private Map<String, Object> watch(Map<String, Object> request) throws InterruptedException {
+        String name = Json.text(request, "name");
+        List<Object> events = new ArrayList<>();
+        try (Watch watch = name != null ? client.watch(name) : client.watchPrefix(Json.text(request, "prefix"))) {
+            if (request.containsKey("after")) {
+                watch.after(Json.text(request, "after"));
+            }
+            while (events.size() < Json.number(request, "count")) {
+                Event event = watch.next();
+                events.add(Map.of("type", event.type(), "lock", event.lock(), "owner", String.valueOf(event.owner()),
+                        "token", event.token(), "position", event.position()));
+            }
+        }
+        return Map.of("events", events);
     }
 
     private Map<String, Object> execute(Map<String, Object> request) throws InterruptedException {
         switch (String.valueOf(request.get("f"))) {
             case "open" -> {
+                if (request.containsKey("fake")) {
+                    fake = new FakeCluster();
+                    client = fake.client(options -> setCommonOptions(options, request));
+                    return Map.of();
+                }
                 String endpoints = Json.text(request, "endpoints");
                 var options = endpoints == null ? PalisadeClient.builder() : PalisadeClient.builder(endpoints);
                 if (request.get("ca") != null) {
@@ -130,25 +156,29 @@ final class JudgeProgram {
                 Json.object(request.get("headers"))
                         .forEach((name, value) -> options.headers(Map.of(name, (String) value)));
                 options.proxy(Json.text(request, "proxy")).pathPrefix(Json.text(request, "path_prefix"));
-                if (request.get("request_timeout_ms") != null) {
-                    options.timeout(Duration.ofMillis(Json.number(request, "request_timeout_ms")));
-                }
-                if (request.containsKey("callbacks_fail")) {
-                    options.observer(observation -> {
-                        throw new IllegalStateException("broken observer");
-                    });
-                }
+                setCommonOptions(options, request);
                 client = new BuggyClient(options);
                 return Map.of("cannot_reset", true); // The JDK's HTTP client has no way to set SO_LINGER.
             }
             case "lock" -> {
                 return lock(request);
             }
+            case "fake" -> {
+                Map.<String, Consumer<String>>of("hold", fake::hold, "free", fake::free, "lose", fake::lose)
+                        .get(Json.text(request, "step")).accept(Json.text(request, "name"));
+                return Map.of();
+            }
+            case "observations" -> {
+                return Map.of("all", observations);
+            }
+            case "watch" -> {
+                return watch(request);
+            }
             case "once" -> {
                 return once(request);
             }
             case "lead" -> {
-                LockRequest wanted = withTimes(client.lock(Json.text(request, "name")), request);
+                LockRequest wanted = withOptions(client.lock(Json.text(request, "name")), request);
                 taking = start(() -> election.lead(wanted, request));
                 return Map.of();
             }
@@ -168,7 +198,7 @@ final class JudgeProgram {
                 return Map.of();
             }
             case "check" -> {
-                return Map.of("token", held().token());
+                return Map.of("token", request.containsKey("name") ? held().tokens().get(Json.text(request, "name")) : held().token());
             }
             case "set_value" -> {
                 held().setValue(Json.text(request, "value"));
@@ -179,15 +209,15 @@ final class JudgeProgram {
                 return Map.of("verdict", verdict.name().toLowerCase(Locale.ROOT));
             }
             case "holders" -> {
-                return Map.of("tokens", client.holders(Json.text(request, "name")).stream().map(Holder::token).toList());
+                List<Holder> all = client.holders(Json.text(request, "name"));
+                return Map.of("tokens", all.stream().map(Holder::token).toList(), "owners", all.stream().map(Holder::owner).toList(),
+                        "values", all.stream().map(Holder::value).toList(), "modes", all.stream().map(Holder::mode).toList());
             }
             case "count_held" -> {
                 return Map.of("held", kept.stream().filter(HeldLock::isHeld).count());
             }
             case "unlock" -> {
-                HeldLock released = held();
-                set(null);
-                released.close();
+                held().close();
                 return Map.of();
             }
             case "cancel" -> {
@@ -228,23 +258,42 @@ final class JudgeProgram {
         LockRequest wanted = request.get("one_of") != null
                 ? client.lockOneOf(texts(request.get("one_of"))) : client.lock(Json.text(request, "name"));
         wanted.onLost(loss -> print(Map.of("event", "lost", "token", token.join(), "message", loss.getMessage())));
-        texts(request.get("and")).forEach(wanted::and);
+        setMode(wanted, request);
+        texts(request.get("and")).forEach(name -> setMode(wanted.and(name), request));
+        if (request.get("traceparent") != null) {
+            wanted.traceparent(Json.text(request, "traceparent"));
+        }
         if (request.get("owner") != null) {
             wanted.owner(Json.text(request, "owner"));
         }
         if (request.get("value") != null) {
             wanted.value(Json.text(request, "value"));
         }
-        Map<String, String> metadata = new HashMap<>();
-        Json.object(request.get("metadata")).forEach((key, value) -> metadata.put(key, (String) value));
-        wanted.metadata(metadata);
-        HeldLock taken = withTimes(wanted, request).acquire();
+        HeldLock taken = withOptions(wanted, request).acquire();
         set(taken);
         token.complete(taken.tokens().values().iterator().next());
         return Map.of("token", token.join());
     }
 
-    private static LockRequest withTimes(LockRequest wanted, Map<String, Object> request) {
+    /** Sets the mode of the lock that was named last. */
+    private static void setMode(LockRequest wanted, Map<String, Object> request) {
+        if (request.containsKey("shared")) {
+            wanted.shared();
+        } else if (request.containsKey("limit")) {
+            wanted.permits((int) Json.number(request, "permits"), (int) Json.number(request, "limit"));
+        }
+    }
+
+    private static LockRequest withOptions(LockRequest wanted, Map<String, Object> request) {
+        Map<String, String> metadata = new HashMap<>();
+        Json.object(request.get("metadata")).forEach((key, value) -> metadata.put(key, (String) value));
+        wanted.metadata(metadata);
+        if (request.get("minimum_hold_ms") != null) {
+            wanted.minimumHold(Duration.ofMillis(Json.number(request, "minimum_hold_ms")));
+        }
+        if (request.get("maximum_hold_ms") != null) {
+            wanted.maximumHold(Duration.ofMillis(Json.number(request, "maximum_hold_ms")));
+        }
         if (request.get("ttl_ms") != null) {
             long ttl = Json.number(request, "ttl_ms");
             // Very short TTLs need a stop time below the default.
@@ -265,19 +314,21 @@ final class JudgeProgram {
     }
 
     /** A call of {@code lead} whose work runs until the test ends it, even after a loss. */
-    private static final class Election {
+    private final class Election {
         final BlockingQueue<String> endings = new LinkedBlockingQueue<>();
         final CompletableFuture<Void> lossCallback = new CompletableFuture<>();
         private final LongAdder terms = new LongAdder();
-        private final LongAdder leaderReports = new LongAdder();
+        private final List<Object> leaders = new CopyOnWriteArrayList<>();
         private volatile HeldLock leadership;
         private volatile String end = "";
 
         void lead(LockRequest wanted, Map<String, Object> request) {
-            if (request.containsKey("callbacks_fail")) {
+            if (request.containsKey("follows")) {
                 wanted.onLeader(leader -> {
-                    leaderReports.increment();
-                    throw new IllegalStateException("broken leader callback");
+                    leaders.add(leader == null ? null : Map.of("value", String.valueOf(leader.value()), "token", leader.token()));
+                    if (request.containsKey("callbacks_fail")) {
+                        throw new IllegalStateException("broken leader callback");
+                    }
                 });
             }
             if (request.containsKey("loss_callback_blocks")) {
@@ -285,10 +336,8 @@ final class JudgeProgram {
             }
             try {
                 end = wanted.lead(this::work);
-            } catch (InterruptedException error) {
-                end = "cancelled";
-            } catch (ExecutionException | RuntimeException error) {
-                end = error instanceof WorkFailed ? "work" : error.toString();
+            } catch (InterruptedException | ExecutionException | RuntimeException error) {
+                end = kind(error);
             }
         }
 
@@ -302,6 +351,11 @@ final class JudgeProgram {
                     case "wraps" -> CompletableFuture.supplyAsync(lock::token).<String>handle((token, loss) -> {
                         throw new IllegalStateException("a task has failed", loss);
                     }).get();
+                    case "loses_other" -> {
+                        HeldLock other = client.lock("other").acquire();
+                        other.close();
+                        yield other.check().toString();
+                    }
                     default -> "returned";
                 };
             } catch (InterruptedException error) {
@@ -311,12 +365,12 @@ final class JudgeProgram {
 
         Map<String, Object> state() {
             boolean isLeader = leadership != null && leadership.isHeld();
-            return Map.of("terms", terms.sum(), "is_leader", isLeader, "leader_reports", leaderReports.sum(), "end", end);
+            return Map.of("terms", terms.sum(), "is_leader", isLeader, "leaders", leaders, "end", end);
         }
     }
 
     private Map<String, Object> once(Map<String, Object> request) throws InterruptedException {
-        LockRequest wanted = withTimes(client.lock(Json.text(request, "name")), request);
+        LockRequest wanted = withOptions(client.lock(Json.text(request, "name")), request);
         if (request.get("max_attempts") != null) {
             wanted.maxAttempts((int) Json.number(request, "max_attempts"));
         }

@@ -1,0 +1,96 @@
+"""Cases for wrong settings, access tokens and certificates: the client must fail soon, say why, and show no secret."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from contextlib import closing
+
+import pytest
+from scripted_nodes import Json, Nodes, problem
+from users import ACQUIRE, LONG_TTL_MS, User, healthy, proxy, reply
+
+PROXIES = ["a:1", "me:sesame@a:1", "https://me:sesame@a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x"]
+PROXIES += ["http://me:sesame@a:99999", "http://me:1/sesame@a:1", "http://me:sesame/@a", "http://me:sesame@a:1/path"]
+PREFIXES = ("a?b", "a#b", "a b", "a\n", "a\0", "a//b", "//", ".", "./a", "a/./b", "a/..", "a/../b", "a/%2E%2e")
+HEADERS = ("Host", "content-length", "Content-Type", "Transfer-Encoding", "CONNECTION", "Palisade-Timeout-Ms")
+
+
+@pytest.mark.without("rust")
+def test_wrong_gateway_option_is_named_without_its_secret(user: User) -> None:
+    """Rust's parsers have unit tests."""
+    _, certificate, key = user.nodes.use_tls()
+    with closing(Nodes(0)) as others:
+        _, _, other_key = others.use_tls()
+        wrong: list[Json] = [
+            *({"proxy": url} for url in PROXIES),
+            *({"path_prefix": prefix} for prefix in PREFIXES),
+            *({"headers": {name: "sesame"}} for name in (*HEADERS, "", "X: sesame")),
+            *({"headers": {"X": value}} for value in ("sesame\r\nY: z", "sesame\n", "sesame\0")),
+            {"headers": {"authorization": "sesame"}, "token_file": user.token_file("sesame")},
+            {"key": key},
+            *({"key": file, "certificate": certificate} for file in (None, other_key)),
+            {"certificate": key},
+        ]
+        for options in wrong:
+            answer = user.program.ask("open", endpoints="https://127.0.0.1:1", **options)
+            # Each language spells the names of options in its own way.
+            name = next(iter(options)).replace("_", "_?")
+            assert re.search(f"(?i){name}", answer.get("message", "")), (options, answer)
+            assert "sesame" not in answer["message"], answer
+
+
+@pytest.mark.without("rust")
+def test_next_acquire_uses_a_replaced_token(user: User) -> None:
+    """Rust reads the file again only after a rejection."""
+    user.open(healthy, token_file=user.token_file("first"))
+    user.hold()
+    user.ok("unlock")
+    user.token_file("second")
+    user.hold()
+    assert user.nodes.to(ACQUIRE)[-1].headers["authorization"] == "Bearer second"
+
+
+@pytest.mark.nodes(2)
+def test_token_is_tried_on_each_node_and_then_reported_as_wrong(user: User) -> None:
+    rejection, token_file = problem(401, "unauthenticated"), user.token_file("sesame")
+    user.open(reply(rejection), token_file=token_file, request_timeout_ms=LONG_TTL_MS)
+    answer = user.lock()
+    assert answer.get("error") == "refused" and "unauthenticated" in answer["message"], answer
+    first = len(user.nodes.requests)
+    user.open(
+        lambda it, answer: rejection if it.node == user.nodes.requests[first].node else None, token_file=token_file
+    )
+    user.hold()
+
+
+def test_certificate_that_is_not_accepted_ends_a_call_at_once(user: User) -> None:
+    def expect(reason: str, **options: str) -> None:
+        for route in ({}, {"proxy": proxy(user)}):
+            user.open(healthy, endpoints=url, request_timeout_ms=LONG_TTL_MS, **route, **options)
+            answer = user.lock()
+            assert answer.get("error") == "unavailable" and re.search(reason, answer["message"]), (route, answer)
+
+    url = user.nodes.urls[0].replace("http:", "https:")
+    user.nodes.use_tls()
+    expect(r"Config\.CA|(name|specify) (the|its) CA|certificate_authorities")
+    ca, _, _ = user.nodes.use_tls(names="DNS:node.invalid")
+    expect(r"certificate.*127\.0\.0\.1", ca=ca)
+    assert not user.nodes.to(ACQUIRE)
+
+
+@pytest.mark.without("rust", "python", "python-sync", "typescript")
+def test_certificate_that_is_not_accepted_ends_an_election(user: User) -> None:
+    """The other clients keep campaigning."""
+    user.nodes.use_tls()
+    user.open(healthy, endpoints=user.nodes.urls[0].replace("http:", "https:"))
+    user.ok("lead", name="a", ttl_ms=LONG_TTL_MS)
+    assert user.wait_for_end() == "unavailable"
+
+
+def test_gateway_that_wants_a_certificate_is_explained(user: User) -> None:
+    ca, _, _ = user.nodes.use_tls()
+    user.nodes.tls.verify_mode = ssl.CERT_REQUIRED
+    url = user.nodes.urls[0].replace("http:", "https:")
+    advice = r"Config\.Certificate|`certificate`|certificate[=(]|needs a client certificate"
+    user.expect_unavailable(advice, healthy, endpoints=url, ca=ca)
