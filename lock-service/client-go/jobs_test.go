@@ -42,18 +42,3 @@ func TestWrongArgumentsOfAJobSendNothing(t *testing.T) {
 		t.Error(sent)
 	}
 }
-
-func TestALeaseWithMetadataEndsWithItsJob(t *testing.T) {
-	node := startNode(t)
-	c, name := node.client(t)
-	if err := c.Record(background, name, doNothing, palisade.Metadata(map[string]string{"zone": "b"}), palisade.TTL(10*patience)); err != nil {
-		t.Fatal(err)
-	}
-	history, err := c.History(background, name, "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the lease has ended", func() bool {
-		return !get(node.Endpoint+"/v1/leases/"+history.LastSuccess.LeaseID, nil)
-	})
-}

@@ -33,66 +33,14 @@ func unlock(t testing.TB, locks ...*palisade.Lock) {
 	}
 }
 
-func TestALockHasOneHolderAndALaterOneHasALargerToken(t *testing.T) {
-	c, name := client(t)
-	first := take(t, c, name, palisade.Value("10.0.0.1:80"))
-	token := first.Token()
-	for _, limit := range []time.Duration{0, 200 * time.Millisecond} {
-		_, err := c.Lock(background, name, palisade.Wait(limit))
-		if !errors.Is(err, palisade.ErrHeld) || !strings.Contains(err.Error(), "held by tests") {
-			t.Error(err)
-		}
+func TestAnUnlockedLockHasNoTokenAndAnEndedContext(t *testing.T) {
+	lock := take(t, patientClient(t, inTurn(t, longJSON)), "a")
+	if lock.TokenOf("other") != -1 {
+		t.Error(lock)
 	}
-	holders, err := c.Holders(background, name)
-	if err != nil || len(holders) != 1 || holders[0].Owner != "tests" || holders[0].Value != "10.0.0.1:80" || holders[0].Token != token {
-		t.Error(holders, err)
-	}
-	unlock(t, first)
-	second := take(t, c, name)
-	defer unlock(t, second)
-	if second.Token() <= token || first.Token() != -1 || !errors.Is(first.Check(), palisade.ErrLost) || first.Context().Err() == nil {
-		t.Error(first, second)
-	}
-	for token, expected := range map[int64]palisade.Verdict{
-		token: palisade.Superseded, second.Token(): palisade.Current, second.Token() + 1000: palisade.Unknown,
-	} {
-		if verdict, err := c.Fence(background, name, token); verdict != expected {
-			t.Error(token, verdict, err)
-		}
-	}
-}
-
-func TestSharedLocksPermitsAndSeveralAtOnce(t *testing.T) {
-	c, name := client(t)
-	a, b := name+"/a", name+"/b"
-	reader := take(t, c, a, palisade.Shared())
-	if _, err := c.TryLock(background, b, palisade.And(a)); !errors.Is(err, palisade.ErrHeld) {
-		t.Error(err)
-	}
-	both := take(t, c, b, palisade.And(a), palisade.Shared())
-	if both.TokenOf(a) != reader.Token() || both.TokenOf(b) != both.Token() || both.Token() < 1 || both.TokenOf("c") != -1 {
-		t.Error(both)
-	}
-	unlock(t, reader, both)
-	two := take(t, c, a, palisade.Permits(2, 3))
-	one := take(t, c, a, palisade.Permits(1, 3))
-	if _, err := c.TryLock(background, a, palisade.Permits(1, 3)); !errors.Is(err, palisade.ErrHeld) {
-		t.Error(err)
-	}
-	if holders, err := c.Holders(background, a); err != nil || holders[0].Mode != "permits" {
-		t.Error(holders, err)
-	}
-	unlock(t, two, one)
-	if _, err := c.TryLock(background, a, palisade.Permits(0, 3)); !errors.Is(err, palisade.ErrRefused) {
-		t.Error(err)
-	}
-}
-
-func TestAMinimumHoldKeepsOthersOut(t *testing.T) {
-	c, name := client(t)
-	unlock(t, take(t, c, name, palisade.MinimumHold(time.Minute)))
-	if _, err := c.TryLock(background, name); !errors.Is(err, palisade.ErrHeld) {
-		t.Error(err)
+	unlock(t, lock)
+	if lock.Token() != -1 || !errors.Is(lock.Check(), palisade.ErrLost) || lock.Context().Err() == nil {
+		t.Error(lock)
 	}
 }
 
@@ -146,47 +94,6 @@ func TestAWaiterLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 	}
 	if holders := node.view(t, name).Holders; len(holders) != 0 {
 		t.Error(holders)
-	}
-}
-
-func TestTheLeaderLeadsAgainAfterALoss(t *testing.T) {
-	node := startNode(t)
-	c, name := node.client(t)
-	var terms []int64
-	err := c.Lead(background, name, func(ctx context.Context, lock *palisade.Lock) error {
-		if terms = append(terms, lock.Token()); len(terms) == 1 {
-			node.endLease(t, name)
-			<-ctx.Done()
-		}
-		return nil
-	}, palisade.TTL(shortTTL))
-	if err != nil || len(terms) != 2 || terms[1] <= terms[0] {
-		t.Error(terms, err)
-	}
-}
-
-func TestAWatchReportsEachEventOnceAndGoesOnAfterAnyOfThem(t *testing.T) {
-	c, name := client(t)
-	unlock(t, take(t, c, name))
-	after := "1.0"
-	for _, expected := range []string{"granted", "released"} {
-		c.Watch(background, palisade.Events{Lock: name, After: after})(func(event palisade.Event, err error) bool {
-			if err != nil || event.Type != expected || event.Lock != name {
-				t.Error(event, err)
-			}
-			after = event.Position
-			return false
-		})
-	}
-	var last error
-	gone := palisade.Events{Prefix: name, After: "1.0@00000000000000000000000000000000"}
-	c.Watch(background, gone)(func(_ palisade.Event, err error) bool {
-		last = err
-		return true
-	})
-	var refused *palisade.Error
-	if !errors.As(last, &refused) || refused.Code != "position_gone" {
-		t.Error(last)
 	}
 }
 

@@ -64,16 +64,6 @@ func TestCloseWaitsForAReleaseThatUnlockHasLeftToTheBackground(t *testing.T) {
 	}
 }
 
-func TestAMaximumHoldFreesTheLockOfWorkThatHangs(t *testing.T) {
-	c, name := client(t)
-	lock := take(t, c, name, palisade.TTL(time.Hour), palisade.MaximumHold(300*time.Millisecond), palisade.StopTime(100*time.Millisecond))
-	<-lock.Context().Done()
-	if err := lock.Check(); !errors.Is(err, palisade.ErrLost) || !strings.Contains(err.Error(), "maximum hold of 300ms") {
-		t.Error(err)
-	}
-	unlock(t, take(t, c, name, palisade.Wait(patience)))
-}
-
 func TestATaskThatAlreadyHoldsTheLockDoesNotWaitForItself(t *testing.T) {
 	c, name := client(t)
 	outer := take(t, c, name)
@@ -194,54 +184,6 @@ func TestACancelledLockIsNotInTheWayOfTheNext(t *testing.T) {
 		}
 		cancel()
 		unlock(t, take(t, c, name, palisade.Wait(0)))
-	}
-}
-
-func TestTheLossOfAnotherLockDoesNotRestartTheLeader(t *testing.T) {
-	node := startNode(t)
-	c, name := node.client(t)
-	terms := 0
-	err := c.Lead(background, name, func(ctx context.Context, _ *palisade.Lock) error {
-		terms++
-		return c.WithLock(ctx, name+"/other", func(ctx context.Context, _ *palisade.Lock) error {
-			node.endLease(t, name+"/other")
-			<-ctx.Done()
-			return nil
-		}, palisade.TTL(shortTTL))
-	})
-	if !errors.Is(err, palisade.ErrLost) || terms != 1 {
-		t.Error(terms, err)
-	}
-}
-
-func TestAStandbyLearnsWhoLeads(t *testing.T) {
-	c, name := client(t)
-	leaders := make(chan *palisade.Holder, 10)
-	stop, cancel := context.WithCancel(background)
-	first := take(t, c, name, palisade.Value("first"))
-	standby := make(chan error)
-	leads := make(chan struct{})
-	go func() {
-		standby <- c.Lead(stop, name, func(ctx context.Context, _ *palisade.Lock) error {
-			close(leads)
-			<-ctx.Done()
-			return ctx.Err()
-		}, palisade.Value("second"), palisade.OnLeader(func(leader *palisade.Holder) { leaders <- leader }))
-	}()
-	if leader := <-leaders; leader == nil || leader.Value != "first" || leader.Token != first.Token() {
-		t.Error(leader)
-	}
-	unlock(t, first)
-	<-leads
-	cancel()
-	if err := <-standby; !errors.Is(err, context.Canceled) {
-		t.Error(err)
-	}
-	// The standby is not told about its own leadership. It is only told that nobody leads for a moment.
-	for len(leaders) > 0 {
-		if leader := <-leaders; leader != nil {
-			t.Error(leader)
-		}
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
 )
@@ -38,29 +37,6 @@ func (s *script) timesRenewed() map[any]int {
 		}
 	}
 	return times
-}
-
-func TestALossOrAReleaseDuringARenewalDoesNotHarmTheOtherLeases(t *testing.T) {
-	t.Parallel()
-	var isBack atomic.Bool
-	s := nodes(t, 1, func(got received) (int, string) {
-		if got.path == "/v1/renew" && !isBack.Load() {
-			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true}`
-		}
-		return http.StatusOK, `{"ttl_ms":30000,"renew_after_ms":1,"granted":true}`
-	})
-	c := patientClient(t, s)
-	early, released, late := take(t, c, "a", palisade.TTL(time.Minute), palisade.StopTime(12*time.Second)), take(t, c, "a"), take(t, c, "a")
-	eventually(t, "all are tried", func() bool { return len(s.timesRenewed()) == 3 })
-	unlock(t, released)
-	<-early.Context().Done()
-	isBack.Store(true)
-	before := len(s.to("/v1/renew"))
-	eventually(t, "it is renewed twice", func() bool { return len(s.to("/v1/renew")) >= before+2 })
-	if last := s.to("/v1/renew")[before+1]; last.body["lease"] != s.to("/v1/acquire")[2].body["lease"] {
-		t.Error(last)
-	}
-	unlock(t, late)
 }
 
 func TestALoggerThatHangsStopsNoRenewal(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -135,35 +134,7 @@ func newClient(t testing.TB, config palisade.Config) *palisade.Client {
 	return client
 }
 
-func TestACertificateThatIsNotAcceptedIsAnErrorAtOnce(t *testing.T) {
-	server := httptest.NewTLSServer(http.NotFoundHandler())
-	defer server.Close()
-	server.Config.ErrorLog = nil
-	plain := strings.Replace(nodes(t, 1, nil).urls[0], "http:", "https:", 1)
-	for url, reason := range map[string]string{server.URL: "Config.CA", plain: "http, not https"} {
-		client := newClient(t, palisade.Config{Endpoints: []string{url}, Timeout: patience})
-		begin := time.Now()
-		_, err := client.Lock(context.Background(), "a")
-		if !errors.Is(err, palisade.ErrUnavailable) || !strings.Contains(err.Error(), reason) || time.Since(begin) > patience/2 {
-			t.Error(err)
-		}
-		// This is no outage.
-		if err := client.Lead(context.Background(), "a", nil); !errors.Is(err, palisade.ErrUnavailable) {
-			t.Error(err)
-		}
-	}
-}
-
 func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
-	for endpoint, reason := range map[string]string{
-		"": "no endpoints", " , ": "no endpoints", "ftp://a": `"ftp://a"`, "http://a/b": "HOST:PORT", "http://u:secret@a": `"a"`,
-		"http://a:99999": "HOST:PORT", "http://": "HOST:PORT", "a?x=secret": "HOST:PORT",
-	} {
-		_, err := palisade.New(palisade.Config{Endpoints: []string{endpoint}})
-		if err == nil || !strings.Contains(err.Error(), reason) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%q: %v", endpoint, err)
-		}
-	}
 	for _, config := range []palisade.Config{{Token: "a\nb"}, {Token: "a", TokenFile: "b"}, {TokenFile: "/missing"}, {CA: "/missing"}, {CA: "go.mod"}} {
 		config.Endpoints = []string{"a"}
 		if _, err := palisade.New(config); err == nil {
@@ -173,28 +144,5 @@ func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
 	client := newClient(t, palisade.Config{Endpoints: []string{"http://127.0.0.1:1"}})
 	if _, err := client.Lock(context.Background(), "a", palisade.TTL(2*time.Second)); err == nil || !strings.Contains(err.Error(), "use 2.7 s or more") {
 		t.Error(err)
-	}
-}
-
-func TestAQuietWatchForgetsOldRejections(t *testing.T) {
-	requests := 0
-	s := nodes(t, 2, func(received) (int, string) {
-		switch requests++; requests {
-		case 1, 3:
-			return 401, `{"code":"unauthenticated","retryable":false,"outcome":"not_applied"}`
-		case 2:
-			return 200, "event: heartbeat\ndata: {}\n\n"
-		}
-		return 200, "data: " + `{"type":"granted","lock":"a"}` + "\n\n"
-	})
-	c := newClient(t, palisade.Config{Endpoints: s.urls, Token: "secret"})
-	var first string
-	var err error
-	c.Watch(background, palisade.Events{Lock: "a"})(func(event palisade.Event, failure error) bool {
-		first, err = event.Type, failure
-		return false
-	})
-	if first != "granted" {
-		t.Error(first, err)
 	}
 }

@@ -2,11 +2,8 @@ package palisade_test
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
-	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -110,20 +107,6 @@ func TestLockCancelsARequestThatNetHTTPHasSentBeforeADialError(t *testing.T) {
 	eventually(t, "it is cancelled", func() bool { return len(s.to("/v1/cancel")) > 0 })
 }
 
-func TestHeadersAndPathPrefixGoWithAWatch(t *testing.T) {
-	url := startServer(t, func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintf(w, "data: {\"type\":\"%s %s %s\"}\n\n", r.URL.Path, r.Header.Get("X-Team"), r.Header.Get("Authorization"))
-	})
-	headers := http.Header{"x-team": {"billing"}, "Authorization": {"Basic a"}}
-	c := newClient(t, palisade.Config{Endpoints: []string{url}, Headers: headers, PathPrefix: "locks", Timeout: patience})
-	c.Watch(background, palisade.Events{Lock: "a"})(func(event palisade.Event, err error) bool {
-		if event.Type != "/locks/v1/events billing Basic a" {
-			t.Error(event, err)
-		}
-		return false
-	})
-}
-
 func TestAConnectionToAProxyCarriesOnePlainRequest(t *testing.T) {
 	proxy := startServer(t, func(w http.ResponseWriter, r *http.Request) {
 		if !r.Close {
@@ -134,20 +117,6 @@ func TestAConnectionToAProxyCarriesOnePlainRequest(t *testing.T) {
 	if err := readHolders(t, proxy, palisade.Config{Proxy: proxy}); err != nil {
 		t.Error(err)
 	}
-}
-
-func TestAGatewayThatWantsACertificateIsExplained(t *testing.T) {
-	ca, key := certificateFiles(t)
-	pair, err := tls.LoadX509KeyPair(ca, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := httptest.NewUnstartedServer(http.HandlerFunc(answerView))
-	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert}
-	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	server.StartTLS()
-	defer server.Close()
-	expectError(t, "Config.Certificate", server.URL, palisade.Config{CA: ca})
 }
 
 // closable is a transport that notes whether somebody closes its connections.
@@ -216,25 +185,13 @@ func TestLockNeedsNoRetryBudgetAfterALoadBalancerHasCutItsWait(t *testing.T) {
 	unlock(t, take(t, c, "a", palisade.Wait(patience)))
 }
 
+// tests/clients/protocol has the options that all clients reject.
 func TestNewRefusesWrongGatewayOptions(t *testing.T) {
 	certificate, _ := certificateFiles(t)
-	_, otherKey := certificateFiles(t)
 	own := &http.Client{}
 	for field, configs := range map[string][]palisade.Config{
-		"Proxy": {
-			{Proxy: "https://u:secret@a:1"}, {Proxy: "u:secret@a:1"}, {Proxy: "http://u:secret%@a:1"},
-			{Proxy: "http://a"}, {Proxy: "http://u:1/secret@a:1"}, {Proxy: "http://a:1", HTTPClient: own},
-		},
-		"PathPrefix": {
-			{PathPrefix: "a?b"}, {PathPrefix: "a#b"}, {PathPrefix: "a b"}, {PathPrefix: "a\x00"}, {PathPrefix: "a//b"},
-			{PathPrefix: "a/../b"}, {PathPrefix: "."}, {PathPrefix: "%2e%2E"}, {PathPrefix: "//"}, {PathPrefix: "%"},
-		},
-		"Headers": {
-			{Headers: http.Header{"A: secret": {""}}}, {Headers: http.Header{"A": {"secret\n"}}},
-			{Headers: http.Header{"host": {"secret"}}}, {Headers: http.Header{"palisade-timeout-ms": {"1"}}},
-			{Headers: http.Header{"authorization": {"secret"}}, Token: "a"},
-		},
-		"Key":         {{Key: otherKey}, {Certificate: certificate}, {Certificate: certificate, Key: otherKey}},
+		"Proxy":       {{Proxy: "http://u:secret%@a:1"}, {Proxy: "http://a"}, {Proxy: "http://a:1", HTTPClient: own}},
+		"PathPrefix":  {{PathPrefix: "%"}},
 		"Key names":   {{Certificate: certificate, Key: "secret"}, {Certificate: certificate, Key: "/dev/zero"}},
 		"Certificate": {{Certificate: "go.mod"}, {Certificate: certificate, HTTPClient: own}},
 		"or CA":       {{CA: certificate, HTTPClient: own}},

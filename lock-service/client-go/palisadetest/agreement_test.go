@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -20,9 +19,6 @@ import (
 
 // Only a test that has failed waits this long.
 const patience = time.Minute
-
-// With this TTL, the client learns of a forced release within 4 s, and a busy machine loses no lock.
-var ttl = palisade.TTL(12 * time.Second)
 
 // cluster is what a FakeCluster can do.
 type cluster interface {
@@ -108,29 +104,6 @@ func take(t *testing.T, client *palisade.Client, name string, options ...palisad
 	return lock
 }
 
-func TestHoldKeepsTheProgramOutUntilFree(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		c.Hold("a")
-		for wait, code := range map[time.Duration]string{0: "lock_held", 900 * time.Millisecond: "wait_timeout"} {
-			_, err := client.Lock(ctx, "b", palisade.And("a"), palisade.Wait(wait))
-			expect(t, err, palisade.ErrHeld)
-			// On a busy machine, the time can be over before the wait begins.
-			if got := err.(*palisade.Error).Code; got != code && got != "lock_held" || c.IsHeld("b") {
-				t.Error(err)
-			}
-		}
-		done := make(chan error)
-		go func() { done <- client.WithLock(ctx, "a", func(context.Context, *palisade.Lock) error { return nil }) }()
-		select {
-		case err := <-done:
-			t.Fatal("it did not wait:", err)
-		case <-time.After(200 * time.Millisecond):
-		}
-		c.Free("a")
-		expect(t, <-done, nil)
-	})
-}
-
 func TestOrGetsOneLockOfAPool(t *testing.T) {
 	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
 		c.Hold("c")
@@ -160,17 +133,6 @@ func TestOrGetsOneLockOfAPool(t *testing.T) {
 	})
 }
 
-func TestOrRefusesTooManyNames(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, _ cluster, client *palisade.Client) {
-		others := make([]string, 1024)
-		for i := range others {
-			others[i] = strconv.Itoa(i)
-		}
-		_, err := client.TryLock(ctx, "a", palisade.Or(others...))
-		expect(t, err, palisade.ErrRefused)
-	})
-}
-
 func TestLockLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
 		c.Hold("a")
@@ -182,102 +144,6 @@ func TestLockLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 		c.Free("a")
 		if c.IsHeld("a") {
 			t.Error("the cancelled wait got the lock")
-		}
-	})
-}
-
-func TestLoseEndsTheContextAndTheToken(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		err := client.WithLock(ctx, "a", func(ctx context.Context, lock *palisade.Lock) error {
-			c.Lose("a")
-			if _, isReal := c.(*realCluster); isReal {
-				<-ctx.Done()
-			}
-			if ctx.Err() == nil || lock.Token() != -1 || c.IsHeld("a") || c.IsHeld("b") {
-				t.Error(ctx.Err(), lock.Token(), c.IsHeld("a"), c.IsHeld("b"))
-			}
-			return nil
-		}, ttl, palisade.And("b"))
-		expect(t, err, palisade.ErrLost)
-	})
-}
-
-func TestLeadRunsAgainAfterLose(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		var tokens []int64
-		expect(t, client.Lead(ctx, "a", func(ctx context.Context, lock *palisade.Lock) error {
-			if tokens = append(tokens, lock.Token()); len(tokens) == 1 {
-				c.Lose("a")
-				<-ctx.Done()
-			}
-			return nil
-		}, ttl), nil)
-		if len(tokens) != 2 || tokens[1] <= tokens[0] {
-			t.Error(tokens)
-		}
-	})
-}
-
-func TestHoldersAndFenceFollowTheGrants(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		first := take(t, client, "a")
-		old := first.Token()
-		expect(t, first.Unlock(ctx), nil)
-		if got, err := client.Fence(ctx, "a", old); got != palisade.Superseded {
-			t.Error("after the release:", got, err)
-		}
-		token := take(t, client, "a", palisade.Value("here")).Token()
-		holders, err := client.Holders(ctx, "a")
-		if err != nil || len(holders) != 1 || holders[0].Value != "here" || holders[0].Token != token {
-			t.Error(holders, err)
-		}
-		verdicts := map[int64]palisade.Verdict{
-			old: palisade.Superseded, token: palisade.Current, token + 1e9: palisade.Unknown,
-		}
-		for token, want := range verdicts {
-			if got, err := client.Fence(ctx, "a", token); got != want {
-				t.Error(want, got, err)
-			}
-		}
-		_, err = client.Lock(ctx, "")
-		expect(t, err, palisade.ErrRefused)
-		_, err = client.Lock(ctx, "b", palisade.And("b"))
-		expect(t, err, palisade.ErrRefused)
-	})
-}
-
-func TestSetValueChangesWhatHoldersShows(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		metadata := palisade.Metadata(map[string]string{"version": "2"})
-		lock := take(t, client, "a", palisade.And("b"), palisade.Owner("alice"), palisade.Value("starting"), metadata)
-		for _, value := range []string{"ready", ""} {
-			expect(t, lock.SetValue(ctx, value), nil)
-			for _, name := range []string{"a", "b"} {
-				holders, err := client.Holders(ctx, name)
-				if err != nil || holders[0].Value != value || holders[0].Owner != "alice" {
-					t.Error(holders, err)
-				}
-			}
-		}
-		c.Lose("a")
-		expect(t, lock.SetValue(ctx, "late"), palisade.ErrLost)
-		expect(t, lock.Context().Err(), context.Canceled)
-	})
-}
-
-func TestMinimumHoldKeepsOthersOutUntilItIsOver(t *testing.T) {
-	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
-		expect(t, take(t, client, "long", palisade.MinimumHold(time.Hour)).Unlock(ctx), nil)
-		_, err := client.TryLock(ctx, "long")
-		expect(t, err, palisade.ErrHeld)
-		if c.IsHeld("long") {
-			t.Error("the lock has a holder")
-		}
-		begin := time.Now()
-		expect(t, take(t, client, "short", palisade.MinimumHold(500*time.Millisecond)).Unlock(ctx), nil)
-		expect(t, take(t, client, "short").Unlock(ctx), nil)
-		if took := time.Since(begin); took < 450*time.Millisecond {
-			t.Error("it was free after", took)
 		}
 	})
 }

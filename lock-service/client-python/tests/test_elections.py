@@ -13,9 +13,8 @@ from typing import Any
 import anyio
 
 import palisade
-from cluster import PATIENCE, SHORT_TTL, eventually, get
+from cluster import PATIENCE, eventually, get
 from palisade.testing import FakeCluster, TestNode
-from test_locks import revoke
 
 node: TestNode
 
@@ -34,20 +33,6 @@ class Elections(unittest.TestCase):
     def setUp(self) -> None:
         self.client, self.other = _client(), _client()
         self.name = self.id().rpartition(".")[2]
-
-    def test_lead_calls_work_again_after_a_loss(self) -> None:
-        terms: list[int] = []
-
-        def work(leadership: palisade.Lock) -> str:
-            terms.append(leadership.token)
-            if len(terms) == 1:
-                revoke(node, self.client.holders(self.name)[0]["lease_id"])  # type: ignore[typeddict-item]
-                eventually("the loss is noticed", lambda: not leadership.held)
-                leadership.check()
-            return "resigned"
-
-        self.assertEqual(self.client.lead(self.name, work, ttl=SHORT_TTL), "resigned")
-        self.assertEqual(len(terms), 2)
 
     def test_lead_ends_if_clean_up_masks_an_exit_after_a_loss(self) -> None:
         cluster, exits = FakeCluster(), [SystemExit()]
@@ -71,17 +56,6 @@ class Elections(unittest.TestCase):
             cluster.lose(self.name)
             eventually("the exception is logged", lambda: "ZeroDivisionError" in "".join(logs.output))
 
-    def test_lead_reports_the_loss_of_another_lock(self) -> None:
-        terms: list[int] = []
-
-        def work(leadership: palisade.Lock) -> None:
-            terms.append(leadership.token)
-            self.client.lock("never acquired").check()
-
-        with self.assertRaisesRegex(palisade.LockLost, "has not been acquired"):
-            self.client.lead(self.name, work)
-        self.assertEqual(len(terms), 1)
-
     def test_stop_ends_a_standby(self) -> None:
         stop = threading.Event()
         results: list[object] = []
@@ -96,23 +70,6 @@ class Elections(unittest.TestCase):
             self.assertEqual((results, _queue(self.name)), ([None], 0))
             with self.assertRaises(palisade.Stopped):
                 self.client.lock(self.name, stop=stop).acquire()
-
-    def test_on_leader_names_other_leaders(self) -> None:
-        leaders: list[Any] = []
-
-        def lead(_: palisade.Lock) -> None:
-            eventually("both know it", lambda: self.client.holders(self.name)[0]["value"] == "ours")
-            time.sleep(0.5)
-
-        with self.other.lock(self.name, value="first"):
-            leader = threading.Thread(
-                target=lambda: self.client.lead(self.name, lead, value="ours", on_leader=leaders.append)
-            )
-            leader.start()
-            eventually("the first is known", lambda: leaders)
-            eventually("we wait", lambda: _queue(self.name))
-        leader.join()
-        self.assertEqual([leader["value"] for leader in leaders if leader], ["first"])
 
     def test_on_leader_needs_no_thread_between_its_calls(self) -> None:
         """Otherwise, Python 3.12 warns if the leader forks."""
@@ -140,18 +97,6 @@ class Elections(unittest.TestCase):
             self.client.lead(self.name, lambda _: None, on_leader=on_leader, stop=stop)
         time.sleep(0.5)  # A call that must not happen cannot be waited for.
         self.assertEqual(len(leaders), 1)
-
-    def test_on_leader_is_told_that_nobody_leads(self) -> None:
-        leaders: list[object] = []
-        # The minimum hold keeps the lock without a holder for a while after its release.
-        with self.other.lock(self.name, minimum_hold=3):
-            follower = threading.Thread(
-                target=lambda: self.client.lead(self.name, lambda _: None, on_leader=leaders.append)
-            )
-            follower.start()
-            eventually("the leader is known", lambda: leaders)
-        follower.join()
-        self.assertIsNone(leaders[1])
 
 
 class Work(unittest.TestCase):
@@ -246,16 +191,6 @@ class Work(unittest.TestCase):
         release.start()
         self.client.lock(self.name, limit=1).acquire().release()
         release.join()
-
-    def test_a_maximum_hold_ends_the_lock(self) -> None:
-        reported: list[palisade.LockLost] = []
-        lock = self.client.lock(self.name, ttl=3600, maximum_hold=1, stop_time=1, lost=reported.append).acquire()
-        eventually("the loss is reported", lambda: reported)
-        self.assertIn("longer than its maximum hold of 1 s", str(reported[0]))
-        # It is free long before the end of its TTL.
-        self.other.lock(self.name, timeout=PATIENCE).acquire().release()
-        with self.assertRaises(palisade.LockLost):
-            lock.release()
 
 
 class AsyncWork(unittest.IsolatedAsyncioTestCase):

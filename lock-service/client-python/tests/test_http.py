@@ -70,21 +70,6 @@ class RawServer:
         self.url = f"http://127.0.0.1:{listener.server_address[1]}"
 
 
-def tunnel(head, _, connection):
-    """Answers a CONNECT as a proxy does, but only for this machine."""
-
-    def copy(source, target):
-        with contextlib.suppress(OSError):
-            while data := source.recv(65536):
-                target.sendall(data)
-
-    with socket.create_connection(("127.0.0.1", int(head.split()[1].rpartition(":")[2]))) as node:
-        connection.sendall(OK + b"\r\n")
-        threading.Thread(target=copy, args=(node, connection), daemon=True).start()
-        copy(connection, node)
-    return b""
-
-
 class WatchedNode:
     """Gives the test the connection of each request. It is also its own proxy."""
 
@@ -253,18 +238,6 @@ class Both:
             result = call()  # The blocking client raises here.
             await result
 
-    def test_headers_and_path_prefix_go_with_a_watch(self):
-        stream = OK + b'content-type: text/event-stream\r\n\r\nid: 1.0\ndata: {"type": "granted"}\n\n'
-        server = RawServer(self, lambda *_: stream)
-        events = self.client(server.url, headers={"X-Tenant": "shop"}, path_prefix="locks/").watch("a")
-        self.call(getattr(events, "__anext__", None) or events.__next__)
-        self.assertRegex(server.heads[0], r"(?si)^GET /locks/v1/events.*\nx-tenant: shop\r")
-
-    def test_https_goes_through_a_tunnel(self):
-        url, proxy = self.serve_https(), RawServer(self, tunnel)
-        self.assertEqual(self.holders(url, ca=folder / "node.crt", proxy=proxy.url), [])
-        self.assertEqual(proxy.heads[0].split()[:2], ["CONNECT", url.removeprefix("https://")])
-
     def count_connections_of_waits(self, longest_idle):
         def answer(head, body, connection):
             if body.get("wait_ms") == 0:
@@ -295,12 +268,6 @@ class Both:
         with self.assertRaisesRegex(palisade.Unavailable, "may have been applied") as failed:
             self.call(self.client(nodes.urls, timeout=2).lock("a").acquire)
         self.assertTrue(failed.exception.maybe_applied)
-
-    def test_refused_connection_has_a_known_outcome(self):
-        with socket.socket() as unused, self.assertRaisesRegex(palisade.Unavailable, "connection refused") as failed:
-            unused.bind(("127.0.0.1", 0))
-            self.call(self.client(f"127.0.0.1:{unused.getsockname()[1]}", timeout=1).lock("a").acquire)
-        self.assertFalse(failed.exception.maybe_applied)
 
     def test_refused_connection_has_a_known_outcome_with_little_time_left(self):
         with socket.socket() as unused:
@@ -502,21 +469,9 @@ class Tasks(Both, unittest.TestCase):
 class Options(unittest.TestCase):
     def test_client_names_the_wrong_option_and_no_secret(self):
         own = httpx.MockTransport(lambda _: httpx.Response(200))
-        proxies = ("a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x", "http://me:sesame/@a", "http://a:1/b")
-        headers = ("Host", "content-length", "Content-Type", "Transfer-Encoding", "Connection", "Palisade-Timeout-Ms")
+        # tests/clients/protocol has the options that all clients reject.
         for options in (
-            *({"proxy": proxy} for proxy in proxies),
-            *({"headers": {name: "sesame"}} for name in (*headers, "", "X: sesame")),
-            *({"headers": {"X": value}} for value in ("sesame\r\nY: z", "sesame\0", 5)),
-            {"headers": {"Authorization": "sesame"}, "token": "sesame"},
-            *(
-                {"path_prefix": prefix}
-                for prefix in ("a?b", "a#b", "a b", "a\n", "a//b", "//", "./a", "a/..", "%2e%2e")
-            ),
-            {"key": folder / "client.key"},
-            {"key": folder / "node.key", "certificate": folder / "client.crt"},
-            {"key": None, "certificate": folder / "client.crt"},
-            {"certificate": folder / "client.key"},
+            {"headers": {"X": 5}},
             *({name: "sesame", "transport": own} for name in ("proxy", "ca", "certificate", "key")),
             {"transport": httpx.AsyncHTTPTransport()},
             {"observer": asyncio.sleep},

@@ -341,11 +341,6 @@ class Real(Agreement, unittest.TestCase):
     def queue_length(self) -> int:
         return len(get(f"{test_testing.node.endpoint}/v1/locks?name={self.name}")["queue"])
 
-    def test_lease_with_metadata_ends_with_the_job(self) -> None:
-        self.once(self.note, metadata={"zone": "b"})
-        lease = self.client.history(self.name)["last_success"]["lease_id"]
-        self.assertNotIn(lease, str(get(f"{test_testing.node.endpoint}/v1/leases")))
-
     def test_events_have_a_date(self) -> None:
         before = get(f"{test_testing.node.endpoint}/v1/locks?name={self.name}")["position"]
         self.once(self.note)

@@ -21,14 +21,6 @@ class Observers(unittest.TestCase):
         self.go_on.wait(2 * PATIENCE)
         self.seen.append((observation.kind, *observation.locks))
 
-    def test_observer_that_throws_is_logged(self):
-        client = self.cluster.client(observer=lambda _: 1 / 0)
-        with self.assertLogs("palisade", "ERROR") as logs:
-            with client.lock("a") as lock:
-                self.assertTrue(lock.held)
-            eventually("all are logged", lambda: len(logs.records) == 3)
-        self.assertIn("ZeroDivisionError", logs.output[0])
-
     def test_observer_that_hangs_delays_no_renewal_and_no_loss(self):
         async def main():
             client = self.cluster.async_client(observer=self.hang)

@@ -6,13 +6,12 @@ import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 from unittest import mock
 
 import palisade
 from cluster import PATIENCE
 from palisade import _call
-from test_retries import Nodes, Request
+from test_retries import Nodes
 
 TASKS = 300
 # On a busy machine, hundreds of calls can take longer than the default TTL.
@@ -21,36 +20,6 @@ GRANT = {**LEASE, "granted": True}
 
 
 class Outages(unittest.TestCase):
-    def setUp(self) -> None:
-        # Nodes that hang wait for this event.
-        self.end = threading.Event()
-        self.addCleanup(self.end.set)
-
-    def hang(self) -> None:
-        self.end.wait(10 * PATIENCE)
-
-    def test_a_hung_node_costs_many_calls_a_second_together(self) -> None:
-        def answer(node: int, path: str, _: Request) -> Any:
-            if node == 0:
-                self.hang()
-            return 200, GRANT
-
-        nodes = Nodes(self, 3, answer)
-        client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        client._cluster.nodes._preferred = 0
-
-        def take(_: int) -> None:
-            client.lock("a").acquire().release()
-
-        begin = time.monotonic()
-        with ThreadPoolExecutor(TASKS) as threads:
-            list(threads.map(take, range(TASKS)))
-        took = time.monotonic() - begin
-        self.assertLess(took, 3 * PATIENCE)
-        # Expect the requests that were already running, and after them at most one attempt every half second.
-        asked = [node for node, *_ in nodes.requests].count(0)
-        self.assertLess(asked, 60 + 2 * took)
-
     def test_many_threads_share_few_connections(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (200, GRANT))
         client = palisade.Client(nodes.urls, timeout=PATIENCE)

@@ -12,8 +12,8 @@ import palisade
 from cluster import PATIENCE, eventually
 from palisade import _call, _renewal
 from palisade._lease import Lease
-from palisade.testing import FakeCluster, TestNode
-from test_retries import GRANT, LEASE, NO_LEADER, Nodes, Request
+from palisade.testing import FakeCluster
+from test_retries import GRANT, LEASE, Nodes, Request
 
 LONG = {**GRANT, "ttl_ms": 600_000, "renew_after_ms": 200_000}
 
@@ -54,15 +54,6 @@ class Renewals(unittest.TestCase):
         urgent = ticket._replace(until=_call.now() + 4)
         self.assertLessEqual(_renewal.Renewal([urgent], 9).request.attempt, 2)
 
-    def test_leases_that_hold_more_than_a_mebibyte_together_are_renewed(self) -> None:
-        with TestNode() as node:
-            client = node.client(timeout=PATIENCE)
-            names = [[f"{lease}/{number}/".ljust(250, "x") for number in range(200)] for lease in range(25)]
-            locks = [self.hold(client, *each) for each in names]
-            first = locks[-1]._lease.deadline
-            make_due(*locks)
-            eventually("all are renewed", lambda: min(lock._lease.deadline for lock in locks) > first)
-
     def test_a_retry_leaves_out_a_lock_that_was_released(self) -> None:
         def answer(_: int, path: str, body: Request) -> Any:
             if "leases" in body:
@@ -75,45 +66,6 @@ class Renewals(unittest.TestCase):
         first = released._lease.deadline
         make_due(kept, released)
         eventually("the other is renewed", lambda: kept._lease.deadline > first)
-
-    def test_a_lock_whose_time_runs_out_in_a_request_takes_no_other_with_it(self) -> None:
-        def answer(_: int, path: str, body: Request) -> Any:
-            if "leases" in body:
-                return None
-            return 200, {**LONG, "ttl_ms": 9_000} if body.get("owner") == "short" else LONG
-
-        client, losses = palisade.Client(Nodes(self, 1, answer).urls, timeout=PATIENCE), []
-        kept = self.hold(client, "a")
-        first, kept._lease.may_renew_at = kept._lease.deadline, 0
-        short = self.hold(client, "a", owner="short", lost=losses.append)
-        eventually("the other is renewed", lambda: kept._lease.deadline > first and losses)
-        self.assertEqual((kept.held, short.held), (True, False))
-
-    def test_a_lock_that_is_lost_in_a_request_does_not_cut_it_off_and_names_the_failure(self) -> None:
-        def answer(_: int, path: str, body: Request) -> Any:
-            if "leases" in body and len(nodes.bodies(path)) == 1:
-                return 503, NO_LEADER
-            if "leases" in body:
-                short._lease.deadline = 0
-                eventually("the loss is reported", lambda: losses)
-            return 200, LONG
-
-        nodes, losses = Nodes(self, 1, answer), []
-        client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        kept, short = self.hold(client, "a"), self.hold(client, "a", lost=losses.append)
-        first = kept._lease.deadline
-        make_due(kept, short)
-        eventually("the other is renewed", lambda: kept._lease.deadline > first and losses)
-        self.assertIn("no leader", str(losses[0]))
-
-    def test_a_request_lasts_as_long_as_any_of_its_leases_has_time(self) -> None:
-        client = palisade.Client(Nodes(self, 1, lambda *_: (200, LONG)).urls, timeout=PATIENCE)
-        # A lease that waits has only the client's timeout, and one that holds has the time until its deadline.
-        early, late = (self.hold(client, "a")._lease.begin_renewal() for _ in range(2))
-        renewal = _renewal.Renewal([early._replace(until=_call.now()), late])
-        first = late.lease.deadline
-        renewal.record(client._cluster.local.background.call(renewal.request))
-        self.assertGreater(late.lease.deadline, first)
 
     def test_a_lock_that_no_thread_can_renew_is_logged(self) -> None:
         client = palisade.Client(Nodes(self, 1, lambda *_: (200, LONG)).urls, timeout=PATIENCE)

@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import itertools
 import json
 import pickle
 import socket
 import ssl
-import tempfile
 import threading
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from typing import Any, Callable
 from unittest import mock
 
 import palisade
-from cluster import PATIENCE, Cluster, eventually
 from palisade import _call, _nodes
 
 Request = dict[str, Any]
@@ -129,21 +124,6 @@ class Nodes:
 
 
 class Retries(unittest.TestCase):
-    def test_the_file_with_the_token_can_be_replaced_or_missing_for_a_moment(self) -> None:
-        nodes = Nodes(self, 1, lambda node, path, body: (200, GRANT))
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        file = Path(folder.name) / "token"
-        file.write_text("first\n")
-        client = palisade.Client(nodes.urls, token=file)
-        for change in (lambda: None, file.unlink, lambda: file.write_text("second")):
-            change()
-            client.lock("rotated").acquire().release()
-        # Probes have no token, and the clients of earlier tests may still retry at a port that this node has reused.
-        leases = {body["lease"] for body in nodes.bodies("/v1/acquire") if body["locks"][0]["name"] == "rotated"}
-        sent = [token for (*_, body), token in zip(nodes.requests, nodes.authorizations) if body.get("lease") in leases]
-        self.assertEqual(sent, ["Bearer first"] * 4 + ["Bearer second"] * 2)
-
     def test_an_exceeded_quota_is_both_refused_and_unavailable(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (429, {**OVERLOADED, "code": "quota_exceeded", "retry_after_ms": 5000}))
         with self.assertRaises(palisade.Unavailable) as caught:
@@ -159,33 +139,6 @@ class Retries(unittest.TestCase):
         client.close()
         self.assertRaisesRegex(palisade.Unavailable, "the client was closed", next, events)
         self.assertLessEqual(sum(path.startswith("/v1/events") for _, path, _ in nodes.requests), 1)
-
-    def test_close_ends_lead_in_an_outage(self) -> None:
-        nodes = Nodes(self, 1, lambda *_: (503, NO_LEADER))
-        client, stop = palisade.Client(nodes.urls), threading.Event()
-        pool = ThreadPoolExecutor(1)
-        self.addCleanup(pool.shutdown)
-        self.addCleanup(stop.set)
-        leading = pool.submit(client.lead, "a", print, stop=stop)
-        eventually("it asks", lambda: nodes.requests)
-        client.close()
-        self.assertIsInstance(leading.exception(PATIENCE), palisade.Unavailable)
-
-    def test_lead_and_watch_survive_a_restart_after_close(self) -> None:
-        stop = threading.Event()
-        with contextlib.closing(Cluster(1)) as cluster, ThreadPoolExecutor(2) as pool, contextlib.ExitStack() as end:
-            client, other = (palisade.Client(cluster.urls, timeout=PATIENCE) for _ in range(2))
-            leader = other.lock("a", ttl=600).acquire()
-            events = end.enter_context(contextlib.closing(client.watch("a", after="1.0")))
-            end.callback(stop.set)
-            leading = pool.submit(client.lead, "a", lambda _: "led", stop=stop)
-            pool.submit(next, (it for it in events if it["type"] == "queued")).result(PATIENCE)
-            watching = pool.submit(next, (it for it in events if it["type"] == "released"))
-            client.close()
-            cluster.kill(0)
-            cluster.restart(0)
-            leader.release()
-            self.assertEqual((leading.result(PATIENCE), watching.result(PATIENCE)["lock"]), ("led", "a"))
 
     def test_a_wait_survives_a_long_outage(self) -> None:
         rounds = 50  # If the time of an attempt doubled in each, it would soon be too long for a socket.

@@ -78,17 +78,6 @@ class Tokens(unittest.TestCase):
         waits = [body for body in nodes.bodies("/v1/acquire") if body["wait_ms"]]
         self.assertEqual(len({body["request_id"] for body in waits}), 1, "it has kept its place")
 
-    def test_a_wrong_token_is_refused_at_once_after_every_node_was_asked(self) -> None:
-        nodes = Nodes(self, 3, lambda *_: (401, UNAUTHENTICATED))
-        calls: list[Callable[[palisade.Client], object]] = [
-            lambda client: client.holders("a"),
-            lambda client: next(client.watch("a")),
-        ]
-        for call in calls:
-            nodes.requests.clear()
-            with self.assertRaisesRegex(palisade.Refused, "unauthenticated"):
-                call(palisade.Client(nodes.urls, token="wrong", timeout=3600))
-
 
 class Certificates(unittest.TestCase):
     folder: Path

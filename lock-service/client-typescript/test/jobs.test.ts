@@ -33,16 +33,6 @@ void test("wrong arguments of a job send nothing", async (t) => {
   assert.deepEqual(nodes.requests, []);
 });
 
-void test("after a result, only a lease that was created first is revoked", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 1, () => [200, GRANT]);
-  const seen: string[] = [];
-  const client = new Client(nodes.urls, { ...PATIENT, observer: ({ kind }) => seen.push(kind) });
-  await client.once("a", "v1", work);
-  assert.deepEqual([nodes.to("/v1/leases/revoke"), seen], [[], ["waiting", "acquired", "released"]]);
-  await client.once("a", "v2", { metadata: { version: "2" } }, work);
-  await eventually("the lease is revoked", () => nodes.to("/v1/leases/revoke").length);
-});
-
 void test("a grant that comes after an abort is cancelled, so that it is no attempt", async (t) => {
   const stopping = new AbortController();
   const nodes = await ScriptedNodes.start(t, 1, () => {

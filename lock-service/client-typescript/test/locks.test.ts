@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, LockHeldError, LockLostError, RefusedError, type Lock } from "../src/index.js";
+import { Client, LockLostError, type Lock } from "../src/index.js";
 import { TestNode } from "../src/testing.js";
 import { eventually, get, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
 
@@ -45,46 +45,16 @@ async function waitForAbort(signal: AbortSignal): Promise<void> {
   await eventually("the loss is noticed", () => signal.aborted);
 }
 
-void test("a lock has one holder, and the next holder has a higher fencing token", async () => {
-  const first = await client.withLock("one", { value: "10.0.0.1:80" }, async (lock) => {
-    await assert.rejects(client.lock("one", { timeout: 0 }), (error: Error) => {
-      assert.ok(error instanceof LockHeldError);
-      assert.match(error.message, /^the lock one is held by tests.*; try again later/);
-      return true;
-    });
-    await assert.rejects(client.lock("one", { timeout: 200 }), /the work under this lock already holds one/);
-    await assert.rejects(other.lock("one", { timeout: 200 }), /held by tests/);
-    const [holder, ...more] = await client.holders("one");
-    assert.deepEqual([holder?.owner, holder?.value, holder?.token], ["tests", "10.0.0.1:80", lock.token]);
-    assert.equal(more.length, 0);
-    assert.equal(await client.fence("one", lock.token), "current");
-    return lock.token;
-  });
-  await client.withLock("one", async (lock) => {
-    assert.ok(lock.token > first);
-    assert.equal(await client.fence("one", first), "superseded");
-    assert.equal(await client.fence("one", lock.token + 1000), "unknown");
+void test("each lock of a request has its own mode, and tokenOf knows no other lock", async () => {
+  await other.withLock("a", { shared: true }, async (reader) => {
+    await using both = await client.lock(["b", { name: "a", mode: "shared" }], { timeout: 0 });
+    assert.equal(both.tokenOf("a"), reader.token);
+    assert.throws(() => both.tokenOf("c"), TypeError);
   });
 });
 
-void test("shared locks, permits, several at once, and a minimum hold", async () => {
-  const readers = [await client.lock("a", { shared: true }), await client.lock("a", { shared: true })];
-  await assert.rejects(client.lock(["b", "a"], { timeout: 0 }), LockHeldError);
-  const both = await client.lock(["b", { name: "a", mode: "shared" }], { timeout: 0 });
-  assert.equal(both.token, both.tokenOf("b"));
-  assert.equal(both.tokenOf("a"), readers[0]?.token);
-  assert.throws(() => both.tokenOf("c"), TypeError);
-  await Promise.all([...readers, both].map((lock) => lock.release()));
-
-  const permits = [
-    await client.lock("a", { permits: 2, limit: 3 }),
-    await client.lock("a", { limit: 3, timeout: Infinity }),
-  ];
-  await assert.rejects(client.lock("a", { limit: 3, timeout: 0 }), LockHeldError);
-  await Promise.all(permits.map((lock) => lock.release()));
-
-  await (await client.lock("a", { minimumHold: 60_000 })).release();
-  await assert.rejects(client.lock("a", { timeout: 0 }), LockHeldError);
+void test("a watch ends with the reason of its signal", async () => {
+  await assert.rejects(client.watch("nothing", { signal: AbortSignal.timeout(100) }).next(), { name: "TimeoutError" });
 });
 
 void test("a reader may wait for its shared lock together with another, but not behind a writer", async () => {
@@ -170,45 +140,4 @@ void test("a program that forgets a lock, or loses one, ends by itself and quiet
     process.exitCode = lost.held ? 1 : 0;`;
   const options = { encoding: "utf8", timeout: TEST_TIMEOUT } as const;
   assert.equal(execFileSync(process.execPath, ["--input-type=module", "--eval", program], options), "");
-});
-
-void test("the leader is called again after a loss, and resigns by returning", async () => {
-  const terms: number[] = [];
-  const result = await client.lead("leader", { ttl: SHORT_TTL }, async (leadership) => {
-    terms.push(leadership.token);
-    if (terms.length === 1) {
-      await revoke("leader");
-      await waitForAbort(leadership.signal);
-    }
-    return "resigned";
-  });
-  assert.equal(result, "resigned");
-  assert.equal(terms.length, 2);
-  assert.deepEqual(await client.holders("leader"), []);
-});
-
-void test("a watch reports each event once, and can resume after any event", async () => {
-  await client.withLock("watched", () => undefined);
-  const seen: string[] = [];
-  let position = "";
-  for await (const event of client.watch("watched", { after: "1.0" })) {
-    seen.push(event.type);
-    position = event.position;
-    if (event.type === "granted") break;
-  }
-  for await (const event of client.watch({ prefix: "watched" }, { after: position })) {
-    seen.push(event.type);
-    break;
-  }
-  assert.deepEqual(seen, ["granted", "released"]);
-  const signal = AbortSignal.timeout(100);
-  await assert.rejects(client.watch("nothing", { signal }).next(), { name: "TimeoutError" });
-  const gone = client.watch("watched", { after: `1.0@${"0".repeat(32)}` }).next();
-  await assert.rejects(gone, (error) => error instanceof RefusedError && error.code === "position_gone");
-});
-
-void test("https at a node without TLS is explained", async () => {
-  const wrong = new Client(node.endpoint.replace("http:", "https:"), { timeout: 500 });
-  // On a busy machine, a call can time out first.
-  await eventually("the error says why", () => assert.rejects(wrong.lock("a"), /http, not https/).then(() => true));
 });

@@ -10,6 +10,7 @@ import {
   type ClientOptions,
   type LeadOptions,
   type Lock,
+  type LockOptions,
   type OnceOptions,
 } from "../src/index.js";
 import { FakeCluster } from "../src/testing.js";
@@ -103,6 +104,16 @@ void test("each public parameter rejects wrong values before any request", async
   ];
   for (const row of others) await assertRejectsOthers(...row);
   assert.deepEqual(nodes.requests, []);
+});
+
+void test("an owner, metadata or a value of the wrong type is refused", async () => {
+  const client = new FakeCluster().client({ timeout: TEST_TIMEOUT });
+  for (const options of [{ owner: 1 }, { metadata: { a: 1 } }, { metadata: new Map() }, { metadata: null }]) {
+    const message = new RegExp(`\`${Object.keys(options).join()}\``);
+    await assert.rejects(client.lock("a", options as unknown as LockOptions), { name: "TypeError", message });
+  }
+  const setting = client.withLock("a", (lock) => lock.setValue(undefined as unknown as null));
+  await assert.rejects(setting, { name: "TypeError", message: /`value`/ });
 });
 
 void test("arguments in the wrong place are rejected, and take no lock", async () => {

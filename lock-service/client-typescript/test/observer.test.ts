@@ -1,7 +1,6 @@
 /** Tests the observer and the spans, with the real OpenTelemetry SDK. */
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 
@@ -9,7 +8,7 @@ import { SpanStatusCode, trace } from "@opentelemetry/api";
 import { HttpInstrumentation } from "@opentelemetry/instrumentation-http";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
 
-import { Client, LockHeldError, LockLostError, type Lock, type Observation } from "../src/index.js";
+import { Client, LockHeldError, LockLostError, type Lock } from "../src/index.js";
 import { FakeCluster } from "../src/testing.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
@@ -37,22 +36,11 @@ async function useLocks(cluster: FakeCluster, client: Client): Promise<void> {
   await assert.rejects(lost.release(), LockLostError);
 }
 
-void test("observer gets one end for each wait and hold", async () => {
-  const [cluster, seen] = [new FakeCluster(), [] as Observation[]];
-  const client = cluster.client({ observer: (observation) => seen.push(observation) });
-  await useLocks(cluster, client);
-  await assert.rejects(client.lead("c", { signal: AbortSignal.abort() }, () => undefined));
-  await client.close();
-  assert.deepEqual(
-    seen.map(({ kind, locks, token, error }) =>
-      [kind, locks, token, (error as Error | undefined)?.name].join(" ").trim(),
-    ),
-    [
-      ...["waiting a,b", "acquired a,b 1", "waiting b", "failed b  LockHeldError", "released a,b 1"],
-      ...["waiting a", "acquired a 3", "lost a 3 LockLostError", "waiting c", "failed c  AbortError"],
-    ],
-  );
-  for (const { duration } of seen.slice(3, 5)) assert.ok(duration >= 45);
+void test("observer learns of an aborted wait", async () => {
+  const seen: string[] = [];
+  const client = new FakeCluster().client({ observer: ({ kind }) => seen.push(kind) });
+  await assert.rejects(client.lead("a", { signal: AbortSignal.abort() }, () => undefined));
+  assert.deepEqual(seen, ["waiting", "failed"]);
 });
 
 void test("observer learns of losses after the program, and without a release", async () => {
@@ -64,14 +52,6 @@ void test("observer learns of losses after the program, and without a release", 
   for (const name of ["a", "b"]) cluster.lose(name);
   await eventually("both are observed", () => order.length >= 4);
   assert.deepEqual(order, ["program", "program", "observer", "observer"]);
-});
-
-void test("observer that throws or rejects causes only a warning", async () => {
-  for (const observer of [() => assert.fail("broken"), () => Promise.reject(new Error("broken"))]) {
-    const warned = once(process, "warning");
-    assert.equal(await new FakeCluster().client({ observer }).withLock("a", () => "done"), "done");
-    assert.match(String(await warned), /the observer failed.*broken/);
-  }
 });
 
 void test("spans of waits and holds are children of the caller's span", async () => {

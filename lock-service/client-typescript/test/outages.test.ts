@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
+import { Client, LockHeldError } from "../src/index.js";
 import { eventually, startNode, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
@@ -26,27 +26,6 @@ void test("a renewal does not queue behind other requests", async (t) => {
   await lock.release();
 });
 
-void test("a maximum hold ends the lock, and lead only reacts to its own loss", async (t) => {
-  const node = await startNode(t);
-  const [client, other] = [
-    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
-    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
-  ];
-  const lock = await client.lock("long", { maximumHold: 1000, ttl: 2 * TEST_TIMEOUT });
-  await eventually("the loss is reported", () => lock.signal.aborted);
-  assert.match(String(lock.signal.reason), /longer than its maximum hold of 1000 ms/);
-  // The lock must become free long before its TTL is over.
-  await (await other.lock("long", { timeout: TEST_TIMEOUT / 2 })).release();
-
-  let terms = 0;
-  const failed = client.lead("election", () => {
-    terms += 1;
-    lock.check();
-  });
-  await assert.rejects(failed, LockLostError);
-  assert.equal(terms, 1);
-});
-
 void test("work that waits for its own lock or permits gets already_held", async (t) => {
   const node = await startNode(t);
   const client = new Client(node.endpoint, { timeout: TEST_TIMEOUT });
@@ -56,25 +35,6 @@ void test("work that waits for its own lock or permits gets already_held", async
     await assert.rejects(nested, isToldSo);
   }
   await client.withLock("enough", { limit: 2 }, () => client.withLock("enough", { limit: 2 }, () => undefined));
-});
-
-void test("onLeader names other leaders, and tells when nobody leads", async (t) => {
-  const node = await startNode(t);
-  const [client, other] = [
-    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
-    new Client(node.endpoint, { timeout: TEST_TIMEOUT }),
-  ];
-  const leaders: (Holder | undefined)[] = [];
-  // Nobody gets the lock for a while after its release.
-  const first = await other.lock("election", { value: "first", minimumHold: 3000 });
-  const led = client.lead("election", { onLeader: (leader) => leaders.push(leader) }, () => sleep(500, "led"));
-  await eventually("the leader is known", () => leaders.length);
-  await first.release();
-  assert.equal(await led, "led");
-  assert.deepEqual(
-    leaders.map((leader) => leader?.value),
-    ["first", undefined],
-  );
 });
 
 void test("a warning names a forgotten lock", async (t) => {

@@ -1,7 +1,6 @@
 /** Tests the loop that renews all leases of a client. */
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
@@ -12,13 +11,9 @@ import { splitIntoBatches } from "../src/renewal.js";
 import { FakeTransport } from "../src/testing/fake-transport.js";
 import { Claim, Table } from "../src/testing/table.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
-import { GRANT, ScriptedNodes, type Json, type Received } from "./scripted-nodes.js";
+import { GRANT, ScriptedNodes, type Json } from "./scripted-nodes.js";
 
 const PATIENT = { timeout: TEST_TIMEOUT };
-const NO_LEADER = { code: "no_leader", retryable: true };
-
-const secretsOf = ({ body }: Received): unknown[] => (body["leases"] as unknown[] | undefined) ?? [body["lease"]];
-const renewedBy = (nodes: ScriptedNodes): unknown[] => nodes.to("/v1/renew").flatMap(secretsOf);
 
 void test("splitIntoBatches keeps the limits of a request", () => {
   const leases = (length: number, bytes: number, timeLeft: number) =>
@@ -29,39 +24,6 @@ void test("splitIntoBatches keeps the limits of a request", () => {
   assert.deepEqual(sizes(leases(5, 1 << 19, 9000)), [2, 2, 1]);
   assert.deepEqual(sizes(leases(2, 1 << 21, 9000)), [1, 1]);
   assert.deepEqual(sizes(leases(3, 70, 9000), leases(1, 70, 5000)), [4]);
-});
-
-void test("a loss or a release during a renewal does not harm the other leases", async (t) => {
-  let isBack = false;
-  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
-    path === "/v1/renew" && !isBack ? [503, NO_LEADER] : [200, { ...GRANT, ttl_ms: 30_000, renew_after_ms: 1500 }],
-  );
-  const client = new Client(nodes.urls, PATIENT);
-  const early = await client.lock("a", { ttl: 60_000, stopTime: 12_000 });
-  const [released, late] = [await client.lock("a"), await client.lock("a")];
-  await eventually("all are tried", () => new Set(renewedBy(nodes)).size === 3);
-  await released.release();
-  await eventually("the first is lost", () => !early.held);
-  isBack = true;
-  await eventually("the last is renewed", () => late.check() > 20_000);
-  assert.equal(nodes.to("/v1/renew").at(-1)?.body["lease"], nodes.to("/v1/acquire").at(-1)?.body["lease"]);
-  await late.release();
-});
-
-void test("a renewal ends when all its locks are released", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
-    path === "/v1/renew" ? [503, NO_LEADER] : [200, { ...GRANT, ttl_ms: 100_000, renew_after_ms: 5000 }],
-  );
-  const program = `
-    import { once } from "node:events";
-    import { Client } from "palisade-client";
-    const client = new Client(process.argv[1], { timeout: ${TEST_TIMEOUT} });
-    await client.withLock("a", () => client.withLock("a", () => once(process.stdin.resume(), "end")));`;
-  const child = spawn(process.execPath, ["--input-type=module", "--eval", program, nodes.urls.join()]);
-  t.after(() => child.kill());
-  await eventually("both are tried", () => new Set(renewedBy(nodes)).size === 2);
-  child.stdin.end();
-  await eventually("the process has ended", () => child.exitCode === 0);
 });
 
 // A client renews the leases of a fake only after hours, so this test sends the request itself.

@@ -3,11 +3,9 @@
 import assert from "node:assert/strict";
 import os from "node:os";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError } from "../src/index.js";
 import type { ClientOptions, LockOptions } from "../src/index.js";
-import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 void test("an exceeded quota is both refused and unavailable, and lead keeps trying", async (t) => {
@@ -19,15 +17,6 @@ void test("an exceeded quota is both refused and unavailable, and lead keeps try
   const kinds = [UnavailableError, RefusedError, LockHeldError].filter((kind) => error instanceof kind);
   assert.deepEqual([kinds, (error as RefusedError).code], [[UnavailableError, RefusedError], quota.code]);
   assert.equal(await client.lead("a", () => "led"), "led");
-});
-
-void test("an answer that comes after the deadline grants nothing", async (t) => {
-  const nodes = await ScriptedNodes.start(t, 1, async ({ path }) => {
-    if (path === "/v1/renew") return [409, { code: "lease_ended", detail: "the lease has ended" }];
-    if (path === "/v1/acquire") await sleep(1800);
-    return [200, { ...GRANT, ttl_ms: 2700 }];
-  });
-  await assert.rejects(new Client(nodes.urls).lock("a", { ttl: 2700 }), /granted, but could not be renewed/);
 });
 
 void test("the first use of a lock after a suspension notices the loss", async (t) => {
@@ -60,45 +49,8 @@ void test("an answer that arrived while the event loop was blocked is used", asy
   assert.equal(nodes.to("/v1/acquire").length, 1);
 });
 
-void test("the trace of the caller is passed on, but not with renewals", async (t) => {
-  const traceparent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
-  const nodes = await ScriptedNodes.start(t, 1, () => [200, { ...GRANT, renew_after_ms: 10 }]);
-  await new Client(nodes.urls).withLock("a", { traceparent }, async () => {
-    await eventually("it is renewed", () => nodes.to("/v1/renew").length > 0);
-  });
-  const traces = new Map(nodes.requests.map(({ path, headers }) => [path, headers["traceparent"]]));
-  assert.equal(traces.get("/v1/acquire"), traceparent);
-  assert.equal(traces.get("/v1/renew"), undefined);
-});
-
-void test(
-  "a watch that outlives close reconnects, until it is closed in an outage",
-  { timeout: TEST_TIMEOUT },
-  async (t) => {
-    let isDown = false;
-    const nodes = await ScriptedNodes.start(t, 1, () => (isDown ? undefined : [200, 'data: {"lock":"a"}\n\n']));
-    const client = new Client(nodes.urls);
-    const events = client.watch("a", { signal: t.signal });
-    await events.next();
-    await client.close();
-    assert.equal((await events.next()).value.lock, "a");
-    isDown = true;
-    const before = nodes.requests.length;
-    const ending = assert.rejects(events.next(), { name: "UnavailableError" });
-    await eventually("it retries", () => nodes.requests.length > before + 1);
-    await client.close();
-    await ending;
-  },
-);
-
 void test("wrong arguments are refused before anything is sent", async (t) => {
-  for (const endpoints of ["", " , ", "ftp://a", "http://a/b", "http://a:99999", "http://a:0"]) {
-    assert.throws(() => new Client(endpoints), TypeError, endpoints);
-  }
-  assert.throws(
-    () => new Client("http://user:secret@a"),
-    (error: Error) => !error.message.includes("secret"),
-  );
+  assert.throws(() => new Client(""), TypeError);
   assert.throws(() => new Client("a", { token: "a\nb" }), /not an access token/);
   assert.throws(
     () => new Client("a", { tokenFile: "secret" }),

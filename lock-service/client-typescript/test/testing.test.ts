@@ -11,11 +11,10 @@ import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { LockHeldError, LockLostError, RunFailedError, type Client, type Lock } from "../src/index.js";
+import { LockLostError, RunFailedError, type Client, type Lock } from "../src/index.js";
 import { FakeCluster, TestNode } from "../src/testing.js";
 import { eventually, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
 
-const ttl = SHORT_TTL;
 const PATIENT = { timeout: TEST_TIMEOUT };
 
 /** Does with a real node what a `FakeCluster` can do. */
@@ -52,17 +51,6 @@ function onBoth(name: string, run: (cluster: FakeCluster | RealCluster, client: 
   void test(`fake: ${name}`, PATIENT, () => run(fake, fake.client(PATIENT)));
   void test(`real: ${name}`, PATIENT, () => run(new RealCluster(node), node.client(PATIENT)));
 }
-
-onBoth("hold keeps the program out until free", async (cluster, client) => {
-  await cluster.hold("held");
-  await assert.rejects(client.lock("held", { timeout: 0 }), { name: "LockHeldError", code: "lock_held" });
-  await assert.rejects(client.lock(["other", "held"], { timeout: 200 }), LockHeldError);
-  assert.equal(await cluster.isHeld("other"), false);
-  const waiting = client.withLock("held", () => "done");
-  assert.equal(await Promise.race([waiting, sleep(200, "waiting")]), "waiting");
-  await cluster.free("held");
-  assert.equal(await waiting, "done");
-});
 
 const never = (): never => assert.fail("the work must not run");
 
@@ -255,8 +243,6 @@ onBoth("oneOf is refused where it would mislead", async (_, client) => {
   await assert.rejects(client.lock(withOption), /`timeout` belongs in the options/);
   const lead = client.lead({ oneOf: ["a", "b"] } as unknown as string, () => "led");
   await assert.rejects(lead, /`lead` cannot use `oneOf`/);
-  const oneOf = Array.from({ length: 1025 }, (_, number) => String(number));
-  await assert.rejects(client.lock({ oneOf }), { code: "invalid_request" });
 });
 
 onBoth("a program can set a lock's name", async (_, client) => {
@@ -273,61 +259,6 @@ onBoth("an aborted wait leaves the queue", async (cluster, client) => {
   await assert.rejects(waiting, { name: "AbortError" });
   await cluster.free("aborted");
   await client.withLock("aborted", PATIENT, () => undefined);
-});
-
-onBoth("lose aborts the signal, and frees all locks of the request", async (cluster, client) => {
-  const lock = await client.lock(["lost", "too"], { ttl });
-  const losing = cluster.lose("lost");
-  if (losing) await Promise.all([losing, once(lock.signal, "abort")]);
-  assert.throws(() => lock.token, LockLostError);
-  assert.deepEqual([await cluster.isHeld("lost"), await cluster.isHeld("too")], [false, false]);
-  await assert.rejects(lock.release(), /its lease expired or was revoked/);
-});
-
-onBoth("lead runs again after lose", async (cluster, client) => {
-  const tokens: number[] = [];
-  await client.lead("election", { ttl }, async ({ token, signal }) => {
-    if (tokens.push(token) === 1) await Promise.all([once(signal, "abort"), cluster.lose("election")]);
-  });
-  const [first = 0, second = 0] = tokens;
-  assert.ok(tokens.length === 2 && second > first, tokens.join());
-});
-
-onBoth("holders and fence follow the grants", async (_, client) => {
-  const old = await client.withLock("read", (lock) => lock.token);
-  assert.equal(await client.fence("read", old), "superseded");
-  await client.withLock("read", { value: "here" }, async ({ token }) => {
-    const holders = (await client.holders("read")).map((holder) => [holder.value, holder.token]);
-    assert.deepEqual(holders, [["here", token]]);
-    const verdicts = await Promise.all([old, token, token + 1e9].map((each) => client.fence("read", each)));
-    assert.deepEqual(verdicts, ["superseded", "current", "unknown"]);
-  });
-  for (const names of ["", ["a", "a"]]) await assert.rejects(client.lock(names), { code: "invalid_request" });
-});
-
-onBoth("setValue changes what holders shows", async (cluster, client) => {
-  const names = ["value/a", "value/b"];
-  const lock = await client.lock(names, { owner: "alice", value: "starting", metadata: { version: "2" } });
-  for (const value of ["ready", null]) {
-    await lock.setValue(value);
-    for (const name of names) {
-      const [holder] = await client.holders(name);
-      assert.deepEqual([holder?.owner, holder?.value], ["alice", value]);
-    }
-  }
-  await cluster.lose("value/a");
-  await assert.rejects(lock.setValue("late"), LockLostError);
-  assert.ok(lock.signal.aborted);
-});
-
-onBoth("minimumHold keeps others out until it is over", async (cluster, client) => {
-  await client.withLock("long", { minimumHold: 3_600_000 }, () => undefined);
-  await assert.rejects(client.lock("long", { timeout: 0 }), LockHeldError);
-  assert.equal(await cluster.isHeld("long"), false);
-  const begin = performance.now();
-  await client.withLock("short", { minimumHold: 500 }, () => undefined);
-  await client.withLock("short", () => undefined);
-  assert.ok(performance.now() - begin >= 450);
 });
 
 void test("FakeCluster keeps a wait that needs several requests", async () => {

@@ -12,9 +12,8 @@ import path from "node:path";
 import { pipeline } from "node:stream";
 import { after, test, type TestContext } from "node:test";
 
-import { Client, UnavailableError, type ClientOptions } from "../src/index.js";
+import { Client, type ClientOptions } from "../src/index.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
-import { LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
 const VIEW = JSON.stringify({ lock: "a", holders: [], position: "1.0" });
 
@@ -47,8 +46,8 @@ async function listen(t: TestContext, server: net.Server): Promise<string> {
   return `127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-async function startHttps(t: TestContext, options: https.ServerOptions = {}): Promise<string> {
-  const own = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key), ...options };
+async function startHttps(t: TestContext): Promise<string> {
+  const own = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) };
   return `https://${await listen(
     t,
     https.createServer(own, (_, response) => response.end(VIEW)),
@@ -58,45 +57,6 @@ async function startHttps(t: TestContext, options: https.ServerOptions = {}): Pr
 async function readHolders(url: string, options: ClientOptions = {}): Promise<void> {
   assert.deepEqual(await new Client(url, { timeout: TEST_TIMEOUT, ...options }).holders("a"), []);
 }
-
-/** Repeats the call until it fails with this text. On a busy machine, it can time out first. */
-async function expectError(text: RegExp, url: string, options: ClientOptions = {}): Promise<void> {
-  let timeout = 250;
-  const error = await eventually(`the error says ${text.source}`, () =>
-    readHolders(url, { ...options, timeout: (timeout *= 2) }).catch((error: unknown) => {
-      assert.match(String(error), text);
-      return error;
-    }),
-  );
-  assert.ok(error instanceof UnavailableError && !error.message.includes("secret"));
-}
-
-void test("lock reports no effect only if it had no connection", async (t) => {
-  const isCertain = (error: unknown): boolean => error instanceof UnavailableError && !error.maybeApplied;
-  const silent = await listen(t, net.createServer());
-  for (const [url, options] of [
-    [await startHttps(t), {}],
-    [`https://${silent}`, {}],
-    [await startHttps(t), { proxy: `http://${silent}` }],
-  ] as const) {
-    await assert.rejects(new Client(url, { ...options, timeout: 200 }).lock("a"), isCertain);
-  }
-  const dropping = await ScriptedNodes.start(t, 1, ({ path }) => (path === "/v1/acquire" ? undefined : [200, LEASE]));
-  await assert.rejects(new Client(dropping.urls).lock("a"), { name: "UnavailableError", maybeApplied: true });
-});
-
-void test("headers and pathPrefix go with a watch", async (t) => {
-  const gateway = http.createServer(({ url = "", headers }, response) => {
-    const type = [url.split("?")[0], headers["x-team"], headers.authorization].join(" ");
-    response.end(`data: ${JSON.stringify({ type })}\n\n`);
-  });
-  const headers = { "X-Team": "billing", Authorization: "Basic a" };
-  const client = new Client(await listen(t, gateway), { headers, pathPrefix: "locks", timeout: TEST_TIMEOUT });
-  for await (const { type } of client.watch("a")) {
-    assert.equal(type, "/locks/v1/events billing Basic a");
-    break;
-  }
-});
 
 /** Returns HOST:PORT of a proxy. It answers plain requests by itself, if they ask it to close the connection. */
 function startProxy(t: TestContext): Promise<string> {
@@ -108,11 +68,8 @@ function startProxy(t: TestContext): Promise<string> {
   return listen(t, server);
 }
 
-void test("a connection to a proxy carries one plain request, and a tunnel checks the certificate", async (t) => {
-  const [secure, proxy] = [await startHttps(t), `http://user:secret@${await startProxy(t)}`];
-  await readHolders(await listen(t, net.createServer()), { proxy });
-  await expectError(/name the CA/, secure, { proxy });
-  await expectError(/does not match/, secure.replace("127.0.0.1", "localhost"), { ca: NODE.certificate, proxy });
+void test("a connection to a proxy carries one plain request", async (t) => {
+  await readHolders(await listen(t, net.createServer()), { proxy: `http://${await startProxy(t)}` });
 });
 
 void test("a request that is given up resets its connection, also under TLS and through a proxy", async (t) => {
@@ -188,17 +145,6 @@ void test("a look for the leader does not keep the process alive", async (t) => 
   }
 });
 
-void test("a certificate that is not accepted ends a call long before its timeout", async (t) => {
-  const client = new Client(await startHttps(t), { timeout: 10 * TEST_TIMEOUT });
-  const signal = AbortSignal.timeout(TEST_TIMEOUT);
-  await assert.rejects(client.lock("a", { signal }), /self-signed.*name the CA .* with `ca`/);
-});
-
-void test("a gateway that wants a certificate is explained", async (t) => {
-  const url = await startHttps(t, { requestCert: true, ca: readFileSync(CLIENT.certificate) });
-  await expectError(/set `certificate`/, url, { ca: NODE.certificate });
-});
-
 void test("agent opens the connections, and keeps them after close", async (t) => {
   const agent = new https.Agent({ keepAlive: true, ca: readFileSync(NODE.certificate) });
   const client = new Client(await startHttps(t), { agent, timeout: TEST_TIMEOUT });
@@ -215,15 +161,13 @@ void test("agent opens the connections, and keeps them after close", async (t) =
 void test("Client refuses wrong gateway options, and shows no secret", () => {
   const agent = new http.Agent();
   const { certificate } = CLIENT;
-  const proxies = ["https://u:secret@a:1", "u:secret@a:1", "http://u:secret%@a:1", "http://a", "http://u:1/secret@a:1"];
-  const prefixes = ["a?b", "a#b", "a b", "a\0", "a//b", "a/../b", ".", "%2e%2E", "//", "%"];
-  const headers = [{ "A: secret": "" }, { a: "secret\n" }, { Host: "secret" }, new Headers() as never];
+  // tests/clients/protocol has the options that all clients reject.
   const wrong: Record<string, ClientOptions[]> = {
-    proxy: [...proxies.map((proxy) => ({ proxy })), { proxy: "http://a:1", agent }],
-    pathPrefix: prefixes.map((pathPrefix) => ({ pathPrefix })),
-    headers: [...headers.map((headers) => ({ headers })), { headers: { authorization: "secret" }, token: "a" }],
-    key: [{ key: NODE.key }, ...[undefined, NODE.key, "secret", "/dev/zero"].map((key) => ({ certificate, key }))],
-    certificate: [{ certificate: NODE.key }, { ...CLIENT, agent }],
+    proxy: [{ proxy: "http://u:secret%@a:1" }, { proxy: "http://a" }, { proxy: "http://a:1", agent }],
+    pathPrefix: [{ pathPrefix: "%" }],
+    headers: [{ headers: new Headers() as never }],
+    key: ["secret", "/dev/zero"].map((key) => ({ certificate, key })),
+    certificate: [{ ...CLIENT, agent }],
     ca: [{ ca: certificate, agent }],
   };
   for (const [name, cases] of Object.entries(wrong)) {

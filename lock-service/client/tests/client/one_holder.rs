@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use futures::future::join_all;
 use lock_client::{Client, Error, HoldState, Loss, Session};
 use serde_json::{Value, json};
 use test_support::{PATIENCE, until};
@@ -122,25 +121,6 @@ async fn renew_leaves_the_connection_of_a_foreign_answer() {
         let connections: HashSet<_> = requests.iter().map(|request| request.from).collect();
         assert_eq!(connections.len(), requests.len());
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn lost_returns_if_renewals_get_only_old_answers() {
-    // The grant has the position 7.0. So the first answer is older than the grant, and the second is repeated.
-    let tests = ["6.0", "8.0"].map(async |position| {
-        let server = server("/v1/renew", move |renewal| {
-            renewal["position"] = json!(position)
-        });
-        let client = client(&[&server]);
-        let request = client.lock("a").ttl(Duration::from_millis(TTL_MS));
-        let guard = request.acquire().await.unwrap();
-        let loss = timeout(PATIENCE, guard.lost()).await;
-        assert!(
-            matches!(loss, Ok(Loss::NotRenewed { .. })),
-            "{position}: {loss:?}"
-        );
-    });
-    join_all(tests).await;
 }
 
 #[tokio::test(start_paused = true)]

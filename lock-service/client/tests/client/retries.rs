@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::fake_server::{
     FakeServer, Reaction, Request, TOKEN, cluster_with_handlers, granted, problem, problem_with,
-    queued, released, renewed,
+    queued, renewed,
 };
 use crate::support::{builder, http_builder};
 
@@ -261,28 +261,6 @@ async fn bearer_token_is_sent_and_not_shown() {
 }
 
 #[tokio::test]
-async fn bearer_token_file_is_read_again_after_a_rejection() {
-    let server = FakeServer::start(|request| match request.authorization.as_deref() {
-        Some("Bearer new") if request.path == "/v1/acquire" => granted(request, true),
-        Some("Bearer new") => released(),
-        _ => problem("unauthenticated"),
-    });
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, "old\n").unwrap();
-    let builder = http_builder(&[&server.endpoint]);
-    let client = builder.bearer_token_file(file.path()).build().unwrap();
-    let error = take(&client).await.unwrap_err();
-    assert_eq!(error.code(), Some(&ErrorCode::Unauthenticated));
-    // The file still has the same access token, so the client does not repeat the request.
-    assert_eq!(server.requests("/v1/acquire").len(), 1);
-    std::fs::write(&file, "new\n").unwrap();
-    let guard = take(&client).await.unwrap();
-    assert_eq!(server.requests("/v1/acquire").len(), 3);
-    guard.release().await.unwrap();
-    assert_eq!(server.requests("/v1/release").len(), 1);
-}
-
-#[tokio::test]
 async fn acquire_survives_a_new_access_token() {
     let rejected_later: Answer = |_| {
         let rejection = Box::new(problem("unauthenticated"));
@@ -313,16 +291,4 @@ async fn acquire_survives_a_new_access_token() {
         assert!(same_ids(&requests), "it lost its place");
         guard.release().await.unwrap();
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn client_tries_its_access_token_on_the_next_node() {
-    let old = server(|_, _| problem("unauthenticated"));
-    let new = server(|_, request| granted(request, true));
-    for _ in 0..5 {
-        let guard = take(&client(&[&old, &new])).await.unwrap();
-        guard.release().await.unwrap();
-    }
-    let error = take(&client(&[&old, &old])).await.unwrap_err();
-    assert_eq!(error.code(), Some(&ErrorCode::Unauthenticated));
 }

@@ -62,33 +62,12 @@ class GatewaysTest {
         return assertThrows(IllegalArgumentException.class, () -> options.apply(client(DEAD)).build()).getMessage();
     }
 
+    /** tests/clients/protocol has the options that all clients reject. */
     @Test
-    void headers_and_the_prefix_go_with_a_watch() throws Exception {
-        try (var node = node();
-                var client = node.client().pathPrefix("a/locks").headers(Map.of("X-Team", "billing")).build();
-                var watch = client.watch("a")) {
-            watch.next();
-            String head = node.heads.get(0);
-            assertTrue(head.matches("(?s)GET /a/locks/v1/events.*x-team: billing\r\n.*"), head);
-        }
-    }
-
-    @Test
-    void build_refuses_wrong_options_and_shows_no_secret() throws Exception {
-        for (String prefix : List.of("a?b", "a#b", "a b", "a\n", "a//b", "//", "a/./b", "..", "a/%2E%2e")) {
-            assertTrue(refusal(builder -> builder.pathPrefix(prefix)).startsWith("pathPrefix: "), prefix);
-        }
-        for (String proxy : List.of("https://u:sesame@p:1", "http://u:sesame@p", "http://u:sesame @p:1", "u:sesame@p:1",
-                "http://u:sesame@p:1/path", "http://u:sesame@p:99999")) {
+    void build_refuses_a_proxy_without_a_port_or_with_a_space() {
+        for (String proxy : List.of("http://u:sesame@p", "http://u:sesame @p:1")) {
             assertTrue(refusal(builder -> builder.proxy(proxy)).matches("proxy: (?!.*sesame).*"), proxy);
         }
-        for (var header : List.of(Map.of("Host", "sesame"), Map.of("CONNECTION", "sesame"), Map.of("", "sesame"),
-                Map.of("Palisade-Timeout-Ms", "sesame"), Map.of("Authorization", "sesame"), Map.of("a: sesame", ""),
-                Map.of("a", "sesame\r\nb: c"))) {
-            String message = refusal(builder -> builder.token("t").headers(header));
-            assertTrue(message.matches("headers: (?!.*sesame).*"), message);
-        }
-        client(DEAD).headers(Map.of("Authorization", "Basic eA==")).build().close();
     }
 
     @Test

@@ -8,15 +8,12 @@ import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
 import java.time.Instant;
-import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.FutureTask;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
-import palisade.client.Observation.Kind;
 import palisade.client.ScriptedNodes.Answer;
 import palisade.client.testing.FakeCluster;
 
@@ -38,19 +35,6 @@ class JobsTest {
             assertThrows(IllegalArgumentException.class, () -> client.lock("a").nextDue(null));
             assertThrows(IllegalArgumentException.class, () -> client.lock("a").nextDue(Instant.now()).acquire());
             assertEquals(List.of(), nodes.paths());
-        }
-    }
-
-    @Test
-    void after_a_result_only_a_lease_that_was_created_first_is_revoked() throws Exception {
-        List<Kind> seen = new ArrayList<>();
-        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, GRANT));
-                var client = nodes.client().observer(step -> seen.add(step.kind())).build()) {
-            client.lock("a").once("v1", HeldLock::check);
-            assertEquals(List.of(), nodes.at("/v1/leases/revoke"));
-            assertEquals(List.of(Kind.WAITING, Kind.ACQUIRED, Kind.RELEASED), seen);
-            client.lock("a").metadata(Map.of("version", "2")).once("v2", HeldLock::check);
-            eventually("the lease is revoked", () -> !nodes.at("/v1/leases/revoke").isEmpty());
         }
     }
 

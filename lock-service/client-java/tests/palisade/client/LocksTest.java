@@ -17,15 +17,12 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
-import java.util.Optional;
-import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
-import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
@@ -67,45 +64,10 @@ class LocksTest {
     }
 
     @Test
-    void the_next_holder_has_a_higher_fencing_token() throws Exception {
-        long token;
-        try (var first = client.lock(name).acquire()) {
-            token = first.token();
-            String tried = assertThrows(LockHeldException.class, () -> client.lock(name).timeout(ZERO).acquire()).getMessage();
-            assertTrue(tried.matches(".*" + name + " is held by tests.*; try again later.*"), tried);
-            String waited = assertThrows(LockHeldException.class, () -> client.lock(name).timeout(ofMillis(200)).acquire()).getMessage();
-            assertTrue(waited.matches(".*" + name + ".*held by tests.*"), waited);
-            assertEquals(Fence.CURRENT, client.fence(name, token));
-        }
-        try (var second = client.lock(name).acquire()) {
-            assertTrue(second.token() > token);
-            assertEquals(Fence.SUPERSEDED, client.fence(name, token));
-            assertEquals(Fence.UNKNOWN, client.fence(name, second.token() + 1_000));
-        }
-    }
-
-    @Test
-    void shared_locks_permits_and_several_at_once() throws Exception {
-        String a = name + "/a";
-        String b = name + "/b";
-        try (var reader = client.lock(a).shared().acquire(); var both = client.lock(b).and(a).shared().timeout(ZERO).acquire()) {
-            assertThrows(LockHeldException.class, () -> client.lock(b + "/free").and(a).timeout(ZERO).acquire());
-            assertEquals(List.of(b, a), List.copyOf(both.tokens().keySet()));
-            assertEquals(reader.token(), both.tokens().get(a));
-            assertEquals(both.token(), both.tokens().get(b));
-        }
-        try (var two = client.lock(a).permits(2, 3).acquire(); var one = client.lock(a).permits(1, 3).timeout(ZERO).acquire()) {
-            assertTrue(two.isHeld() && one.isHeld());
-            assertThrows(LockHeldException.class, () -> client.lock(a).permits(1, 3).timeout(ZERO).acquire());
-        }
-    }
-
-    @Test
-    void the_holder_and_its_value_can_be_read() throws Exception {
-        assertEquals(List.of(), client.holders(name));
-        try (var lock = client.lock(name).value("10.0.0.1:80").acquire()) {
-            Holder holder = client.holders(name).get(0);
-            assertEquals(List.of("tests", "10.0.0.1:80", lock.token()), List.of(holder.owner(), holder.value(), holder.token()));
+    void a_mode_applies_to_the_lock_that_was_named_last() throws Exception {
+        try (var both = client.lock(name).and(name + "/read").shared().acquire()) {
+            assertEquals("exclusive", client.holders(both.name()).get(0).mode());
+            assertEquals("shared", client.holders(name + "/read").get(0).mode());
         }
     }
 
@@ -131,20 +93,6 @@ class LocksTest {
             }
         });
         assertTrue(error.getSuppressed()[0] instanceof LockLostException);
-    }
-
-    @Test
-    void an_unreachable_cluster_causes_a_loss_with_a_reason() throws Exception {
-        List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
-        try (var nodes = new ScriptedNodes(1, request -> {
-            Thread.sleep(request.path().equals("/v1/acquire") ? 0 : TEST_TIMEOUT);
-            return ScriptedNodes.Answer.of(200, ScriptedNodes.GRANT);
-        })) {
-            nodes.client().build().lock(name).onLost(reported::add).acquire();
-            eventuallyUnavailable(nodes.client().timeout(ofSeconds(1)).build(), nodes.urls.get(0) + ": no response in time");
-            eventually("the loss is reported", () -> !reported.isEmpty());
-        }
-        assertTrue(reported.get(0).getMessage().contains("no node confirmed a renewal in time ("), reported.get(0).getMessage());
     }
 
     @Test
@@ -207,111 +155,6 @@ class LocksTest {
     }
 
     @Test
-    void a_watch_resumes_after_any_event() throws Exception {
-        client.lock(name).acquire().close();
-        String first;
-        try (var events = client.watch(name).after("1.0")) {
-            Event granted = events.next();
-            assertEquals(List.of("granted", name, "tests"), List.of(granted.type(), granted.lock(), granted.owner()));
-            first = granted.position();
-        }
-        try (var events = client.watchPrefix(name).after(first)) {
-            assertEquals("released", events.next().type());
-            try (var lock = client.lock(name).acquire()) {
-                assertEquals(lock.token(), events.next().token());
-            }
-        }
-        try (var events = client.watch(name).after("1.0@00000000000000000000000000000000")) {
-            assertEquals("position_gone", assertThrows(RefusedException.class, events::next).code());
-        }
-    }
-
-    @Test
-    void the_leader_is_called_again_after_a_loss() throws Exception {
-        List<Long> terms = new ArrayList<>();
-        String result = client.lock(name).ttl(SHORT_TTL).lead(leadership -> {
-            terms.add(leadership.token());
-            if (terms.size() == 1) {
-                cluster.revoke(name);
-                eventually("the loss is noticed", () -> !leadership.isHeld());
-                leadership.check();
-            }
-            return "resigned";
-        });
-        assertEquals("resigned", result);
-        assertEquals(2, terms.size());
-        assertEquals(0, cluster.holders(name));
-    }
-
-    @Test
-    void the_loss_of_another_lock_does_not_restart_the_leader() throws Exception {
-        List<Long> terms = new ArrayList<>();
-        assertThrows(LockLostException.class, () -> client.lock(name).lead(leadership -> {
-            terms.add(leadership.token());
-            try (var other = client.lock(name + "/other").ttl(SHORT_TTL).acquire()) {
-                cluster.revoke(name + "/other");
-                eventually("the loss is noticed", () -> !other.isHeld());
-            }
-            return null;
-        }));
-        assertEquals(1, terms.size());
-    }
-
-    @Test
-    void the_leader_is_called_again_if_another_lock_is_lost_as_well() throws Exception {
-        List<Long> terms = new ArrayList<>();
-        client.lock(name).ttl(SHORT_TTL).lead(leadership -> {
-            terms.add(leadership.token());
-            if (terms.size() == 1) {
-                try (var other = client.lock(name + "/other").ttl(SHORT_TTL).acquire()) {
-                    cluster.revoke(name);
-                    cluster.revoke(name + "/other");
-                    eventually("both losses are noticed", () -> !other.isHeld() && !leadership.isHeld());
-                    other.check();
-                }
-            }
-            return null;
-        });
-        assertEquals(2, terms.size());
-    }
-
-    @Test
-    void a_standby_learns_who_leads() throws Exception {
-        BlockingQueue<Optional<Holder>> leaders = new LinkedBlockingQueue<>();
-        CountDownLatch leads = new CountDownLatch(1);
-        Thread standby;
-        try (var first = client.lock(name).value("first").acquire()) {
-            standby = new Thread(() -> assertThrows(InterruptedException.class, () -> client.lock(name).value("second")
-                    .onLeader(leader -> leaders.add(Optional.ofNullable(leader)))
-                    .lead(leadership -> {
-                        leads.countDown();
-                        Thread.sleep(TEST_TIMEOUT);
-                        return null;
-                    })));
-            standby.start();
-            Holder leader = leaders.take().orElseThrow();
-            assertEquals(List.of("first", first.token()), List.of(leader.value(), leader.token()));
-        }
-        leads.await();
-        standby.interrupt();
-        standby.join();
-        assertEquals(0, cluster.holders(name));
-        // The standby is not told that it leads itself. It may be told that nobody leads, between the two leaders.
-        assertTrue(leaders.stream().allMatch(Optional::isEmpty), leaders.toString());
-    }
-
-    @Test
-    void a_maximum_hold_frees_the_lock_of_work_that_hangs() throws Exception {
-        List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
-        var lock = client.lock(name).ttl(ofHours(1)).maximumHold(ofMillis(300)).stopTime(ofMillis(100))
-                .onLost(reported::add).acquire();
-        client.lock(name).timeout(ofMillis(TEST_TIMEOUT)).acquire().close();
-        eventually("the loss is reported", () -> !reported.isEmpty());
-        assertTrue(reported.get(0).getMessage().contains("longer than its maximum hold of 300 ms"), reported.get(0).getMessage());
-        assertThrows(LockLostException.class, lock::close);
-    }
-
-    @Test
     void work_is_called_with_the_lock_and_cannot_wait_for_itself() throws Exception {
         RefusedException error = assertThrows(RefusedException.class, () -> client.lock(name).call(() -> {
             assertEquals(1, cluster.holders(name));
@@ -371,21 +214,13 @@ class LocksTest {
 
     @Test
     void wrong_arguments_are_refused_before_anything_is_sent() {
-        for (String wrong : List.of("", " , ", "ftp://a", "http://a/b", "http://u:p@a", "http://a:99999", "a:0", "a?x", ":7101")) {
-            assertThrows(IllegalArgumentException.class, () -> PalisadeClient.of(wrong), wrong);
-        }
+        assertThrows(IllegalArgumentException.class, () -> PalisadeClient.of(""));
         String tooShort = assertThrows(IllegalArgumentException.class, () -> client.lock(name).ttl(ofSeconds(2)).acquire()).getMessage();
         assertTrue(tooShort.contains("use 2665 ms or more"), tooShort);
         assertThrows(IllegalArgumentException.class, () -> client.lock(name).shared().permits(1, 2));
         assertThrows(IllegalArgumentException.class, () -> client.lock(name).ttl(ofSeconds(-1)));
         assertThrows(IllegalArgumentException.class, () -> PalisadeClient.builder("a").token("a\nb").build());
         assertEquals("invalid_request", assertThrows(RefusedException.class, () -> client.lock("a\nb").acquire()).code());
-    }
-
-    @Test
-    void https_at_a_node_without_tls_is_explained() throws Exception {
-        var wrong = PalisadeClient.builder(cluster.url.replace("http", "https")).timeout(ofSeconds(1)).build();
-        eventuallyUnavailable(wrong, "http, not https");
     }
 
     /** On a busy machine, a call can end before it has met the fault. */

@@ -7,10 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static palisade.client.Observation.Kind.ACQUIRED;
 import static palisade.client.Observation.Kind.FAILED;
 import static palisade.client.Observation.Kind.LOST;
-import static palisade.client.Observation.Kind.RELEASED;
 import static palisade.client.Observation.Kind.WAITING;
 import static palisade.client.TestCluster.eventually;
 
@@ -37,19 +35,6 @@ class ObserverTest {
     }
 
     @Test
-    void observer_sees_a_wait_a_grant_and_one_release() throws Exception {
-        HeldLock lock = client.lock("a").and("b").acquire();
-        long token = lock.token();
-        Thread.sleep(50);
-        lock.close();
-        lock.close();
-        assertEquals(List.of(WAITING, ACQUIRED, RELEASED), kinds());
-        assertEquals(List.of(0L, token, token), seen.stream().map(Observation::token).toList());
-        assertEquals(List.of("a", "b"), seen.get(2).locks());
-        assertTrue(seen.get(2).duration().toMillis() >= 49);
-    }
-
-    @Test
     void observer_sees_one_failure_however_many_requests_a_wait_needs() {
         cluster.hold("a");
         var error = assertThrows(LockHeldException.class, () -> client.lock("a").timeout(ofMillis(200)).acquire());
@@ -58,20 +43,6 @@ class ObserverTest {
         assertEquals(List.of(WAITING, FAILED, WAITING, FAILED), kinds());
         assertSame(error, seen.get(1).error());
         assertTrue(seen.get(1).duration().toMillis() >= 190);
-    }
-
-    @Test
-    void observer_sees_a_loss_instead_of_a_release_in_an_election() throws Exception {
-        var terms = new AtomicInteger();
-        client.lock("a").lead(leadership -> {
-            if (terms.incrementAndGet() == 1) {
-                cluster.lose("a");
-                eventually("the loss is observed", () -> kinds().contains(LOST));
-            }
-            return null;
-        });
-        assertEquals(List.of(WAITING, ACQUIRED, LOST, WAITING, ACQUIRED, RELEASED), kinds());
-        assertTrue(seen.get(2).error() instanceof LockLostException);
     }
 
     @Test

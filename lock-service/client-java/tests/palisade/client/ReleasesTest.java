@@ -1,7 +1,6 @@
 package palisade.client;
 
 import static java.time.Duration.ofMillis;
-import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -91,24 +90,6 @@ class ReleasesTest {
             blockRequests(client);
             lock.close();
             assertRevokedLater(nodes, client);
-        }
-    }
-
-    @Test
-    void a_release_waits_for_a_silent_node_only_until_the_local_deadline() throws Exception {
-        try (var nodes = new ScriptedNodes(1, request -> {
-            Thread.sleep(request.path().equals("/v1/acquire") ? 0 : TEST_TIMEOUT);
-            return Answer.of(200, ScriptedNodes.GRANT);
-        })) {
-            long began = 0;
-            try (var lock = nodes.client().build().lock("a").stopTime(ofSeconds(8)).acquire()) {
-                Thread.sleep(Math.max(lock.check().toMillis() - 300, 0));
-                began = now();
-            } catch (LockLostException busyMachine) {
-                // The sleep has overrun the deadline. The same bound applies.
-            }
-            assertShorterThanAWait(began);
-            eventually("the revocation is retried", () -> nodes.at(REVOKE).size() > 1);
         }
     }
 

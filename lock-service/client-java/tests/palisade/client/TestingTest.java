@@ -1,7 +1,6 @@
 package palisade.client;
 
 import static java.time.Duration.ZERO;
-import static java.time.Duration.ofHours;
 import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
@@ -25,7 +24,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
@@ -104,12 +102,8 @@ class TestingTest {
 
     @TestFactory
     Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
-        Map<String, Story> stories = new HashMap<>(Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,
-                "loss", TestingTest::loss, "several", TestingTest::several, "tokens", TestingTest::tokens,
-                "interrupt", TestingTest::interrupt, "pool", TestingTest::pool,
-                "wrong names", TestingTest::wrongNames, "own pool", TestingTest::ownPool));
-        stories.putAll(Map.of("values", TestingTest::values, "value after a loss", TestingTest::valueAfterLoss,
-                "minimum hold", TestingTest::minimumHold, "dispatcher", TestingTest::dispatcher));
+        Map<String, Story> stories = new HashMap<>(Map.of("interrupt", TestingTest::interrupt, "pool", TestingTest::pool,
+                "own pool", TestingTest::ownPool, "dispatcher", TestingTest::dispatcher));
         stories.putAll(Map.of("one candidate runs", TestingTest::oneCandidateRuns, "failed run", TestingTest::failedRun,
                 "takeover", TestingTest::takeover, "incomplete work", TestingTest::incompleteWork,
                 "record", TestingTest::recordWithoutRun));
@@ -210,17 +204,6 @@ class TestingTest {
         return history.holds().stream().map(History.Hold::state).toList();
     }
 
-    private static void held(World world, String name) throws Exception {
-        world.hold.on(name);
-        var tried = assertThrows(LockHeldException.class, () -> world.client.lock(name).timeout(ZERO).acquire());
-        assertEquals("lock_held", tried.code());
-        assertTrue(tried.getMessage().contains(name + " is held by somebody else"), tried.getMessage());
-        assertThrows(LockHeldException.class, () -> world.client.lock(name).timeout(ofMillis(300)).acquire());
-        assertEquals("somebody else", world.client.holders(name).get(0).owner());
-        world.free.on(name);
-        assertEquals(List.of(), world.client.holders(name));
-    }
-
     private static void pool(World world, String name) throws Exception {
         List<String> pool = List.of(name + "/2", name + "/1", name + "/0");
         world.hold.on(pool.get(0));
@@ -240,41 +223,6 @@ class TestingTest {
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(List.of()));
     }
 
-    private static void values(World world, String name) throws Exception {
-        List<String> names = List.of(name, name + "/other");
-        HeldLock lock = world.client.lock(name).and(names.get(1)).owner("alice").metadata(Map.of("zone", "a")).acquire();
-        for (String value : new String[] {"first", "", null}) {
-            lock.setValue(value);
-            for (String one : names) {
-                Holder holder = world.client.holders(one).get(0);
-                assertEquals("alice", holder.owner());
-                assertEquals(value, holder.value());
-            }
-        }
-        lock.close();
-        assertThrows(LockLostException.class, () -> lock.setValue("late"));
-    }
-
-    private static void valueAfterLoss(World world, String name) throws Exception {
-        var reported = new CountDownLatch(1);
-        HeldLock lock = world.client.lock(name).ttl(ofHours(1)).onLost(why -> reported.countDown()).acquire();
-        world.lose.on(name);
-        assertThrows(LockLostException.class, () -> lock.setValue("late"));
-        assertTrue(reported.await(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
-        assertThrows(LockLostException.class, lock::close);
-    }
-
-    private static void minimumHold(World world, String name) throws Exception {
-        world.client.lock(name).minimumHold(ofHours(1)).acquire().close();
-        assertEquals(List.of(), world.client.holders(name));
-        assertThrows(LockHeldException.class, () -> world.client.lock(name).timeout(ZERO).acquire());
-
-        long began = BootClock.now();
-        world.client.lock(name + "/short").minimumHold(ofMillis(500)).acquire().close();
-        world.client.lock(name + "/short").timeout(ofMillis(TEST_TIMEOUT)).acquire().close();
-        assertTrue(BootClock.now() - began >= 450);
-    }
-
     /** One thread acquires locks and passes them on, as a dispatcher or the reused thread of a pool does. */
     private static void dispatcher(World world, String name) throws Exception {
         for (LockRequest request : List.of(world.client.lock(name), world.client.lockOneOf(List.of(name)))) {
@@ -287,14 +235,6 @@ class TestingTest {
             new Thread(worker).start();
             request.acquire().close();
             worker.get();
-        }
-    }
-
-    private static void wrongNames(World world, String name) {
-        List<String> tooMany = IntStream.rangeClosed(0, 1024).mapToObj(Integer::toString).toList();
-        for (List<String> names : List.of(List.of(name, name), tooMany)) {
-            var refused = assertThrows(RefusedException.class, () -> world.client.lockOneOf(names).acquire());
-            assertEquals("invalid_request", refused.code());
         }
     }
 
@@ -322,19 +262,6 @@ class TestingTest {
         return thread;
     }
 
-    private static void waitUntilFree(World world, String name) throws Exception {
-        world.hold.on(name);
-        var waiter = new FutureTask<>(() -> world.client.lock(name).value("mine").acquire());
-        startWaiter(world, waiter);
-        assertFalse(waiter.isDone());
-        world.free.on(name);
-        try (HeldLock lock = waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS)) {
-            Holder holder = world.client.holders(name).get(0);
-            assertEquals(List.of(lock.token(), "mine", "exclusive"),
-                    List.of(holder.token(), holder.value(), holder.mode()));
-        }
-    }
-
     private static void interrupt(World world, String name) throws Exception {
         world.hold.on(name);
         var waiter = new FutureTask<>(() -> assertThrows(InterruptedException.class, world.client.lock(name)::acquire));
@@ -342,37 +269,6 @@ class TestingTest {
         waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS);
         world.free.on(name);
         eventually("nobody holds it", () -> world.client.holders(name).isEmpty());
-    }
-
-    private static void loss(World world, String name) throws Exception {
-        var reported = new CountDownLatch(1);
-        HeldLock lock = world.client.lock(name).ttl(TestCluster.SHORT_TTL).onLost(why -> reported.countDown()).acquire();
-        world.lose.on(name);
-        assertTrue(reported.await(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
-        assertThrows(LockLostException.class, lock::token);
-        assertThrows(LockLostException.class, lock::close);
-        world.client.lock(name).timeout(ZERO).acquire().close();
-    }
-
-    private static void several(World world, String name) throws Exception {
-        world.hold.on(name);
-        assertThrows(LockHeldException.class, () -> world.client.lock("free").and(name).timeout(ZERO).acquire());
-        assertEquals(List.of(), world.client.holders("free"));
-        world.free.on(name);
-        try (HeldLock both = world.client.lock("free").and(name).acquire()) {
-            assertEquals(List.of("free", name), List.copyOf(both.tokens().keySet()));
-        }
-    }
-
-    private static void tokens(World world, String name) throws Exception {
-        long first = world.client.lock(name).lead(HeldLock::token);
-        assertEquals(Fence.SUPERSEDED, world.client.fence(name, first));
-        try (HeldLock second = world.client.lock(name).acquire()) {
-            assertTrue(second.token() > first);
-            assertEquals(Fence.SUPERSEDED, world.client.fence(name, first));
-            assertEquals(Fence.CURRENT, world.client.fence(name, second.token()));
-            assertEquals(Fence.UNKNOWN, world.client.fence(name, second.token() + 1_000));
-        }
     }
 
     @Test

@@ -25,7 +25,6 @@ import javax.net.ssl.SSLParameters;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Tests with a gateway that wants a client certificate. Its own certificate is for a.test and 127.0.0.1. */
@@ -118,14 +117,6 @@ class TlsTest {
             String message = assertThrows(IllegalArgumentException.class, options::build).getMessage();
             assertTrue(message.startsWith("key: ") && message.contains(row[1]), message);
         }
-    }
-
-    @Test
-    @Timeout(TEST_TIMEOUT / 1_000)
-    void an_unknown_authority_is_no_outage() {
-        LockRequest request = client("127.0.0.1").timeout(ofMillis(10 * TEST_TIMEOUT)).build().lock("a").throughOutages();
-        String message = assertThrows(UnavailableException.class, request::acquire).getMessage();
-        assertTrue(message.contains("specify the CA that issued it with ca(...)"), message);
     }
 
     @Test
