@@ -203,6 +203,7 @@ async fn init_is_rejected_if_the_volume_of_a_single_node_is_missing() {
         .ttl_ms(600_000)
         .granted(&cluster.http(0))
         .await;
+    let founded = cluster_id(&cluster, 0).await;
     let data = cluster.files(0).data.clone();
     let (marker, volume) = (
         data.with_extension("cluster"),
@@ -220,11 +221,13 @@ async fn init_is_rejected_if_the_volume_of_a_single_node_is_missing() {
     let init = format!("init --data-dir {}", data.display());
     let (_, said) = run_palisaded(&init, 1).await;
     assert!(said.contains("start the node as it is"), "{said}");
+    assert!(said.contains(founded.as_str().unwrap()), "{said}");
     std::fs::rename(&data, &volume).unwrap();
     let (_, said) = run_palisaded(&init, 2).await;
     assert!(said.contains("mount it") && !data.exists(), "{said}");
     std::fs::rename(&volume, &data).unwrap();
     cluster.restart_and_wait(0).await;
+    assert_eq!(cluster_id(&cluster, 0).await, founded);
     held.assert_held(&cluster.http(0)).await;
 
     // Follow the advice for a new cluster.

@@ -52,18 +52,6 @@ async fn removed_node_ends_with_advice() {
 }
 
 #[tokio::test]
-async fn init_bootstraps_a_cluster_of_one_once() {
-    let mut cluster = Cluster::builder(1).start().await;
-    let founded = cluster.http(0).cluster().await["cluster_id"].clone();
-    cluster.terminate(0).await;
-    let again = format!("init --data-dir {}", cluster.files(0).data.display());
-    let (_, said) = run_palisaded(&again, 1).await;
-    assert!(said.contains(founded.as_str().unwrap()), "{said}");
-    cluster.restart_and_wait(0).await;
-    assert_eq!(cluster.http(0).cluster().await["cluster_id"], founded);
-}
-
-#[tokio::test]
 async fn init_makes_no_second_cluster_after_the_first_node_has_lost_its_data() {
     let mut cluster = Cluster::builder(1).start().await;
     let second = cluster.join(&[]);
