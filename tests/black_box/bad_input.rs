@@ -84,7 +84,7 @@ async fn count_grants(cluster: &Cluster) -> f64 {
 }
 
 /// Route, body, and the field that is wrong. `LEASE` stands for the secret of a lease that holds a lock.
-const WRONG_FIELDS: [(&str, &str, &str); 35] = [
+const WRONG_FIELDS: [(&str, &str, &str); 41] = [
     ("acquire", r#"{}"#, "lock"),
     ("acquire", r#"{"lock":""}"#, "lock"),
     ("acquire", r#"{"lock":"new","Lock":"a"}"#, "Lock"),
@@ -102,6 +102,12 @@ const WRONG_FIELDS: [(&str, &str, &str); 35] = [
         r#"{"lock":"new","lock_delay_ms":3600001}"#,
         "lock_delay_ms",
     ),
+    ("acquire", r#"{"one_of":[]}"#, "one_of"),
+    ("acquire", r#"{"one_of":NAMES}"#, "one_of"),
+    ("acquire", r#"{"one_of":["a","a"]}"#, "one_of"),
+    ("acquire", r#"{"one_of":"a,b"}"#, "one_of"),
+    ("acquire", r#"{"one_of":["a"],"lock":"b"}"#, "one_of"),
+    ("acquire", r#"{"one_of":["a"],"mode":"shared"}"#, "mode"),
     ("release", r#"{"token":1}"#, "lease"),
     ("release", r#"{"lease":"LEASE"}"#, "token"),
     ("release", r#"{"lease":"LEASE","tokens":[]}"#, "token"),
@@ -134,11 +140,13 @@ const WRONG_FIELDS: [(&str, &str, &str); 35] = [
 async fn fields_are_refused_by_name() {
     let mut tried = Fixture::start().await;
     let (long, many) = ("v".repeat(4097), ["1"; 1025].join(","));
+    let names = Value::from(crate::one_of::ids(1025)).to_string();
     for (route, body, field) in WRONG_FIELDS {
         let body = body
             .replace("LEASE", &tried.lease)
             .replace("LONG", &long)
-            .replace("MANY", &many);
+            .replace("MANY", &many)
+            .replace("NAMES", &names);
         let request = post_json(&format!("/v1/{route}"), body.as_bytes());
         tried.refused(&request, 400, INVALID, Some(field)).await;
     }

@@ -5,7 +5,7 @@ use lock_api::path;
 use serde_json::json;
 use tests::{Acquire, Cluster, SendAcquire, new_secret, queue, until};
 
-fn ids(count: usize) -> Vec<String> {
+pub fn ids(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("id/{number}")).collect()
 }
 
@@ -63,28 +63,6 @@ async fn one_of_waits_for_any_of_1024_locks() {
             ("wait_ended", "id/0")
         ]
     );
-}
-
-#[tokio::test]
-async fn one_of_names_the_field_of_a_wrong_request() {
-    let cluster = Cluster::pooled().await;
-    let http = cluster.http(0);
-    for (body, field) in [
-        (json!({"one_of": []}), "one_of"),
-        (json!({"one_of": ids(1_025)}), "one_of"),
-        (json!({"one_of": ["a", "a"]}), "one_of"),
-        (json!({"one_of": "a,b"}), "one_of"),
-        (json!({"one_of": ["a"], "lock": "b"}), "one_of"),
-        (json!({"one_of": ["a"], "mode": "shared"}), "mode"),
-    ] {
-        let refused = http.post(path::ACQUIRE, &body).await;
-        assert_eq!(
-            refused.expect_problem(400, "invalid_request")["field"],
-            field,
-            "{body}"
-        );
-    }
-    assert!(http.list("locks").await.is_empty());
 }
 
 #[tokio::test]
