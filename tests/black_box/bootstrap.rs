@@ -1,12 +1,11 @@
 //! Tests the bootstrap of a cluster, and the checks that prevent a second cluster from replacing the first.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-
 use serde_json::Value;
 use tests::{Acquire, Cluster, SendAcquire, run_palisaded, run_to_end, until};
 
 use crate::backup::{back_up, restore};
+
+const UNTIL: &str = "PALISADE_BOOTSTRAP_UNTIL";
 
 async fn cluster_id(cluster: &Cluster, node: usize) -> Value {
     cluster.http(node).cluster().await["cluster_id"].clone()
@@ -98,28 +97,12 @@ async fn bootstrap_names_the_peers_that_it_waits_for() {
 
 #[tokio::test]
 async fn bootstrap_waits_until_the_peer_lists_agree() {
-    let differs = Arc::new(AtomicBool::new(true));
-    let is_reversed = differs.clone();
-    let builder = Cluster::builder(3).customise(move |files, command| {
-        if files.number != 2 || !is_reversed.load(Ordering::SeqCst) {
-            return;
-        }
-        let mut variables = command.get_envs();
-        let peers = variables
-            .find(|(name, _)| *name == "PALISADE_INITIAL_PEERS")
-            .unwrap()
-            .1
-            .unwrap()
-            .to_str()
-            .unwrap()
-            .rsplit(',');
-        let reversed = peers.collect::<Vec<_>>().join(",");
-        command.env("PALISADE_INITIAL_PEERS", reversed);
-    });
-    let mut cluster = builder.launch().await;
+    let mut cluster = Cluster::builder(3).prepare();
     let address = |node| cluster.peer_address(node).to_string();
     let list = |nodes: [usize; 3]| nodes.map(address).join(",");
     let (usual, reversed) = (list([0, 1, 2]), list([2, 1, 0]));
+    cluster.set_variables(2..3, &[("PALISADE_INITIAL_PEERS", &reversed)]);
+    cluster.launch().await;
     for (node, there, here) in [(0, &reversed, &usual), (2, &usual, &reversed)] {
         let said = format!("the initial peers differ: `{there}` there, `{here}` here");
         cluster.until_logged(node, &[&said]).await;
@@ -129,7 +112,7 @@ async fn bootstrap_waits_until_the_peer_lists_agree() {
         reply.expect_problem(503, "no_leader");
     }
     cluster.terminate(2).await;
-    differs.store(false, Ordering::SeqCst);
+    cluster.set_variables(2..3, &[]);
     cluster.restart(2);
     cluster.wait_ready().await;
 }
@@ -172,21 +155,16 @@ async fn restored_backup_makes_no_second_cluster() {
 
 #[tokio::test]
 async fn nodes_remember_their_cluster_without_bootstrap_until() {
-    let is_set = Arc::new(AtomicBool::new(true));
-    let has_setting = is_set.clone();
-    let builder = Cluster::builder(3).customise(move |_, command| {
-        if has_setting.load(Ordering::SeqCst) {
-            command.env("PALISADE_BOOTSTRAP_UNTIL", "9999-12-30");
-        }
-    });
-    let mut cluster = builder.start().await;
+    let mut cluster = Cluster::builder(3).prepare();
+    cluster.set_variables(0..3, &[(UNTIL, "9999-12-30")]);
+    cluster.restart_all_and_wait().await;
     until("all nodes remember their cluster", async || {
         let note = |node| cluster.files(node).data.with_extension("cluster");
         (0..3).all(|node| note(node).join("cluster_id").exists())
     })
     .await;
     cluster.kill9_all();
-    is_set.store(false, Ordering::SeqCst);
+    cluster.set_variables(0..3, &[]);
     for node in 0..3 {
         cluster.wipe(node);
         cluster.restart(node);
@@ -265,20 +243,15 @@ async fn data_of_one_member_does_not_start_as_another() {
 
 #[tokio::test]
 async fn bootstrap_until_limits_when_a_cluster_begins() {
-    let limit = Arc::new(Mutex::new("2020-01-01T00:00:00Z"));
-    let mut cluster = {
-        let limit = limit.clone();
-        let builder = Cluster::builder(3).customise(move |_, command| {
-            command.env("PALISADE_BOOTSTRAP_UNTIL", *limit.lock().unwrap());
-        });
-        builder.launch().await
-    };
+    let mut cluster = Cluster::builder(3).prepare();
+    cluster.set_variables(0..3, &[(UNTIL, "2020-01-01T00:00:00Z")]);
+    cluster.launch().await;
     for node in 0..3 {
         cluster
             .until_logged(node, &["allowed one until 2020-01-01"])
             .await;
     }
-    *limit.lock().unwrap() = "9999-12-30";
+    cluster.set_variables(0..3, &[(UNTIL, "9999-12-30")]);
     for _ in 0..2 {
         for node in cluster.running() {
             cluster.terminate(node).await;

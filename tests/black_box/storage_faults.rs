@@ -181,20 +181,17 @@ async fn node_stops_if_fsync_fails() {
 }
 
 /// More than the free space of any disk.
-const NEVER_ENOUGH: u64 = 1 << 60;
+const NEVER_ENOUGH: &str = "1152921504606846976";
+const FLOOR: &str = "PALISADE_FREE_SPACE_FLOOR";
 
 #[tokio::test]
 async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
-    let floors = Arc::new(Mutex::new([0; 3]));
-    let of_nodes = floors.clone();
-    let builder = Cluster::builder(3).customise(move |files, command| {
-        let floor = of_nodes.lock().unwrap()[files.number].to_string();
-        command.env("PALISADE_FREE_SPACE_FLOOR", floor);
-    });
-    let mut cluster = builder.start().await;
+    let mut cluster = Cluster::builder(3).prepare();
+    cluster.set_variables(0..3, &[(FLOOR, "0")]);
+    cluster.restart_all_and_wait().await;
     let mut held = cluster.take(0, "held", 3).await;
     cluster.kill9_all();
-    *floors.lock().unwrap() = [NEVER_ENOUGH; 3];
+    cluster.set_variables(0..3, &[(FLOOR, NEVER_ENOUGH)]);
     cluster.restart_all_and_wait().await;
     for node in 0..3 {
         let http = cluster.http(node);
@@ -215,7 +212,7 @@ async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
     released.release(&cluster.http(0)).await.expect(200);
 
     // The node with space leads in the end, no matter which one is elected first.
-    *floors.lock().unwrap() = [NEVER_ENOUGH, NEVER_ENOUGH, 0];
+    cluster.set_variables(2..3, &[(FLOOR, "0")]);
     cluster.kill9_all();
     cluster.restart_all_and_wait().await;
     let leads = async || cluster.leader().await == 2;

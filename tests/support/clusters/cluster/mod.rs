@@ -4,6 +4,7 @@ mod node;
 mod pool;
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
@@ -119,24 +120,9 @@ impl ClusterBuilder {
         if self.nodes == 1 {
             return self.init().await;
         }
-        let cluster = self.launch().await;
-        cluster.wait_ready().await;
-        cluster
-    }
-
-    /// Starts the nodes and waits until each answers HTTP, even if it is not a member yet.
-    pub async fn launch(self) -> Cluster {
         let mut cluster = self.prepare();
-        cluster.restart_all();
-        for node in &mut cluster.nodes {
-            let http = node.client();
-            eventually("a node answers /healthz", async || {
-                let ended = node.process.exit_status();
-                assert!(ended.is_none(), "a node ended:\n{}", node.process.log());
-                http.try_get("/healthz").await.ok()
-            })
-            .await;
-        }
+        cluster.launch().await;
+        cluster.wait_ready().await;
         cluster
     }
 
@@ -177,6 +163,7 @@ impl ClusterBuilder {
             peer,
             origin,
             arguments,
+            variables: Vec::new(),
             files: NodeFiles {
                 number,
                 data: folder.join(&name),
@@ -222,6 +209,28 @@ impl Cluster {
     /// Starts three nodes, and waits until they are ready.
     pub async fn start() -> Self {
         Self::builder(3).start().await
+    }
+
+    /// Starts the nodes and waits until each answers HTTP, even if it is not a member yet.
+    pub async fn launch(&mut self) {
+        self.restart_all();
+        for node in &mut self.nodes {
+            let http = node.client();
+            eventually("a node answers /healthz", async || {
+                let ended = node.process.exit_status();
+                assert!(ended.is_none(), "a node ended:\n{}", node.process.log());
+                http.try_get("/healthz").await.ok()
+            })
+            .await;
+        }
+    }
+
+    /// Replaces the additional environment variables of these nodes, from their next start on.
+    pub fn set_variables(&mut self, nodes: Range<usize>, variables: &[(&str, &str)]) {
+        let owned = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
+        for node in &mut self.nodes[nodes] {
+            node.variables = variables.iter().map(owned).collect();
+        }
     }
 
     /// Starts a new node with additional arguments. The node joins through all existing nodes. Returns the node's

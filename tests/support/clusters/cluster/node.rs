@@ -19,7 +19,7 @@ pub struct NodeFiles {
     pub data: PathBuf,
 }
 
-/// How a node gets its membership. The peers are passed in environment variables, so that `customise` can change them.
+/// How a node gets its membership. The peers are passed in environment variables, so that a test can override them.
 #[derive(Clone, Debug)]
 pub enum Origin {
     /// Bootstraps the cluster with these peers.
@@ -35,6 +35,7 @@ pub struct Node {
     pub peer: SocketAddr,
     pub origin: Origin,
     pub arguments: Vec<String>,
+    pub variables: Vec<(String, String)>,
     pub files: NodeFiles,
     pub has_default_timeouts: bool,
     pub customise: Option<Customise>,
@@ -72,6 +73,7 @@ impl Node {
             Origin::Join(peers) => command.env("PALISADE_JOIN", peers),
             Origin::Existing => &mut command,
         };
+        command.envs(self.variables.clone());
         if let Some(customise) = &self.customise {
             customise(&self.files, &mut command);
         }
