@@ -17,6 +17,7 @@ use tests::{
 };
 use tokio::net::TcpStream;
 
+use crate::tokens::add;
 use crate::workloads::{Signer, wrong_tokens};
 
 #[tokio::test]
@@ -328,12 +329,7 @@ async fn add_cluster_tokens(admin: &Http, like: &[Token]) -> Vec<Token> {
     // In reverse order, because the first access token must be an administrator's.
     for (_, role, prefix) in like.iter().rev().filter(|(_, role, _)| *role != "backup") {
         let token = format!("cluster-token-{}", added.len());
-        let mut body = json!({
-            "name": token, "sha256": TokenHash::of(&token).to_string(), "role": role,
-        });
-        if let Some(prefix) = prefix {
-            body["prefixes"] = json!([prefix]);
-        }
+        let body = add(&token, role, prefix.as_ref().map(std::slice::from_ref));
         admin.post(path::TOKENS, &body).await.expect(200);
         let workload = format!("workload-{}", added.len());
         let request = Signer(1).request(&workload, role, *prefix);
@@ -348,8 +344,7 @@ async fn add_cluster_tokens(admin: &Http, like: &[Token]) -> Vec<Token> {
 async fn end_cluster_tokens(admin: &Http) -> [&'static str; 2] {
     let ended = ["removed-token", "replaced-token"];
     for token in ended {
-        let body =
-            json!({"name": token, "sha256": TokenHash::of(token).to_string(), "role": "admin"});
+        let body = add(token, "admin", None);
         admin.post(path::TOKENS, &body).await.expect(200);
     }
     let removed = json!({"name": ended[0]});

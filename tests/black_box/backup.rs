@@ -116,7 +116,7 @@ async fn restore_continues_with_higher_fencing_tokens() {
 }
 
 /// Restores a backup as a cluster of one node, and starts it.
-async fn start_restored(backup: &Path, options: &str) -> Cluster {
+pub async fn start_restored(backup: &Path, options: &str) -> Cluster {
     let mut cluster = Cluster::builder(1).prepare();
     restore(backup, &cluster.files(0).data.clone(), options, 0).await;
     cluster.restart_all_and_wait().await;

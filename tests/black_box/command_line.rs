@@ -7,13 +7,12 @@ use lock_api::path;
 use serde_json::Value;
 use tests::measure::is_alive;
 use tests::{
-    Acquire, Authority, Cluster, Http, SendAcquire, eventually, make_token, patiently, run_to_end,
-    until,
+    Acquire, Authority, Cluster, Http, SendAcquire, eventually, make_token, patiently, until,
 };
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 
-use crate::tokens::{ADMIN, add, admin, start_with_administrator};
+use crate::tokens::{self, add, admin, start_with_administrator};
 
 async fn json(cluster: &Cluster, line: &str) -> Value {
     let (printed, _) = cluster.run_palisade(&format!("--json {line}"), 0).await;
@@ -273,8 +272,7 @@ async fn force_release_blocks_the_lock_until_it_is_freed() {
 async fn force_release_ends_the_leases_of_a_prefix_or_an_access_token() {
     let cluster = start_with_administrator(3).await;
     let run = async |options: &str, status: i32| {
-        let mut command = cluster.palisade(&format!("force-release {options}"));
-        run_to_end(command.env("PALISADE_TOKEN", ADMIN), status).await
+        tokens::run(&cluster, &format!("force-release {options}"), status).await
     };
     let http = admin(&cluster, 0);
     let body = add("leaky", "lock", None);

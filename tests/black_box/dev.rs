@@ -35,7 +35,6 @@ struct Dev {
 
 struct DevNode {
     http: Http,
-    url: String,
     pid: u32,
 }
 
@@ -51,7 +50,7 @@ impl Dev {
     async fn launch(data: &Path, http_port: u16, peer_port: u16) -> Self {
         let dev = Self::launch_with(data, &ports(http_port, peer_port)).await;
         for (node, port) in dev.nodes.iter().zip(http_port..) {
-            assert_eq!(node.url, format!("http://127.0.0.1:{port}"));
+            assert_eq!(node.http.base, format!("http://127.0.0.1:{port}"));
         }
         dev
     }
@@ -71,7 +70,7 @@ impl Dev {
         };
         for _ in 0..3 {
             let line = dev.says("http://").await;
-            let url = line.split_whitespace().nth(1).unwrap().to_owned();
+            let url = line.split_whitespace().nth(1).unwrap();
             let pid = line
                 .split("pid ")
                 .nth(1)
@@ -82,8 +81,7 @@ impl Dev {
                 .parse()
                 .unwrap();
             dev.nodes.push(DevNode {
-                http: Http::new(url.clone()),
-                url,
+                http: Http::new(url),
                 pid,
             });
         }

@@ -1,18 +1,16 @@
 //! One test with real processes for each claim about the kernel on which the simulation relies. What nodes do under these
 //! faults, and how quickly, is in the scripts of the simulation.
 
-use std::sync::Arc;
-
 use faults::Rule;
 use lock_api::path;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use parking_lot::Mutex;
-use power_cut::{Cut, Fsync};
+use nix::sys::signal::Signal;
+use power_cut::Fsync;
 use serde_json::{Value, json};
 use tests::raw::{RawConnection, post_json};
 use tests::{Acquire, Cluster, Granted, Http, SendAcquire, others, until};
 use tokio::task::JoinHandle;
+
+use crate::storage_faults::Shims;
 
 #[tokio::test]
 async fn port_of_a_killed_leader_refuses_connections() {
@@ -106,22 +104,6 @@ async fn paused_node_gets_the_requests_that_came_meanwhile() {
     granted.assert_held(&cluster.http(paused)).await;
 }
 
-async fn start_with_disks() -> (Cluster, Vec<Cut>) {
-    let disks = Arc::new(Mutex::new(Vec::new()));
-    let of_nodes = disks.clone();
-    let mut cluster = Cluster::builder(3)
-        .customise(move |files, command| {
-            let disk = Cut::begin(&files.data, files.data.with_extension("kept")).unwrap();
-            disk.env_for(command);
-            of_nodes.lock().push(disk);
-        })
-        .prepare();
-    (0..3).for_each(|node| cluster.restart(node));
-    cluster.wait_ready().await;
-    let disks = disks.lock().clone();
-    (cluster, disks)
-}
-
 fn name(node: usize) -> String {
     format!("n{}", node + 1)
 }
@@ -138,18 +120,14 @@ async fn until_may_not_stop(cluster: &Cluster, node: usize, because_of: usize, s
     .await;
 }
 
-async fn until_may_stop(cluster: &Cluster, node: usize) {
-    let line = format!("members may-stop {} --wait 2m", name(node));
-    cluster.run_palisade(&line, 0).await;
-}
-
 #[tokio::test]
 async fn node_whose_fsync_hangs_still_answers() {
-    let (mut cluster, disks) = start_with_disks().await;
+    let shims = Shims::default();
+    let mut cluster = shims.cluster().start().await;
     let unhealthy = cluster.leader().await;
     let [first, second] = others(unhealthy);
     let held = cluster.take(unhealthy, "held", 1).await;
-    disks[unhealthy].set_fsync(Fsync::Hang);
+    shims.of(&cluster, unhealthy).set_fsync(Fsync::Hang);
     cluster
         .until_logged(unhealthy, &["the disk is stalled"])
         .await;
@@ -163,7 +141,7 @@ async fn node_whose_fsync_hangs_still_answers() {
         status.status.code() == Some(69) && shown.contains("has a stalled disk")
     })
     .await;
-    disks[unhealthy].set_fsync(Fsync::Honest);
+    shims.of(&cluster, unhealthy).set_fsync(Fsync::Honest);
     let nodes = cluster.clients([second]);
     Acquire::new("again").granted_by_any(&nodes).await;
     held[0].assert_held(&nodes[0]).await;
@@ -171,16 +149,16 @@ async fn node_whose_fsync_hangs_still_answers() {
 
 #[tokio::test]
 async fn node_whose_fsync_hangs_ends_after_sigterm() {
-    let (mut cluster, disks) = start_with_disks().await;
+    let shims = Shims::default();
+    let mut cluster = shims.cluster().start().await;
     let leader = cluster.leader().await;
     let [unhealthy, _] = others(leader);
-    disks[unhealthy].set_fsync(Fsync::Hang);
+    shims.of(&cluster, unhealthy).set_fsync(Fsync::Hang);
     cluster.take(leader, "job", 1).await;
     cluster
         .until_logged(unhealthy, &["the disk is stalled"])
         .await;
-    let pid = Pid::from_raw(cluster.pid(unhealthy).try_into().unwrap());
-    kill(pid, Signal::SIGTERM).unwrap();
+    tests::send_signal(cluster.pid(unhealthy), Signal::SIGTERM);
     cluster
         .wait_failure(unhealthy, &["has not stopped within"])
         .await;
@@ -202,5 +180,6 @@ async fn small_mtu_blocks_only_connections_with_large_messages() {
     )
     .await;
     links.mend();
-    until_may_stop(&cluster, healthy).await;
+    let line = format!("members may-stop {} --wait 2m", name(healthy));
+    cluster.run_palisade(&line, 0).await;
 }

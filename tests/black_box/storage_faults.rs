@@ -116,10 +116,10 @@ async fn damaged_node_does_not_start_and_says_why() {
 
 /// The shims of `power-cut` under which the nodes of a cluster run.
 #[derive(Clone, Default)]
-struct Shims(Arc<Mutex<BTreeMap<PathBuf, Cut>>>);
+pub struct Shims(Arc<Mutex<BTreeMap<PathBuf, Cut>>>);
 
 impl Shims {
-    fn cluster(&self) -> ClusterBuilder {
+    pub fn cluster(&self) -> ClusterBuilder {
         let shims = self.clone();
         Cluster::builder(3).customise(move |files, command| {
             let mut shims = shims.0.lock().unwrap();
@@ -129,7 +129,7 @@ impl Shims {
         })
     }
 
-    fn of(&self, cluster: &Cluster, node: usize) -> Cut {
+    pub fn of(&self, cluster: &Cluster, node: usize) -> Cut {
         self.0.lock().unwrap()[&cluster.files(node).data].clone()
     }
 }

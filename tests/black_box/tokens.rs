@@ -4,7 +4,7 @@ use lock_api::{TokenHash, path};
 use serde_json::{Value, json};
 use tests::{Acquire, Cluster, Http, SendAcquire, queue, run_to_end, until};
 
-use super::backup::{back_up, restore};
+use super::backup::{back_up, restore, start_restored};
 
 /// The access token of the first administrator. All other access tokens are equal to their names.
 pub const ADMIN: &str = "the administrator's token";
@@ -232,10 +232,8 @@ async fn restore_ends_the_access_tokens_of_the_backup() {
     let new_token = folder.path().join("new.token");
     let again = folder.path().join("again");
     for (keep, kept) in [("", 401), ("--keep-tokens billing", 200)] {
-        let mut cluster = Cluster::builder(1).prepare();
         let options = format!("--admin-token {} {keep}", new_token.display());
-        restore(&backup, &cluster.files(0).data, &options, 0).await;
-        cluster.restart_all_and_wait().await;
+        let cluster = start_restored(&backup, &options).await;
         let new = std::fs::read_to_string(&new_token).unwrap();
         assert_eq!(statuses(&cluster, new.trim()).await, [200]);
         assert_eq!(statuses(&cluster, ADMIN).await, [401]);
