@@ -29,7 +29,7 @@ async fn start() -> Option<Postgres> {
         tests::skip("PostgreSQL's server is not installed (apt-get install postgresql)");
         return None;
     };
-    let postgres = Postgres::start(&programs, &["fsync=off"]).await;
+    let postgres = Postgres::start(&programs).await;
     let mut session = connect(&postgres);
     session.run(GUARD).await.unwrap();
     let account = "CREATE TABLE account AS SELECT 0::bigint AS balance";

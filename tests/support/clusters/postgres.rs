@@ -33,7 +33,7 @@ impl Postgres {
     }
 
     /// Starts with an empty database. It listens only on a Unix socket in its folder.
-    pub async fn start(programs: &Path, settings: &[&str]) -> Self {
+    pub async fn start(programs: &Path) -> Self {
         let folder = TempDir::with_prefix("palisade-postgres-").unwrap();
         let mut initdb = Command::new(programs.join("initdb"));
         let created = as_owner(&mut initdb, folder.path())
@@ -46,8 +46,7 @@ impl Postgres {
         as_owner(&mut server, folder.path())
             .args(["-D", DATA, "-k"])
             .arg(folder.path())
-            .args(["-h", "", "-p", PORT])
-            .args(settings.iter().flat_map(|setting| ["-c", setting]))
+            .args(["-h", "", "-p", PORT, "-c", "fsync=off"])
             .stderr(fs::File::create(folder.path().join("log")).unwrap());
         let postgres = Self {
             server: server.spawn().unwrap(),
