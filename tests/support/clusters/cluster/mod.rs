@@ -480,10 +480,6 @@ impl Cluster {
         std::fs::remove_dir_all(&node.files.data).expect("the data directory can be deleted");
     }
 
-    pub fn command(&self, node: usize) -> Command {
-        self.nodes[node].command()
-    }
-
     /// Returns the nodes that have a process, including nodes that are paused by SIGSTOP.
     pub fn running(&self) -> Vec<usize> {
         let runs = |number: &usize| self.nodes[*number].is_running();

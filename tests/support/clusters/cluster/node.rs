@@ -54,7 +54,7 @@ impl Node {
         }
     }
 
-    pub fn command(&self) -> Command {
+    fn command(&self) -> Command {
         let mut command = palisaded();
         command
             .arg("serve")
