@@ -19,11 +19,8 @@ import threading
 from collections.abc import Awaitable
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
-from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Callable, TypeVar
-
-import aiohttp
 
 import palisade
 from palisade import _delivery, _lease, _renewal
@@ -158,7 +155,7 @@ class User:
             number = request["id"]
             calls = {"open": self.open, "lock": self.take, "check": self.check, "unlock": self.unlock}
             calls |= {"cancel": self.cancel, "cycles": self.cycles, "tasks": self.tasks}
-            calls |= {"take": self.take_many, "give_back": self.give_back, "plain_cycles": self.plain_cycles}
+            calls |= {"take": self.take_many, "give_back": self.give_back}
             calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
             calls |= {"lead": self.lead, "election": self.election_state, "end_work": self.end_work}
@@ -180,8 +177,8 @@ class User:
             self.client = (self.fake.client if IS_BLOCKING else self.fake.async_client)(observer=observer, timeout=60)
             return {}
         kind = palisade.Client if IS_BLOCKING else palisade.AsyncClient
-        self.endpoints, timeout = request.get("endpoints"), request.get("request_timeout_ms", 5000) / 1000
-        self.client = kind(self.endpoints, token=token, timeout=timeout, observer=observer, **options)
+        endpoints, timeout = request.get("endpoints"), request.get("request_timeout_ms", 5000) / 1000
+        self.client = kind(endpoints, token=token, timeout=timeout, observer=observer, **options)
         return {}
 
     def observe(self, fails: bool | None, seen: palisade.Observation) -> None:
@@ -351,47 +348,8 @@ class User:
                     count += 1
             return count
 
-        return await count_cycles(work_in_thread if IS_BLOCKING else work, request["workers"])
-
-    async def plain_cycles(self, request: dict[str, Any]) -> dict[str, int]:
-        """Like `cycles`, with nothing but aiohttp, or `http.client` for threads."""
-        url, until = self.endpoints.split(",")[0], now() + request["ms"] / 1000
-
-        async def work(worker: int) -> int:
-            count, name = 0, f"plain-cycles/{worker}"
-            while now() < until:
-                async with http.post("/v1/acquire", json={"lock": name, "ttl_ms": 15000}) as granted:
-                    grant = await granted.json()
-                hold = {"lease": grant["lease"], "token": grant["locks"][0]["token"]}
-                async with http.post("/v1/release", json=hold) as released:
-                    await released.read()
-                count += 1
-            return count
-
-        def work_in_thread(worker: int) -> int:
-            count, name = 0, f"plain-cycles/{worker}"
-            with contextlib.closing(HTTPConnection(url.removeprefix("http://"))) as connection:
-                while now() < until:
-                    grant = post(connection, "/v1/acquire", {"lock": name, "ttl_ms": 15000})
-                    post(connection, "/v1/release", {"lease": grant["lease"], "token": grant["locks"][0]["token"]})
-                    count += 1
-            return count
-
-        if IS_BLOCKING:
-            return await count_cycles(work_in_thread, request["workers"])
-        async with aiohttp.ClientSession(url, raise_for_status=True) as http:
-            return await count_cycles(work, request["workers"])
-
-
-def post(connection: HTTPConnection, path: str, body: dict[str, Any]) -> Any:
-    connection.request("POST", path, json.dumps(body), {"content-type": "application/json"})
-    response = connection.getresponse()
-    assert response.status == 200, response.read()
-    return json.load(response)
-
-
-async def count_cycles(work: Callable[[int], Any], workers: int) -> dict[str, int]:
-    return {"cycles": sum(await asyncio.gather(*(call(work, worker) for worker in range(workers))))}
+        workers = (call(work_in_thread if IS_BLOCKING else work, worker) for worker in range(request["workers"]))
+        return {"cycles": sum(await asyncio.gather(*workers))}
 
 
 def plant(bug: str) -> None:

@@ -5,9 +5,7 @@
  * PLANTED_BUG turns on a deliberate bug, to show that the judge finds it.
  */
 
-import http from "node:http";
 import { createInterface } from "node:readline";
-import { json } from "node:stream/consumers";
 
 import {
   Client,
@@ -112,7 +110,6 @@ const unended = {
 const TIMED_OUT = new DOMException("the time is up", "TimeoutError");
 
 let client: Client | undefined;
-let firstEndpoint = "";
 let lock: Lock | undefined;
 let waiting: AbortController | undefined;
 let taken: Lock[] = [];
@@ -153,7 +150,6 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const options = { timeout: request.request_timeout_ms, observer };
     const connection = { ca, tokenFile: token_file, proxy, certificate, key, headers, pathPrefix: path_prefix };
     client = request.fake ? fake.client(options) : new Client(endpoints, { ...options, ...connection });
-    firstEndpoint = endpoints?.split(",")[0] ?? "";
     return {};
   },
 
@@ -283,16 +279,15 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return {};
   },
 
-  cycles(request) {
-    return countCycles(request, async (name) => client?.withLock(name, () => undefined));
-  },
-
-  /** Like `cycles`, but with `node:http` alone. */
-  plain_cycles(request) {
-    return countCycles(request, async (name) => {
-      const { lease, token } = await post("/v1/acquire", { lock: name });
-      await post("/v1/release", { lease, token });
-    });
+  /** Each worker acquires and releases its own lock in a loop. Returns the total number of cycles. */
+  async cycles({ workers, ms }) {
+    const until = now() + ms;
+    let cycles = 0;
+    const work = async (worker: number) => {
+      for (; now() < until; cycles += 1) await client?.withLock(`cycles/${worker}`, () => undefined);
+    };
+    await Promise.all(Array.from({ length: workers }, (_, worker) => work(worker)));
+    return { cycles };
   },
 
   /** Each worker acquires and releases a lock in a loop. With fewer locks than workers, workers compete for a lock. */
@@ -339,30 +334,6 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return tally.answer();
   },
 };
-
-/** Each worker acquires and releases its own lock in a loop. Returns the total number of cycles. */
-async function countCycles({ workers, ms }: Request, cycle: (name: string) => Promise<unknown>): Promise<object> {
-  const until = now() + ms;
-  let cycles = 0;
-  const work = async (worker: number) => {
-    for (; now() < until; cycles += 1) await cycle(`cycles/${worker}`);
-  };
-  await Promise.all(Array.from({ length: workers }, (_, worker) => work(worker)));
-  return { cycles };
-}
-
-async function post(path: string, body: object): Promise<Record<string, unknown>> {
-  const options = { method: "POST", headers: { "content-type": "application/json" } };
-  const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
-    http
-      .request(firstEndpoint + path, options, resolve)
-      .on("error", reject)
-      .end(JSON.stringify(body));
-  });
-  const answer = (await json(response)) as Record<string, unknown>;
-  if (response.statusCode !== 200) throw new Error(`${path}: ${JSON.stringify(answer)}`);
-  return answer;
-}
 
 class Cancelled extends Error {}
 class WorkFailed extends Error {}

@@ -46,6 +46,7 @@ def test_batch_outlasts_its_most_urgent_lease(user: User) -> None:
     user.hold(ttl_ms=8_200)
     eventually("one request has both", lambda: any(len(leases_of(it)) == 2 for it in user.nodes.to(RENEW)))
     user.nodes.script = always(RENEW, reply(NO_LEADER))
+    user.nodes.health_check_seconds = 60  # A node that passes its health check has no failure to report.
     why = user.wait_for_loss()
     user.nodes.script = healthy
     assert "no leader" in why, why

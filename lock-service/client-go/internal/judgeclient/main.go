@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -79,11 +78,9 @@ type user struct {
 
 	mutex  sync.Mutex
 	client *palisade.Client
-	// The first endpoint, for plainCycle.
-	endpoint string
-	bug      *bug
-	lock     *palisade.Lock
-	token    int64
+	bug    *bug
+	lock   *palisade.Lock
+	token  int64
 	// The locks that takeMany has acquired, and that giveBack releases.
 	kept []*palisade.Lock
 	// Cancels the running lock call.
@@ -211,7 +208,6 @@ func (u *user) do(r request) any {
 		u.mutex.Lock()
 		defer u.mutex.Unlock()
 		u.client = client
-		u.endpoint, _, _ = strings.Cut(r.Endpoints, ",")
 		return nil
 	case "check":
 		u.mutex.Lock()
@@ -279,8 +275,6 @@ func (u *user) do(r request) any {
 		return nil
 	case "cycles":
 		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.cycle)
-	case "plain_cycles":
-		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.plainCycle)
 	case "tasks":
 		return u.tasks(r)
 	case "take":

@@ -5,7 +5,6 @@
 
 mod election;
 mod outages;
-mod plain;
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
@@ -83,10 +82,6 @@ struct Request {
     #[serde(default)]
     ttl_ms: u64,
     timeout_ms: Option<u64>,
-    #[serde(default)]
-    workers: u64,
-    #[serde(default)]
-    ms: u64,
     #[serde(default)]
     how: String,
     /// The whole request, for functions with fields of their own.
@@ -208,12 +203,6 @@ impl User {
                 let taken = self.taken.lock();
                 Ok(json!({"held": taken.iter().filter(|it| it.is_held()).count()}))
             }
-            "cycles" => self.cycles(request).await,
-            "plain_cycles" => {
-                let endpoint = self.client()?.endpoints()[0].clone();
-                let cycles = plain::cycles(&endpoint, request.workers, request.ms).await;
-                Ok(json!({"cycles": cycles.map_err(|error| ("unavailable", error.to_string()))?}))
-            }
             "tasks" => {
                 let tasks = arguments(request)?;
                 Ok(outages::run_tasks(self.client()?, tasks).await)
@@ -234,25 +223,6 @@ impl User {
     fn client(&self) -> Result<Client, (&'static str, String)> {
         let client = self.client.lock().clone();
         client.ok_or_else(|| usage("open comes first"))
-    }
-
-    /// Runs concurrent workers, each of which acquires and releases its own lock in a loop. Counts the cycles.
-    async fn cycles(&self, request: &Request) -> Answer {
-        let client = self.client()?;
-        let until = BootTime::now() + Duration::from_millis(request.ms);
-        let workers = (0..request.workers).map(async |worker| {
-            let mut cycles = 0_u64;
-            while !until.is_reached() {
-                let guard = client.lock(format!("cycles/{worker}")).acquire().await?;
-                guard.release().await?;
-                cycles += 1;
-            }
-            Ok::<_, Error>(cycles)
-        });
-        let cycles = futures::future::try_join_all(workers)
-            .await
-            .map_err(|error| failed(&error))?;
-        Ok(json!({"cycles": cycles.iter().sum::<u64>()}))
     }
 
     fn open(&self, request: &Request) -> Result<Value, Error> {

@@ -3,10 +3,6 @@ package palisade.client;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
-import java.net.URI;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -43,7 +39,6 @@ final class JudgeProgram {
     private PalisadeClient client;
     private FakeCluster fake;
     private final List<Object> observations = new CopyOnWriteArrayList<>();
-    private HttpClient plain;
     private HeldLock lock;
     private Thread taking;
     private final Election election = new Election();
@@ -228,13 +223,6 @@ final class JudgeProgram {
                 }
                 return Map.of();
             }
-            case "cycles" -> {
-                return cycles(request, name -> client.lock(name).acquire().close());
-            }
-            case "plain_cycles" -> {
-                plain = plain != null ? plain : HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
-                return cycles(request, this::plainCycle);
-            }
             case "tasks" -> {
                 return tasks(request);
             }
@@ -398,55 +386,6 @@ final class JudgeProgram {
 
     private static List<String> texts(Object array) {
         return array instanceof List<?> list ? list.stream().map(String.class::cast).toList() : List.of();
-    }
-
-    /** Acquires and releases a lock. */
-    private interface Cycle {
-        void run(String name) throws IOException, InterruptedException;
-    }
-
-    /** Uses the JDK's HTTP client alone, for comparison. */
-    private void plainCycle(String name) throws IOException, InterruptedException {
-        Map<String, Object> grant = post("/v1/acquire", Map.of("lock", name));
-        post("/v1/release", Map.of("lease", grant.get("lease"), "token", grant.get("token")));
-    }
-
-    private Map<String, Object> post(String path, Map<String, Object> body) throws IOException, InterruptedException {
-        HttpRequest request = HttpRequest.newBuilder(URI.create(client.cluster.nodes.get(0).url + path))
-                .timeout(Duration.ofSeconds(10))
-                .header("content-type", "application/json")
-                .POST(HttpRequest.BodyPublishers.ofString(Json.write(body)))
-                .build();
-        HttpResponse<String> response = plain.send(request, HttpResponse.BodyHandlers.ofString());
-        if (response.statusCode() != 200) {
-            throw new IOException(path + ": " + response.body());
-        }
-        return Json.readObject(response.body());
-    }
-
-    /** Each thread acquires and releases its own lock in a loop. Answers with the total number of cycles. */
-    private Map<String, Object> cycles(Map<String, Object> request, Cycle cycle) throws InterruptedException {
-        long workers = Json.number(request, "workers");
-        long until = BootClock.now() + Json.number(request, "ms");
-        LongAdder cycles = new LongAdder();
-        Queue<Throwable> failures = new ConcurrentLinkedQueue<>();
-        List<Thread> threads = LongStream.range(0, workers).mapToObj(worker -> new Thread(() -> {
-            try {
-                for (; BootClock.now() < until; cycles.increment()) {
-                    cycle.run("cycles/" + worker);
-                }
-            } catch (IOException | InterruptedException | PalisadeException error) {
-                failures.add(error);
-            }
-        })).toList();
-        threads.forEach(Thread::start);
-        for (Thread thread : threads) {
-            thread.join();
-        }
-        if (!failures.isEmpty()) {
-            throw new IllegalStateException(failures.remove());
-        }
-        return Map.of("cycles", cycles.sum());
     }
 
     /**
