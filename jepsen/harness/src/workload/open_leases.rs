@@ -48,6 +48,7 @@ struct WantedLock {
     /// Whether a request failed although the last grant should have expired, and how many have waited because of that.
     needs_waiter: bool,
     waiters: usize,
+    last_wait_ends: Instant,
 }
 
 impl OpenLeases {
@@ -111,13 +112,14 @@ impl OpenLeases {
             granted: now,
             needs_waiter: false,
             waiters: 0,
+            last_wait_ends: now,
         });
         wanted.requested = now;
         wanted.longest_ttl = wanted.longest_ttl.max(ttl);
         let is_granted = response.kind == EventKind::Ok;
         wanted.needs_waiter = !is_granted && now > wanted.granted + wanted.longest_ttl;
         if is_granted {
-            (wanted.granted, wanted.waiters) = (now, 0);
+            (wanted.granted, wanted.waiters, wanted.last_wait_ends) = (now, 0, now);
             wanted.last_holder = Some(id.clone());
             if request.field("mode").is_none() {
                 // An acquire with an unknown outcome may still be waiting.
@@ -139,13 +141,15 @@ impl OpenLeases {
     }
 
     /// Returns how long the next acquire must wait. In some libraries, only a waiter takes over an expired lock.
+    /// The probes continue meanwhile, because a lock that each rejection extends would expire without them.
     pub(super) fn take_wait_ms(&mut self, lock: &str) -> Option<u64> {
         let wanted = self.locks.get_mut(lock)?;
-        if !std::mem::take(&mut wanted.needs_waiter) || wanted.waiters >= MAX_WAITERS {
+        let has_room = wanted.waiters < MAX_WAITERS && wanted.last_wait_ends <= Instant::now();
+        if !std::mem::take(&mut wanted.needs_waiter) || !has_room {
             return None;
         }
         let wait = 2 * wanted.longest_ttl.min(LONGEST_PROBED_TTL) + GRACE;
-        (wanted.waiters, wanted.requested) = (wanted.waiters + 1, Instant::now() + wait);
+        (wanted.waiters, wanted.last_wait_ends) = (wanted.waiters + 1, Instant::now() + wait);
         Some(wait.as_millis() as u64)
     }
 
