@@ -26,6 +26,7 @@ import palisade
 from palisade import _delivery, _lease, _renewal
 from palisade._background import now
 from palisade._lease import Lease
+from palisade._settings import tls_context
 
 T = TypeVar("T")
 
@@ -160,6 +161,7 @@ class User:
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
             calls |= {"lead": self.lead, "election": self.election_state, "end_work": self.end_work}
             calls |= {"watch": self.watch, "fake": self.control_fake, "observations": self.list_observations}
+            calls |= {"settings": self.settings}
             result = await calls[request["f"]](request)
         except BaseException as error:
             say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__})
@@ -180,6 +182,20 @@ class User:
         endpoints, timeout = request.get("endpoints"), request.get("request_timeout_ms", 5000) / 1000
         self.client = kind(endpoints, token=token, timeout=timeout, observer=observer, **options)
         return {}
+
+    async def settings(self, request: dict[str, Any]) -> dict[str, Any]:
+        os.environ.update(request["variables"])
+        token, ca = (Path(request[name]) if name in request else None for name in ("token_file", "ca"))
+        try:
+            nodes = palisade.Client(request.get("endpoints"), token=token, ca=ca)._cluster.nodes
+        except Exception as error:
+            assert isinstance(error, ValueError), "a wrong setting must raise ValueError"
+            raise
+        return {
+            "endpoints": [node.url for node in nodes.all],
+            "token": nodes.credentials.headers()[0].removeprefix("Bearer ").strip(),
+            "certificates": ca and tls_context(ca, ca.read_bytes()).cert_store_stats()["x509"],
+        }
 
     def observe(self, fails: bool | None, seen: palisade.Observation) -> None:
         fields = {"kind": seen.kind, "locks": seen.locks, "token": seen.token or 0, "ms": seen.duration * 1000}

@@ -1,4 +1,4 @@
-"""Access tokens that are replaced, and certificates that are not accepted. test_inputs.py has what people type."""
+"""Access tokens that are replaced, and certificates that are not accepted. tests/clients/protocol has what people type."""
 
 from __future__ import annotations
 
@@ -26,20 +26,11 @@ class Tokens(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.file = Path(folder.name) / "token"
 
-    def test_a_file_may_be_saved_by_any_editor_and_an_empty_variable_means_none(self) -> None:
+    def test_an_empty_token_or_path_means_none(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (200, GRANT))
-        for content in (b"abc", b"\xef\xbb\xbfabc\r\n", "abc\r\n".encode("utf-16"), b'"abc"\n\n'):
-            self.file.write_bytes(content)
-            palisade.Client(nodes.urls, token=self.file).lock("a", timeout=0).acquire()
-        self.assertEqual(nodes.authorizations, ["Bearer abc"] * 4)
         for empty in ("", Path("")):
             palisade.Client(nodes.urls, token=empty).lock("a", timeout=0).acquire()
-        self.assertEqual(nodes.authorizations[4:], [None, None])
-        for wrong in (b"", b"\r\n", b"\xff\x00secret", b"secret\nsecret"):
-            self.file.write_bytes(wrong)
-            with self.subTest(wrong), self.assertRaises(ValueError) as refused:
-                palisade.Client(nodes.urls, token=self.file)
-            self.assertNotIn("secret", str(refused.exception))
+        self.assertEqual(set(nodes.authorizations), {None})
 
     def test_a_token_is_replaced_in_any_order_while_a_client_waits(self) -> None:
         valid = [{"old"}, {"old"}]

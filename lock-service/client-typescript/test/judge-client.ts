@@ -19,8 +19,10 @@ import {
   type Observation,
 } from "../src/index.js";
 import { Lease } from "../src/lease.js";
+import { findCluster } from "../src/login.js";
 import { Question } from "../src/question.js";
 import { now } from "../src/clock.js";
+import { Credentials, parseEndpoints, readCertificates } from "../src/settings.js";
 import { FakeCluster } from "../src/testing.js";
 
 interface Request {
@@ -29,6 +31,7 @@ interface Request {
   endpoints?: string;
   ca?: string;
   token_file?: string;
+  variables?: Record<string, string>;
   proxy?: string;
   certificate?: string;
   key?: string;
@@ -151,6 +154,17 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const connection = { ca, tokenFile: token_file, proxy, certificate, key, headers, pathPrefix: path_prefix };
     client = request.fake ? fake.client(options) : new Client(endpoints, { ...options, ...connection });
     return {};
+  },
+
+  settings({ variables, endpoints, token_file, ca }) {
+    Object.assign(process.env, variables);
+    const given = { token: undefined, tokenFile: token_file, ca: undefined };
+    const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
+    return {
+      endpoints: parseEndpoints(found.endpoints).map(({ url }) => url),
+      token: new Credentials(found.token, found.tokenFile).read(),
+      certificates: ca && readCertificates(ca).split("-----BEGIN").length - 1,
+    };
   },
 
   fake({ step, name }) {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"reflect"
 	"sync"
 	"testing"
 	"time"
@@ -57,7 +58,7 @@ type request struct {
 	OneOf            []string `json:"one_of"`
 
 	Proxy, Certificate, Key string
-	Headers                 map[string]string
+	Headers, Variables      map[string]string
 	PathPrefix              string `json:"path_prefix"`
 }
 
@@ -209,6 +210,8 @@ func (u *user) do(r request) any {
 		defer u.mutex.Unlock()
 		u.client = client
 		return nil
+	case "settings":
+		return settings(r)
 	case "check":
 		u.mutex.Lock()
 		defer u.mutex.Unlock()
@@ -285,6 +288,36 @@ func (u *user) do(r request) any {
 		return u.giveBack()
 	}
 	return usage("unknown f: " + r.F)
+}
+
+// settings returns what a new client has read. It needs reflection, because the client shows no access token.
+func settings(r request) any {
+	for name, value := range r.Variables {
+		os.Setenv(name, value)
+	}
+	answer := message{}
+	config := palisade.Config{CA: r.CA, TokenFile: r.TokenFile}
+	if r.Endpoints != "" {
+		config.Endpoints = []string{r.Endpoints}
+	}
+	config.Transport = func(base http.RoundTripper) http.RoundTripper {
+		if r.CA != "" {
+			//lint:ignore SA1019 this is not the pool of the system
+			answer["certificates"] = len(base.(*http.Transport).TLSClientConfig.RootCAs.Subjects())
+		}
+		return base
+	}
+	client, err := palisade.New(config)
+	if err != nil {
+		return err
+	}
+	field := func(of reflect.Value, name string) reflect.Value { return reflect.Indirect(of).FieldByName(name) }
+	nodes, urls := field(reflect.ValueOf(client), "nodes"), []string{}
+	for number := 0; number < nodes.Len(); number++ {
+		urls = append(urls, field(nodes.Index(number), "url").String())
+	}
+	answer["endpoints"], answer["token"] = urls, field(field(reflect.ValueOf(client), "bearer"), "token").Elem().String()
+	return answer
 }
 
 func (u *user) setValue(r request) error {

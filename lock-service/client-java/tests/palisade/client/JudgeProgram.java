@@ -110,6 +110,30 @@ final class JudgeProgram {
         }
     }
 
+    private static PalisadeClient.Builder builder(Map<String, Object> request) {
+        String endpoints = Json.text(request, "endpoints");
+        var options = endpoints == null ? PalisadeClient.builder() : PalisadeClient.builder(endpoints);
+        if (request.get("ca") != null) {
+            options.ca(Path.of(Json.text(request, "ca")));
+        }
+        if (request.get("token_file") != null) {
+            options.tokenFile(Path.of(Json.text(request, "token_file")));
+        }
+        return options;
+    }
+
+    private static Map<String, Object> settings(Map<String, Object> request) {
+        Settings settings = Settings.of(builder(request), textsByName(request.get("variables")));
+        Map<String, Object> answer = new HashMap<>();
+        answer.put("endpoints", settings.nodes().stream().map(node -> node.url).toList());
+        answer.put("token", new Credentials(settings.token(), settings.tokenFile()).token());
+        if (settings.ca() != null) {
+            builder(request).build().close();
+            answer.put("certificates", Trust.read("ca", settings.ca(), null).size());
+        }
+        return answer;
+    }
+
     private Map<String, Object> watch(Map<String, Object> request) throws InterruptedException {
         String name = Json.text(request, "name");
         List<Object> events = new ArrayList<>();
@@ -134,26 +158,21 @@ final class JudgeProgram {
                     client = fake.client(options -> setCommonOptions(options, request));
                     return Map.of();
                 }
-                String endpoints = Json.text(request, "endpoints");
-                var options = endpoints == null ? PalisadeClient.builder() : PalisadeClient.builder(endpoints);
-                if (request.get("ca") != null) {
-                    options.ca(Path.of(Json.text(request, "ca")));
-                }
-                if (request.get("token_file") != null) {
-                    options.tokenFile(Path.of(Json.text(request, "token_file")));
-                }
+                var options = builder(request);
                 if (request.get("certificate") != null) {
                     options.certificate(Path.of(Json.text(request, "certificate")));
                 }
                 if (request.get("key") != null) {
                     options.key(Path.of(Json.text(request, "key")));
                 }
-                Json.object(request.get("headers"))
-                        .forEach((name, value) -> options.headers(Map.of(name, (String) value)));
+                options.headers(textsByName(request.get("headers")));
                 options.proxy(Json.text(request, "proxy")).pathPrefix(Json.text(request, "path_prefix"));
                 setCommonOptions(options, request);
                 client = new BuggyClient(options);
                 return Map.of("cannot_reset", true); // The JDK's HTTP client has no way to set SO_LINGER.
+            }
+            case "settings" -> {
+                return settings(request);
             }
             case "lock" -> {
                 return lock(request);
@@ -273,9 +292,7 @@ final class JudgeProgram {
     }
 
     private static LockRequest withOptions(LockRequest wanted, Map<String, Object> request) {
-        Map<String, String> metadata = new HashMap<>();
-        Json.object(request.get("metadata")).forEach((key, value) -> metadata.put(key, (String) value));
-        wanted.metadata(metadata);
+        wanted.metadata(textsByName(request.get("metadata")));
         if (request.get("minimum_hold_ms") != null) {
             wanted.minimumHold(Duration.ofMillis(Json.number(request, "minimum_hold_ms")));
         }
@@ -382,6 +399,12 @@ final class JudgeProgram {
         });
         answer.put("ran", ran);
         return answer;
+    }
+
+    private static Map<String, String> textsByName(Object object) {
+        Map<String, String> texts = new HashMap<>();
+        Json.object(object).forEach((name, value) -> texts.put(name, (String) value));
+        return texts;
     }
 
     private static List<String> texts(Object array) {

@@ -1,0 +1,108 @@
+"""Settings in the forms in which people type and save them, from the tables in tests/support/inputs. No case sends a
+request. Rust's parsers have unit tests with the same tables."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from client_program import ROOT
+from scripted_nodes import Json
+from users import User
+
+# Python's two clients read their settings with the same code.
+pytestmark = [pytest.mark.without("rust", "python-sync"), pytest.mark.nodes(0)]
+
+
+class Inputs:
+    def __init__(self, user: User) -> None:
+        self.user, self.folder = user, user.nodes.folder.name
+
+    def save(self, content: bytes, name: str = "file") -> str:
+        file = Path(self.folder, name)
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(content)
+        return str(file)
+
+    def read(self, variables: dict[str, str] | None = None, **options: str) -> Json:
+        variables = {"XDG_CONFIG_HOME": self.folder, **(variables or {})}
+        answer = self.user.program.ask("settings", variables=variables, **options)
+        if found := answer.get("ok"):
+            # The tables name each port, and have null for no access token.
+            found["endpoints"] = [url if re.search(r":\d+$", url) else f"{url}:443" for url in found["endpoints"]]
+            found["token"] = found.get("token") or None
+        return answer
+
+    def check(self, table: str, place: str, read: Callable[[bytes], Json], expect: Callable[[object], Json]) -> None:
+        """`read` gives the program the input of a row. `expect` turns the row's result into fields of the response."""
+        rows = json.loads((ROOT / f"tests/support/inputs/{table}.json").read_text())
+        rows = [row for row in rows if place in row.get("where", [place])]
+        assert rows
+        for row in rows:
+            answer = read(base64.b64decode(row["base64"]) if "base64" in row else row["text"].encode())
+            expected = row if "error" in row else expect(row["result"])
+            if "error" in expected:
+                assert answer.get("error") == "usage" and expected["error"] in answer["message"], (row["case"], answer)
+                assert row.get("secret", "\0") not in answer["message"], (row["case"], answer)
+            else:
+                assert "ok" in answer and {name: answer["ok"][name] for name in expected} == expected, (row, answer)
+
+
+@pytest.fixture
+def inputs(user: User) -> Inputs:
+    return Inputs(user)
+
+
+def test_access_token_is_read_from_a_file_and_a_variable(inputs: Inputs) -> None:
+    readers: dict[str, Callable[[bytes], Json]] = {
+        "file": lambda content: inputs.read(endpoints="a", token_file=inputs.save(content)),
+        "variable": lambda content: inputs.read({"PALISADE_ENDPOINTS": "a", "PALISADE_TOKEN": content.decode()}),
+    }
+    for place, read in readers.items():
+        inputs.check("access-tokens", place, read, lambda token: {"token": token})
+
+
+def test_endpoints_are_read_from_an_argument_and_a_variable(inputs: Inputs) -> None:
+    inputs.save(b'{"current": "main", "clusters": {"main": {"endpoints": ["stored"]}}}', "palisade/clusters.json")
+    readers: dict[str, Callable[[bytes], Json]] = {
+        "program": lambda content: inputs.read(endpoints=content.decode()),
+        "variable": lambda content: inputs.read({"PALISADE_ENDPOINTS": content.decode()}),
+    }
+    for place, read in readers.items():
+        inputs.check("endpoints", place, read, lambda urls: {"endpoints": urls or ["http://stored:7101"]})
+
+
+def test_name_of_a_token_file_is_read_from_a_variable(inputs: Inputs) -> None:
+    def read(content: bytes) -> Json:
+        name = content.decode().replace("FILE", inputs.save(b"sesame"))
+        return inputs.read({"PALISADE_ENDPOINTS": "a", "PALISADE_TOKEN_FILE": name})
+
+    inputs.check("file-names", "variable", read, lambda name: {"token": name and "sesame"})
+
+
+def test_certificates_are_read_from_a_ca_file(inputs: Inputs) -> None:
+    def read(content: bytes) -> Json:
+        return inputs.read(endpoints="https://a", ca=inputs.save(content))
+
+    inputs.check("ca-files", "file", read, lambda count: {"certificates": count})
+
+
+def test_current_cluster_is_read_from_the_file_of_palisade_login(inputs: Inputs) -> None:
+    def read(content: bytes) -> Json:
+        inputs.save(content, "palisade/clusters.json")
+        return inputs.read()
+
+    no_endpoints = {"error": "set PALISADE_ENDPOINTS"}
+    inputs.check("clusters-files", "file", read, lambda cluster: cluster if isinstance(cluster, dict) else no_endpoints)
+
+
+@pytest.mark.without("java")
+def test_file_without_an_end_is_rejected(inputs: Inputs) -> None:
+    """Java names the reason only in the cause of its exception."""
+    for option, reason in (("ca", "longer than 16 MiB"), ("token_file", "longer than 16 MiB|EFBIG")):
+        answer = inputs.read(None, endpoints="https://a", **{option: "/dev/zero"})
+        assert re.search(reason, answer.get("message", "")), answer
