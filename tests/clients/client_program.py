@@ -32,6 +32,7 @@ class Program:
             text=True, cwd=ROOT, env={**inherited, **variables}, start_new_session=True,
         )  # fmt: skip
         self.log = ""
+        self.unread: dict[int, dict[str, Any]] = {}
 
     def ask(self, function: str, **fields: Any) -> dict[str, Any]:
         self.send(function, **fields)
@@ -41,16 +42,20 @@ class Program:
         assert self.process.stdin is not None
         print(json.dumps({"id": 1, "f": function, **fields}), file=self.process.stdin, flush=True)
 
-    def read_answer(self) -> dict[str, Any]:
-        """Reads the next answer, and skips events. Kills a program that does not answer in time."""
+    def read_answer(self, request_id: int = 1) -> dict[str, Any]:
+        """Reads the next answer with this id, and skips events. Kills a program that does not answer in time."""
+        if request_id in self.unread:
+            return self.unread.pop(request_id)
         assert self.process.stdout is not None
         timer = threading.Timer(PATIENCE, self.end)
         timer.start()
         try:
             while line := self.process.stdout.readline():
                 answer: dict[str, Any] = json.loads(line)
-                if "id" in answer:
+                if answer.get("id") == request_id:
                     return answer
+                if "id" in answer:
+                    self.unread[answer["id"]] = answer
         finally:
             timer.cancel()
         return {"error": "ended", "message": f"the program has ended without an answer: {self.close()[-300:]}"}

@@ -27,7 +27,6 @@ type cluster interface {
 	Free(name string)
 	Lose(name string)
 	IsHeld(name string) bool
-	QueueLength(name string) int
 }
 
 // realCluster does the same with a real node.
@@ -57,15 +56,6 @@ func (r *realCluster) IsHeld(name string) bool {
 	holders, err := r.other.Holders(context.Background(), name)
 	expect(r.t, err, nil)
 	return len(holders) > 0
-}
-
-func (r *realCluster) QueueLength(name string) int {
-	response, err := http.Get(r.Endpoint + "/v1/locks?name=" + name)
-	expect(r.t, err, nil)
-	defer response.Body.Close()
-	var view struct{ Queue []struct{} }
-	expect(r.t, json.NewDecoder(response.Body).Decode(&view), nil)
-	return len(view.Queue)
 }
 
 func onBoth(t *testing.T, test func(context.Context, *testing.T, cluster, *palisade.Client)) {

@@ -16,6 +16,7 @@ import os
 import queue
 import sys
 import threading
+import time
 from collections.abc import Awaitable
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
@@ -161,7 +162,7 @@ class User:
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
             calls |= {"lead": self.lead, "election": self.election_state, "end_work": self.end_work}
             calls |= {"watch": self.watch, "fake": self.control_fake, "observations": self.list_observations}
-            calls |= {"settings": self.settings}
+            calls |= {"settings": self.settings, "history": self.history}
             result = await calls[request["f"]](request)
         except BaseException as error:
             say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__})
@@ -254,16 +255,36 @@ class User:
             return unended.get(request.get("returns", ""))
 
         async def work_in_task(lock: palisade.AsyncLock) -> object:
+            while request.get("awaits_loss") and lock.held:
+                await asyncio.sleep(0.01)
+            if request.get("releases"):
+                await lock.release()
+            return work(lock)
+
+        def work_in_thread(lock: palisade.Lock) -> object:
+            while request.get("awaits_loss") and lock.held:
+                time.sleep(0.01)
+            if request.get("releases"):
+                lock.release()
             return work(lock)
 
         ttl = request["ttl_ms"] / 1000
-        options = {name: request[name] for name in ("max_attempts", "retry_failed", "metadata") if name in request}
+        names = ("max_attempts", "retry_failed", "metadata", "owner")
+        options = {name: request[name] for name in names if name in request}
+        options |= {name[:-3]: ms / 1000 for name, ms in request.items() if name.endswith("_hold_ms")}
         options |= {"ttl": ttl, "stop_time": min(1.0, ttl / 8), "timeout": request["timeout_ms"] / 1000}
         if "next_due_unix_ms" in request:
             not_utc = timezone(timedelta(hours=9))
             options["next_due"] = datetime.fromtimestamp(request["next_due_unix_ms"] / 1000, not_utc)
-        once = functools.partial(self.client.once, request["name"], request["run"], stop=stop, **options)
-        return {"ran": await call(once, work if IS_BLOCKING else work_in_task), **attempt}
+        options |= {"work": work_in_thread if IS_BLOCKING else work_in_task, "stop": stop}
+        if request["run"] is None:
+            await call(functools.partial(self.client.record, request["name"], **options))
+            return {"ran": True, **attempt}
+        once = functools.partial(self.client.once, request["name"], request["run"], **options)
+        return {"ran": await call(once), **attempt}
+
+    async def history(self, request: dict[str, Any]) -> Any:
+        return await call(self.client.history, request["name"], request.get("run"))
 
     async def lead(self, request: dict[str, Any]) -> dict[str, int]:
         self.election = Election(self.client, request)
@@ -322,9 +343,9 @@ class User:
             while now() < until:
                 lock = self.client.lock(f"{request['prefix']}{number}")
                 if await tally.count(call(lock.acquire), is_timed=not must_wait):
-                    time = now()
-                    longest_gap = max(longest_gap, time - granted.get(number, time))
-                    granted[number] = time
+                    moment = now()
+                    longest_gap = max(longest_gap, moment - granted.get(number, moment))
+                    granted[number] = moment
                     await tally.count(call(lock.release))
 
         await asyncio.gather(*(work(worker % locks) for worker in range(request["workers"])))

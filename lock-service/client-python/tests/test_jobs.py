@@ -1,4 +1,4 @@
-"""`once`, `record` and `history`. The same tests run against the fake and against a real node, so the two agree."""
+"""Jobs with Python's own kinds of work, on the fake and a real node. tests/clients/protocol has the rules for runs."""
 
 from __future__ import annotations
 
@@ -41,8 +41,7 @@ class Agreement:
 
     def setUp(self) -> None:
         self.cluster, self.name = self.create_cluster(), self.id()
-        self.seen: list[palisade.Observation] = []
-        self.client = self.cluster.client(owner="program", timeout=PATIENCE, observer=self.seen.append)
+        self.client = self.cluster.client(timeout=PATIENCE)
         self.attempts: list[tuple[int | None, str | None]] = []
         self.pool = ThreadPoolExecutor(8)
         self.addCleanup(self.pool.shutdown)
@@ -53,71 +52,18 @@ class Agreement:
     def once(self, work: Callable[[palisade.Lock], object], **options: Any) -> bool:
         return self.client.once(self.name, "v7", work, **options)
 
-    def start_waiters(self, *all_options: dict[str, Any]) -> list[Future[bool]]:
-        """Puts a further candidate into the queue for each set of options, in this order."""
-        waiters = []
-        for options in all_options:
-            waiters.append(self.pool.submit(self.once, self.note, timeout=PATIENCE, **options))
-            eventually("it waits", lambda: self.queue_length() == len(waiters))
-        return waiters
-
     def state(self) -> str:
         return self.client.history(self.name, "v7")["run"]["state"]
-
-    def test_one_of_several_candidates_does_the_work(self) -> None:
-        waiters = []
-        self.assertTrue(self.once(lambda _: waiters.extend(self.start_waiters({}, {}, {"metadata": {"a": "b"}}))))
-        self.assertEqual([waiter.result() for waiter in waiters], [False] * 3)
-        self.assertFalse(self.once(self.note, timeout=0))
-        self.assertTrue(self.client.once(self.name, "v8", self.note, timeout=0))
-        self.assertEqual(self.attempts, [(1, None)])
-
-    def test_waiter_takes_over_after_a_loss(self) -> None:
-        waiters = []
-
-        def work(lock: palisade.Lock) -> None:
-            waiters.extend(self.start_waiters({}))
-            self.cluster.lose(self.name)
-
-        self.assertRaises(palisade.LockLost, self.once, work)
-        self.assertTrue(waiters[0].result())
-        self.assertEqual(self.attempts, [(2, "unfinished")])
-        ends = [(hold["end"], hold.get("result")) for hold in self.client.history(self.name)["holds"]]
-        self.assertEqual(ends, [("release", "succeeded"), ("lease_revoked_by_id", None)])
-        eventually("the observer hears of the loss", lambda: "lost" in [each.kind for each in self.seen])
-
-    def test_failure_is_tried_again_only_on_request(self) -> None:
-        waiters = []
-
-        def work(lock: palisade.Lock) -> None:
-            waiters.extend(self.start_waiters({"retry_failed": True}, {}))
-            fail(lock)
-
-        self.assertRaises(KeyError, self.once, work)
-        self.assertTrue(waiters[0].result())
-        self.assertIsInstance(pickle.loads(pickle.dumps(waiters[1].exception())), palisade.RunFailed)
-        self.assertEqual(self.attempts, [(2, "failed")])
-        self.assertEqual(self.client.history(self.name)["holds"][1]["message"], "KeyError")
 
     def test_interrupted_attempts_are_unfinished_and_limited(self) -> None:
         for _ in range(2):
             self.assertRaises(KeyboardInterrupt, self.once, interrupt, max_attempts=2)
             self.assertEqual(self.state(), "unfinished")
-        self.assertRaises(palisade.RunFailed, self.once, self.note, max_attempts=2)
+        with self.assertRaises(palisade.RunFailed) as failed:
+            self.once(self.note, max_attempts=2)
+        self.assertIsInstance(pickle.loads(pickle.dumps(failed.exception)), palisade.RunFailed)
         self.assertTrue(self.once(self.note))
         self.assertEqual(self.attempts, [(3, "unfinished")])
-
-    def test_work_that_may_be_incomplete_has_no_result(self) -> None:
-        stop = threading.Event()
-        cases = [
-            (palisade.Stopped, lambda _: stop.set(), {"stop": stop}),
-            (palisade.LockLost, lambda lock: eventually("it is lost", lambda: not lock.held), {"maximum_hold": 0.01}),
-            (palisade.LockLost, lambda lock: lock.release(), {}),
-        ]
-        for error, work, options in cases:
-            self.assertRaises(error, self.once, work, max_attempts=9, **options)
-            eventually("the lock is free", lambda: not self.cluster.is_held(self.name))
-            self.assertEqual(self.state(), "unfinished")
 
     def test_work_that_has_not_ended_has_failed(self) -> None:
         async def later() -> Any:
@@ -175,6 +121,7 @@ class Agreement:
         list(exhausted)
         for result in (Response(), [Response()], Pages(), iter([1]), zip("ab"), exhausted):
             self.assertIs(self.client.record(self.name, lambda _, result=result: result), result)
+        self.assertIn("lease_id", self.client.history(self.name)["last_success"])
 
     def test_cursor_of_a_database_is_a_true_result(self) -> None:
         with contextlib.closing(sqlite3.connect(":memory:")) as database:
@@ -283,20 +230,6 @@ class Agreement:
 
         self.assertTrue(self.once_in_loop(work))
 
-    def test_record_runs_each_time(self) -> None:
-        self.assertEqual(self.client.history(self.name)["holds"], [])
-        token = self.client.record(self.name, lambda lock: self.note(lock) or lock.token)
-        self.assertRaises(KeyError, self.client.record, self.name, fail)
-        history = self.client.history(self.name)
-        self.assertEqual([hold["result"] for hold in history["holds"]], ["failed", "succeeded"])
-        success = history["last_success"]
-        fields = {"owner", "lease_id", "token", "began_unix_ms", "ended_unix_ms", "duration_ms", "end", "result"}
-        self.assertEqual((set(success), success["token"], success["owner"]), (fields, token, "program"))
-        self.assertNotIn("run", self.client.history(self.name, "v7"))
-        self.assertEqual(self.attempts, [(None, None)])
-        self.client.close()
-        self.assertEqual([each.kind for each in self.seen], ["waiting", "acquired", "released"] * 2)
-
     def test_asynchronous_work_has_a_result_unless_it_is_cancelled(self) -> None:
         async def main() -> None:
             client, has_begun = self.cluster.async_client(timeout=PATIENCE), asyncio.Event()
@@ -338,9 +271,6 @@ class Agreement:
 class Real(Agreement, unittest.TestCase):
     create_cluster = test_testing.RealCluster
 
-    def queue_length(self) -> int:
-        return len(get(f"{test_testing.node.endpoint}/v1/locks?name={self.name}")["queue"])
-
     def test_events_have_a_date(self) -> None:
         before = get(f"{test_testing.node.endpoint}/v1/locks?name={self.name}")["position"]
         self.once(self.note)
@@ -350,10 +280,6 @@ class Real(Agreement, unittest.TestCase):
 
 class Fake(Agreement, unittest.TestCase):
     create_cluster = FakeCluster
-
-    def queue_length(self) -> int:
-        with self.cluster._mutex:
-            return sum(bool(lease.wanted) for lease in self.cluster._leases.values())
 
 
 class WithoutJobs(unittest.TestCase):

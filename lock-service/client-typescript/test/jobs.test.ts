@@ -1,4 +1,4 @@
-/** Tests the requests of jobs. The rules for runs are tested in testing.test.ts, with the fake and a real node. */
+/** Tests the requests of jobs. tests/clients/protocol has the rules for runs. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

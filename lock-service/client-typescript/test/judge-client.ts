@@ -6,6 +6,7 @@
  */
 
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import {
   Client,
@@ -14,6 +15,7 @@ import {
   RefusedError,
   RunFailedError,
   UnavailableError,
+  type Attempt,
   type Holder,
   type Lock,
   type Observation,
@@ -41,12 +43,14 @@ interface Request {
   name: string;
   and?: string[];
   one_of?: string[];
-  run: string;
+  run: string | null;
   max_attempts?: number;
   retry_failed?: boolean;
   next_due_unix_ms?: number;
   fails?: boolean;
   stops?: boolean;
+  awaits_loss?: boolean;
+  releases?: boolean;
   how: string;
   callbacks_fail?: boolean;
   observe?: boolean;
@@ -219,20 +223,24 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: Math.min(1000, ttl_ms / 8) };
     const nextDue = next_due_unix_ms === undefined ? undefined : new Date(next_due_unix_ms);
     const stopping = new AbortController();
-    const options = {
-      ...times,
-      signal: stopping.signal,
-      maxAttempts: request.max_attempts,
-      retryFailed: request.retry_failed,
-      metadata: request.metadata,
-      nextDue,
-    };
-    const result = await client.once(name, run, options, (_, { number, previous = null }) => {
+    const { owner, metadata, maximum_hold_ms: maximumHold } = request;
+    const options = { ...times, signal: stopping.signal, owner, metadata, maximumHold, nextDue };
+    const work = async (held: Lock, attempt?: Attempt): Promise<object> => {
+      while (request.awaits_loss && held.held) await sleep(10);
+      if (request.releases) await held.release();
       if (fails) throw new WorkFailed("the work has failed");
       if (stops) stopping.abort(TIMED_OUT);
-      return returns ? (unended[returns] as object) : { attempt: number, previous };
-    });
+      return returns ? unended[returns] : { attempt: attempt?.number ?? null, previous: attempt?.previous ?? null };
+    };
+    if (run === null) return { ran: true, ...(await client.record(name, options, work)) };
+    const limits = { maxAttempts: request.max_attempts, retryFailed: request.retry_failed };
+    const result = await client.once(name, run, { ...options, ...limits }, work);
     return result.ran ? { ran: true, ...result.value } : result;
+  },
+
+  history({ name, run }) {
+    if (!client) throw new TypeError("open comes first");
+    return client.history(name, run ?? undefined);
   },
 
   lead({ name, ttl_ms, follows, callbacks_fail }) {

@@ -8,8 +8,10 @@ from contextlib import closing
 
 import pytest
 from client_program import Program
+from cluster import Cluster
 from scripted_nodes import Nodes
 from users import User
+from worlds import RealWorld, World
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -49,3 +51,23 @@ def program(request: pytest.FixtureRequest) -> Iterator[Program]:
 def user(nodes: Nodes, program: Program) -> Iterator[User]:
     yield User(program, nodes)
     assert not nodes.errors, f"the nodes could not respond: {nodes.errors}"
+
+
+@pytest.fixture(scope="module")
+def url() -> Iterator[str]:
+    with closing(Cluster(1)) as cluster:
+        yield cluster.urls[0]
+
+
+@pytest.fixture
+def real(user: User, url: str) -> RealWorld:
+    world = RealWorld(user, url)
+    world.open()
+    return world
+
+
+@pytest.fixture(params=["real", "fake"])
+def world(request: pytest.FixtureRequest, user: User) -> World:
+    world = RealWorld(user, request.getfixturevalue("url")) if request.param == "real" else World(user)
+    world.open(observe=True)
+    return world

@@ -4,90 +4,14 @@ show that the two agree. tests/black_box/test_your_code.rs does that for Rust, w
 from __future__ import annotations
 
 import re
-import secrets
 import time
-from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
-from cluster import Cluster, eventually
-from scripted_nodes import Json
-from users import LONG_TTL_MS, Rival, User, healthy
+from cluster import eventually
+from users import LONG_TTL_MS, User, healthy
+from worlds import TTL_MS, RealWorld, World, observations
 
 pytestmark = [pytest.mark.without("rust"), pytest.mark.nodes(0)]
-
-# With this TTL, a client learns of a forced release within 4 s, and a busy machine loses no lock.
-TTL_MS = 12_000
-
-
-class World:
-    """A fake cluster in the program. `a` and `b` are names of locks that no other case uses."""
-
-    def __init__(self, user: User) -> None:
-        self.user, self.prefix = user, secrets.token_hex(8)
-        self.a, self.b = f"{self.prefix}/a", f"{self.prefix}/b"
-
-    def open(self, **options: bool) -> None:
-        self.user.ok("open", fake=True, request_timeout_ms=50_000, **options)
-
-    def hold(self, name: str) -> None:
-        self.user.ok("fake", step="hold", name=name)
-
-    def free(self, name: str) -> None:
-        self.user.ok("fake", step="free", name=name)
-
-    def lose(self, name: str) -> None:
-        self.user.ok("fake", step="lose", name=name)
-
-    def holders(self, name: str) -> Json:
-        return self.user.ok("holders", name=name)
-
-
-class RealWorld(World):
-    def __init__(self, user: User, url: str) -> None:
-        super().__init__(user)
-        self.rival, self.lease = Rival(url), secrets.token_hex(16)
-
-    def open(self, **options: bool) -> None:
-        self.user.open(healthy, endpoints=self.rival.url, **options)
-
-    def hold(self, name: str, **options: object) -> None:
-        ids = {"lease": self.lease, "request_id": secrets.token_hex(16)}
-        self.rival.ask("/v1/acquire", lock=name, owner="somebody else", ttl_ms=LONG_TTL_MS, **ids, **options)
-
-    def free(self, name: str) -> None:
-        self.rival.ask("/v1/leases/revoke", lease=self.lease)
-        self.lease = secrets.token_hex(16)
-
-    def lose(self, name: str) -> None:
-        [holder] = self.rival.view(name)["holders"]
-        self.rival.ask(
-            "/v1/locks/force-release", lock=name, token=holder["token"], lease_id=holder["lease_id"], now=True
-        )
-
-
-@pytest.fixture(scope="module")
-def url() -> Iterator[str]:
-    with closing(Cluster(1)) as cluster:
-        yield cluster.urls[0]
-
-
-@pytest.fixture
-def real(user: User, url: str) -> RealWorld:
-    world = RealWorld(user, url)
-    world.open()
-    return world
-
-
-@pytest.fixture(params=["real", "fake"])
-def world(request: pytest.FixtureRequest, user: User) -> World:
-    world = RealWorld(user, request.getfixturevalue("url")) if request.param == "real" else World(user)
-    world.open(observe=True)
-    return world
-
-
-def observations(user: User, count: int) -> list[Json]:
-    return list(eventually("all are observed", lambda: (it := user.ok("observations")["all"])[count - 1 :] and it))
 
 
 def test_held_lock_keeps_the_program_out_until_it_is_free(user: User, world: World) -> None:

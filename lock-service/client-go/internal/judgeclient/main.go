@@ -35,12 +35,14 @@ type request struct {
 	Prefix    string
 	Token     int64
 
-	Run         string
+	Run         *string
 	MaxAttempts *int   `json:"max_attempts"`
 	RetryFailed bool   `json:"retry_failed"`
 	NextDue     *int64 `json:"next_due_unix_ms"`
 	Fails       bool
 	Stops       bool
+	Releases    bool
+	AwaitsLoss  bool `json:"awaits_loss"`
 
 	How           string
 	CallbacksFail bool `json:"callbacks_fail"`
@@ -269,6 +271,8 @@ func (u *user) do(r request) any {
 		return message{"all": append([]message{}, u.observations...)}
 	case "once":
 		return u.once(r)
+	case "history":
+		return u.history(r)
 	case "lead":
 		return u.lead(r)
 	case "election":
@@ -347,10 +351,16 @@ func (u *user) once(r request) any {
 	answer := message{}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	ran, err := u.client.Once(ctx, name, r.Run, func(_ context.Context, lock *palisade.Lock) error {
+	work := func(held context.Context, lock *palisade.Lock) error {
 		answer["attempt"], answer["previous"] = lock.Attempt(), nil
 		if previous := lock.PreviousAttempt(); previous != "" {
 			answer["previous"] = previous
+		}
+		if r.AwaitsLoss {
+			<-held.Done()
+		}
+		if r.Releases {
+			return lock.Unlock(ctx)
 		}
 		if r.Stops {
 			stop()
@@ -359,12 +369,28 @@ func (u *user) once(r request) any {
 			return errWork
 		}
 		return nil
-	}, options...)
+	}
+	var err error
+	if r.Run == nil {
+		answer["ran"], err = true, u.client.Record(ctx, name, work, options...)
+	} else {
+		answer["ran"], err = u.client.Once(ctx, name, *r.Run, work, options...)
+	}
 	if err != nil {
 		return err
 	}
-	answer["ran"] = ran
 	return answer
+}
+
+func (u *user) history(r request) any {
+	if r.Run == nil {
+		r.Run = new(string)
+	}
+	history, err := u.client.History(context.Background(), r.Name, *r.Run)
+	if err != nil {
+		return err
+	}
+	return message{"holds": history.Holds, "last_success": history.LastSuccess, "run": history.Run}
 }
 
 func (u *user) holders(r request) any {

@@ -17,7 +17,7 @@ import org.junit.jupiter.api.Test;
 import palisade.client.ScriptedNodes.Answer;
 import palisade.client.testing.FakeCluster;
 
-/** Tests the requests of jobs. {@link TestingTest} tests the rules for runs, with the fake and a real node. */
+/** Tests the requests of jobs. tests/clients/protocol has the rules for runs. */
 class JobsTest {
     @Test
     void wrong_arguments_of_a_job_send_nothing() throws Exception {

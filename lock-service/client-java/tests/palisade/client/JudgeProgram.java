@@ -100,7 +100,7 @@ final class JudgeProgram {
         }
         if (request.containsKey("observe")) {
             options.observer(seen -> {
-                observations.add(Map.of("kind", seen.kind().name().toLowerCase(Locale.ROOT), "locks", seen.locks(),
+                observations.add(Map.of("kind", word(seen.kind()), "locks", seen.locks(),
                         "token", seen.token(), "ms", seen.duration().toMillis(),
                         "error", seen.error() == null ? "" : kind(seen.error())));
                 if (request.containsKey("callbacks_fail")) {
@@ -191,6 +191,9 @@ final class JudgeProgram {
             case "once" -> {
                 return once(request);
             }
+            case "history" -> {
+                return history(Json.text(request, "name"), Json.text(request, "run"));
+            }
             case "lead" -> {
                 LockRequest wanted = withOptions(client.lock(Json.text(request, "name")), request);
                 taking = start(() -> election.lead(wanted, request));
@@ -220,7 +223,7 @@ final class JudgeProgram {
             }
             case "fence" -> {
                 Fence verdict = client.fence(Json.text(request, "name"), Json.number(request, "token"));
-                return Map.of("verdict", verdict.name().toLowerCase(Locale.ROOT));
+                return Map.of("verdict", word(verdict));
             }
             case "holders" -> {
                 List<Holder> all = client.holders(Json.text(request, "name"));
@@ -270,9 +273,6 @@ final class JudgeProgram {
         if (request.get("traceparent") != null) {
             wanted.traceparent(Json.text(request, "traceparent"));
         }
-        if (request.get("owner") != null) {
-            wanted.owner(Json.text(request, "owner"));
-        }
         if (request.get("value") != null) {
             wanted.value(Json.text(request, "value"));
         }
@@ -293,6 +293,9 @@ final class JudgeProgram {
 
     private static LockRequest withOptions(LockRequest wanted, Map<String, Object> request) {
         wanted.metadata(textsByName(request.get("metadata")));
+        if (request.get("owner") != null) {
+            wanted.owner(Json.text(request, "owner"));
+        }
         if (request.get("minimum_hold_ms") != null) {
             wanted.minimumHold(Duration.ofMillis(Json.number(request, "minimum_hold_ms")));
         }
@@ -386,19 +389,57 @@ final class JudgeProgram {
             wanted.nextDue(Instant.ofEpochMilli(Json.number(request, "next_due_unix_ms")));
         }
         Map<String, Object> answer = new HashMap<>();
-        boolean ran = wanted.once(Json.text(request, "run"), held -> {
+        Job<InterruptedException> job = held -> {
+            while (request.containsKey("awaits_loss") && held.isHeld()) {
+                Thread.sleep(10);
+            }
+            if (request.containsKey("releases")) {
+                held.close();
+            }
             if (Boolean.TRUE.equals(request.get("fails"))) {
                 throw new WorkFailed(null);
             }
             if (Boolean.TRUE.equals(request.get("stops"))) {
                 Thread.currentThread().interrupt();
             }
-            RunState previous = held.attempt().previous();
-            answer.put("attempt", held.attempt().number());
-            answer.put("previous", previous == null ? null : previous.name().toLowerCase(Locale.ROOT));
-        });
-        answer.put("ran", ran);
+            answer.put("attempt", held.attempt() == null ? null : held.attempt().number());
+            answer.put("previous", held.attempt() == null ? null : word(held.attempt().previous()));
+        };
+        String run = Json.text(request, "run");
+        if (run == null) {
+            wanted.record(job);
+        }
+        answer.put("ran", run == null || wanted.once(run, job));
         return answer;
+    }
+
+    private Map<String, Object> history(String name, String run) throws InterruptedException {
+        History history = run == null ? client.history(name) : client.history(name, run);
+        Map<String, Object> answer = new HashMap<>();
+        answer.put("holds", history.holds().stream().map(JudgeProgram::fields).toList());
+        answer.put("last_success", history.lastSuccess() == null ? null : fields(history.lastSuccess()));
+        if (history.run() != null) {
+            History.Run last = history.run();
+            answer.put("run", Map.of("state", word(last.state()), "attempts", last.attempts(), "token", last.token()));
+        }
+        return answer;
+    }
+
+    /** Returns a hold with the fields of the HTTP API. */
+    private static Map<String, Object> fields(History.Hold hold) {
+        Map<String, Object> fields = new HashMap<>(Map.of("token", hold.token(), "attempt", hold.attempt(),
+                "began_unix_ms", hold.began().toEpochMilli(), "duration_ms", hold.duration().toMillis()));
+        fields.put("ended_unix_ms", hold.ended() == null ? null : hold.ended().toEpochMilli());
+        fields.put("owner", hold.owner());
+        fields.put("run", hold.run());
+        fields.put("end", hold.end());
+        fields.put("message", hold.message());
+        fields.put("result", hold.state() == (hold.end() == null ? RunState.RUNNING : RunState.UNFINISHED) ? null : word(hold.state()));
+        return fields;
+    }
+
+    private static String word(Enum<?> value) {
+        return value == null ? null : value.name().toLowerCase(Locale.ROOT);
     }
 
     private static Map<String, String> textsByName(Object object) {

@@ -6,7 +6,6 @@ import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
-import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -22,11 +21,8 @@ import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.Callable;
-import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
-import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -46,7 +42,7 @@ class TestingTest {
     }
 
     /** The fake, or a real node with the same controls. */
-    private record World(PalisadeClient client, Step hold, Step free, Step lose) {}
+    private record World(PalisadeClient client, Step hold, Step free) {}
 
     private interface Story {
         void play(World world, String name) throws Exception;
@@ -66,14 +62,7 @@ class TestingTest {
         PalisadeClient other = node.client(options -> options.owner("somebody else").timeout(ofMillis(TEST_TIMEOUT)));
         Map<String, HeldLock> held = new HashMap<>();
         return new World(node.client(options -> options.timeout(ofMillis(TEST_TIMEOUT))),
-                name -> held.put(name, other.lock(name).acquire()), name -> held.remove(name).close(),
-                TestingTest::forceRelease);
-    }
-
-    private static void forceRelease(String name) throws Exception {
-        Map<String, Object> holder = Json.objects(node.client().view(name).get("holders")).get(0);
-        assertEquals(200, TestCluster.post(node.endpoint() + "/v1/locks/force-release",
-                Map.of("lock", name, "token", holder.get("token"), "lease_id", holder.get("lease_id"), "now", true)));
+                name -> held.put(name, other.lock(name).acquire()), name -> held.remove(name).close());
     }
 
     @Test
@@ -102,79 +91,31 @@ class TestingTest {
 
     @TestFactory
     Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
-        Map<String, Story> stories = new HashMap<>(Map.of("interrupt", TestingTest::interrupt, "pool", TestingTest::pool,
-                "own pool", TestingTest::ownPool, "dispatcher", TestingTest::dispatcher));
-        stories.putAll(Map.of("one candidate runs", TestingTest::oneCandidateRuns, "failed run", TestingTest::failedRun,
-                "takeover", TestingTest::takeover, "incomplete work", TestingTest::incompleteWork,
-                "record", TestingTest::recordWithoutRun));
+        Map<String, Story> stories = Map.of("interrupt", TestingTest::interrupt, "pool", TestingTest::pool,
+                "own pool", TestingTest::ownPool, "dispatcher", TestingTest::dispatcher,
+                "interrupted work", TestingTest::interruptedWork, "failed work", TestingTest::failedWork);
         return stories.entrySet().stream().flatMap(story -> Stream.of(
                 DynamicTest.dynamicTest("real: " + story.getKey(), () -> story.getValue().play(real(), story.getKey())),
                 DynamicTest.dynamicTest("fake: " + story.getKey(), () -> {
                     try (var fake = new FakeCluster()) {
-                        story.getValue().play(new World(fake.client(), fake::hold, fake::free, fake::lose),
-                                story.getKey());
+                        story.getValue().play(new World(fake.client(), fake::hold, fake::free), story.getKey());
                     }
                 })));
     }
 
-    private static <T> FutureTask<T> inThread(Callable<T> work) {
-        FutureTask<T> task = new FutureTask<>(work);
-        new Thread(task).start();
-        return task;
-    }
-
-    private static void oneCandidateRuns(World world, String name) throws Exception {
-        List<Attempt> attempts = new CopyOnWriteArrayList<>();
-        LockRequest request = world.client.lock(name).owner("me");
-        var candidates = IntStream.range(0, 4)
-                .mapToObj(number -> inThread(() -> request.once("day 1", lock -> attempts.add(lock.attempt())))).toList();
-        int ran = 0;
-        for (var candidate : candidates) {
-            ran += candidate.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS) ? 1 : 0;
-        }
-        assertEquals(List.of(1, List.of(new Attempt(1, null))), List.of(ran, attempts));
-        assertFalse(request.timeout(ZERO).once("day 1", lock -> fail("the run is done")));
-        assertTrue(request.once("day 2 & more", HeldLock::check));
-        History history = world.client.history(name, "day 2 & more");
-        History.Hold hold = history.lastSuccess();
-        assertEquals(new History(List.of(hold), hold, new History.Run(RunState.SUCCEEDED, 1, hold.token())), history);
-        assertEquals(List.of("me", "day 2 & more", "release"), List.of(hold.owner(), hold.run(), hold.end()));
-        assertTrue(hold.began().getEpochSecond() > 0 && hold.ended().getEpochSecond() > 0);
+    private static void failedWork(World world, String name) throws Exception {
+        var error = new IOException();
+        LockRequest request = world.client.lock(name);
+        assertSame(error, assertThrows(IOException.class, () -> request.once("v1", lock -> {
+            throw error;
+        })));
+        assertThrows(AssertionError.class, () -> request.record(lock -> fail("the work fails")));
+        assertEquals(List.of(RunState.FAILED, RunState.FAILED), states(world.client.history(name)));
         assertEquals("invalid_request", assertThrows(RefusedException.class, () -> request.once("", HeldLock::check)).code());
     }
 
-    private static void failedRun(World world, String name) throws Exception {
-        var error = new IOException("a secret");
-        List<Attempt> attempts = new CopyOnWriteArrayList<>();
-        Job<IOException> job = lock -> {
-            attempts.add(lock.attempt());
-            throw error;
-        };
+    private static void interruptedWork(World world, String name) throws Exception {
         LockRequest request = world.client.lock(name);
-        assertSame(error, assertThrows(IOException.class, () -> request.once("v1", job)));
-        assertThrows(RunFailedException.class, () -> request.once("v1", job));
-        request.retryFailed().maxAttempts(2);
-        assertThrows(IOException.class, () -> request.once("v1", job));
-        assertThrows(RunFailedException.class, () -> request.once("v1", job));
-        assertEquals(List.of(new Attempt(1, null), new Attempt(2, RunState.FAILED)), attempts);
-        assertEquals("java.io.IOException", world.client.history(name).holds().get(0).message());
-        assertNull(world.client.history(name).lastSuccess());
-    }
-
-    private static void takeover(World world, String name) throws Exception {
-        List<Attempt> attempts = new CopyOnWriteArrayList<>();
-        var waiter = new FutureTask<>(() -> world.client.lock(name).once("v1", lock -> attempts.add(lock.attempt())));
-        assertThrows(LockLostException.class, () -> world.client.lock(name).once("v1", lock -> {
-            new Thread(waiter).start();
-            assertEquals(RunState.RUNNING, world.client.history(name, "v1").run().state());
-            world.lose.on(name);
-        }));
-        assertTrue(waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
-        assertEquals(List.of(new Attempt(2, RunState.UNFINISHED)), attempts);
-    }
-
-    private static void incompleteWork(World world, String name) throws Exception {
-        LockRequest request = world.client.lock(name).maxAttempts(5);
         assertThrows(InterruptedException.class, () -> request.once("v1", lock -> Thread.currentThread().interrupt()));
         assertThrows(IllegalStateException.class, () -> request.once("v1", lock -> {
             throw new IllegalStateException(new InterruptedException());
@@ -184,20 +125,8 @@ class TestingTest {
             throw new IOException();
         }));
         assertTrue(Thread.interrupted());
-        assertThrows(LockLostException.class, () -> request.once("v1", HeldLock::close));
-        request.maximumHold(ofMillis(1));
-        assertThrows(LockLostException.class,
-                () -> request.once("v1", lock -> eventually("the maximum hold is over", () -> !lock.isHeld())));
         eventually("the lock is free", () -> world.client.holders(name).isEmpty());
-        assertEquals(Collections.nCopies(5, RunState.UNFINISHED), states(world.client.history(name)));
-    }
-
-    private static void recordWithoutRun(World world, String name) throws Exception {
-        LockRequest request = world.client.lock(name);
-        request.record(lock -> assertNull(lock.attempt()));
-        request.acquire().close();
-        assertThrows(AssertionError.class, () -> request.record(lock -> fail("the work fails")));
-        assertEquals(List.of(RunState.FAILED, RunState.SUCCEEDED), states(world.client.history(name)));
+        assertEquals(Collections.nCopies(3, RunState.UNFINISHED), states(world.client.history(name)));
     }
 
     private static List<RunState> states(History history) {
