@@ -25,7 +25,6 @@ type cluster interface {
 	Config() palisade.Config
 	Hold(name string)
 	Free(name string)
-	Lose(name string)
 	IsHeld(name string) bool
 }
 
@@ -39,18 +38,6 @@ type realCluster struct {
 
 func (r *realCluster) Hold(name string) { r.held[name] = take(r.t, r.other, name) }
 func (r *realCluster) Free(name string) { expect(r.t, r.held[name].Unlock(context.Background()), nil) }
-
-func (r *realCluster) Lose(name string) {
-	holders, err := r.other.Holders(context.Background(), name)
-	expect(r.t, err, nil)
-	const format = `{"lock":%q,"token":%d,"lease_id":%q,"now":true}`
-	body := strings.NewReader(fmt.Sprintf(format, name, holders[0].Token, holders[0].LeaseID))
-	response, err := http.Post(r.Endpoint+"/v1/locks/force-release", "application/json", body)
-	if err != nil || response.StatusCode != http.StatusOK {
-		r.t.Fatal(response, err)
-	}
-	response.Body.Close()
-}
 
 func (r *realCluster) IsHeld(name string) bool {
 	holders, err := r.other.Holders(context.Background(), name)
@@ -165,22 +152,6 @@ func TestRenewalOfSeveralLeasesHasAResultForEach(t *testing.T) {
 			t.Error(got)
 		}
 	})
-}
-
-func TestFakeClusterRefusesWhatItDoesNotImitate(t *testing.T) {
-	ctx, client := context.Background(), palisadetest.NewFakeCluster(t).Client()
-	check := func(_ palisade.Event, err error) bool {
-		if !errors.Is(err, palisade.ErrRefused) || !strings.Contains(err.Error(), "NewTestNode") {
-			t.Error(err)
-		}
-		return false
-	}
-	options := []palisade.Option{palisade.Shared(), palisade.Permits(1, 2)}
-	for _, option := range options {
-		_, err := client.Lock(ctx, "a", option)
-		check(palisade.Event{}, err)
-	}
-	client.Watch(ctx, palisade.Events{Lock: "a"})(check)
 }
 
 // failures collects the failures of a test, instead of failing it.

@@ -411,9 +411,6 @@ class Security(unittest.TestCase):
                 palisade.Client(url, timeout=2).lock("billing/a").acquire()
             with self.assertRaisesRegex(palisade.Unavailable, "connection was closed|perhaps the node serves https"):
                 palisade.Client(url.replace("https:", "http:"), timeout=2).lock("billing/a").acquire()
-            with self.assertRaisesRegex(palisade.Unavailable, "http, not https"):
-                https = node.endpoint.replace("http:", "https:")
-                palisade.Client(https, timeout=2).lock("billing/a").acquire()
 
 
 if __name__ == "__main__":

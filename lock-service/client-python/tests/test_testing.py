@@ -103,25 +103,15 @@ class Agreement:
         [leader] = asyncio.run(client.lead(self.name, work, owner="Ada", metadata={"zone": "b"}))
         self.assertEqual((leader["owner"], leader["value"]), ("Ada", "ready"))
 
-    def test_lock_with_metadata_is_refused_or_waits(self):
-        self.cluster.hold(self.name)
-        self.assertRaises(palisade.LockHeld, self.client.lock(self.name, metadata={"a": "b"}, timeout=0).acquire)
-        freeing = threading.Timer(0.3, self.cluster.free, [self.name])
-        freeing.start()
-        self.client.lock(self.name, metadata={"a": "b"}).acquire().release()
-        freeing.join()
-
     def test_lock_rejects_a_wrong_owner_or_metadata(self):
         for wrong in ({"owner": 5}, {"metadata": "a=b"}, {"metadata": {"a": 1}}):
             self.assertRaisesRegex(TypeError, f"^{next(iter(wrong))}", self.client.lock, "a", **wrong)
 
-    def test_minimum_hold_outlasts_the_release(self):
+    def test_error_names_a_minimum_hold_as_its_reason(self):
         self.client.lock(self.name, minimum_hold=600).acquire().release()
         with self.assertRaises(palisade.LockHeld) as held:
             self.client.lock(self.name, timeout=0).acquire()
         self.assertEqual((held.exception.problem["reason"], self.cluster.is_held(self.name)), ("minimum_hold", False))
-        for _ in range(2):
-            self.client.lock(f"{self.name}/short", minimum_hold=0.2).acquire().release()
 
     def test_several_locks_are_renewed(self):
         locks = [self.client.lock(f"{self.name}/{number}", ttl=SHORT_TTL).acquire() for number in range(3)]
@@ -186,30 +176,9 @@ class Agreement:
 class Real(Agreement, unittest.TestCase):
     create_cluster = RealCluster
 
-    def test_lease_has_the_metadata(self):
-        with self.client.lock(self.name, metadata={"zone": "b"}):
-            lease = get(f"{node.endpoint}/v1/leases/{self.client.holders(self.name)[0]['lease_id']}")
-        self.assertEqual(lease["metadata"], {"zone": "b"})
-
 
 class Fake(Agreement, unittest.TestCase):
     create_cluster = FakeCluster
-
-    def test_lose_is_visible_at_once(self):
-        lock = self.client.lock("a").acquire()
-        self.cluster.lose("a")
-        self.assertFalse(lock.held)
-
-    def test_wrong_steps_are_errors(self):
-        self.cluster.hold("theirs")
-        with self.client.lock("ours"):
-            for step, name in (("lose", "theirs"), ("lose", "free"), ("free", "ours"), ("hold", "ours")):
-                self.assertRaisesRegex(RuntimeError, f"cannot {step} {name}", getattr(self.cluster, step), name)
-
-    def test_fake_refuses_what_it_does_not_imitate(self):
-        for options in ({"shared": True}, {"limit": 2}):
-            self.assertRaisesRegex(palisade.Refused, "TestNode", self.client.lock("a", **options).acquire)
-        self.assertRaisesRegex(palisade.Refused, "TestNode", next, self.client.watch("a"))
 
     def test_errors_can_be_constructed(self):
         for kind in (palisade.LockHeld, palisade.LockLost, palisade.Refused, palisade.Unavailable, palisade.Stopped):

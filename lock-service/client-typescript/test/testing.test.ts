@@ -189,39 +189,16 @@ onBoth("an aborted wait leaves the queue", async (cluster, client) => {
   await client.withLock("aborted", PATIENT, () => undefined);
 });
 
-void test("FakeCluster keeps a wait that needs several requests", async () => {
+void test("FakeCluster keeps a wait that needs several requests, also with a path prefix", async () => {
   const cluster = new FakeCluster();
   cluster.hold("a");
-  const client = cluster.client();
+  const client = cluster.client({ pathPrefix: "locks" });
   const order: number[] = [];
   const waits = [SHORT_TTL, 10 * SHORT_TTL].map((ttl) => client.withLock("a", { ttl }, () => order.push(ttl)));
   await sleep(SHORT_TTL);
   cluster.free("a");
   await Promise.all(waits);
   assert.deepEqual(order, [SHORT_TTL, 10 * SHORT_TTL]);
-});
-
-void test("FakeCluster refuses what it does not imitate", async () => {
-  const client = new FakeCluster().client({ pathPrefix: "locks" });
-  for (const options of [{ shared: true }, { limit: 2 }]) {
-    await assert.rejects(client.lock("a", options), /TestNode/);
-  }
-  await assert.rejects(client.watch("a").next(), /`watch`.*TestNode/);
-});
-
-void test("FakeCluster throws if it is used wrongly", async () => {
-  const cluster = new FakeCluster();
-  cluster.hold("theirs");
-  await cluster.client().withLock("ours", () => {
-    const mistakes = [
-      ["lose", "free"],
-      ["lose", "theirs"],
-      ["hold", "ours"],
-      ["free", "ours"],
-    ] as const;
-    for (const [method, name] of mistakes) assert.throws(cluster[method].bind(cluster, name), /cannot/);
-  });
-  assert.deepEqual([cluster.isHeld("ours"), cluster.isHeld("theirs")], [false, true]);
 });
 
 void test("TestNode leaves nothing behind, and explains a failed start", async (t) => {

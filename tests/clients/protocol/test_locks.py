@@ -202,3 +202,53 @@ def test_standby_learns_that_nobody_leads(user: User, real: RealWorld) -> None:
 
 def test_https_at_a_node_without_tls_is_explained(user: User, url: str) -> None:
     user.expect_unavailable("http, not https", healthy, endpoints=url.replace("http:", "https:"))
+
+
+def test_lock_with_metadata_is_rejected_or_waits(user: User, world: World) -> None:
+    world.hold(world.a)
+    assert user.lock(name=world.a, metadata={"zone": "b"}).get("error") == "held"
+    user.program.send("lock", id=2, name=world.a, ttl_ms=LONG_TTL_MS, metadata={"zone": "b"})
+    time.sleep(0.3)
+    world.free(world.a)
+    assert "ok" in user.program.read_answer(2)
+    user.ok("unlock")
+
+
+def test_lease_with_metadata_exists_only_while_it_holds_its_lock(user: User, real: RealWorld) -> None:
+    def count_leases() -> int:
+        return sum(it.get("metadata") == metadata for it in real.rival.ask("/v1/leases?page_size=1000")["leases"])
+
+    metadata = {"case": real.prefix}
+    real.hold(real.b)
+    assert user.lock(name=real.b, metadata=metadata).get("error") == "held"
+    eventually("its lease is revoked", lambda: count_leases() == 0)
+    user.hold(name=real.a, metadata=metadata)
+    assert count_leases() == 1
+    user.ok("unlock")
+    eventually("its lease is revoked", lambda: count_leases() == 0)
+
+
+def test_value_that_is_too_long_is_rejected_and_the_lock_stays_held(user: User, real: RealWorld) -> None:
+    user.hold(name=real.a)
+    answer = user.program.ask("set_value", value="x" * 5_000)
+    assert answer.get("error") == "refused" and "invalid_request" in answer["message"], answer
+    user.ok("check")
+
+
+def test_fake_rejects_what_it_does_not_imitate(user: User) -> None:
+    World(user).open()
+    for answer in (user.lock(shared=True), user.lock(permits=1, limit=2), user.program.ask("watch", name="a", count=1)):
+        assert answer.get("error") == "refused" and "TestNode" in answer["message"], answer
+
+
+@pytest.mark.without("go", "java")
+def test_fake_rejects_a_wrong_step(user: User) -> None:
+    """Go's fake fails the test that uses it, and Java's has other words."""
+    world = World(user)
+    world.open()
+    world.hold("theirs")
+    user.hold(name="ours")
+    for step, name in (("lose", "theirs"), ("lose", "free"), ("free", "ours"), ("hold", "ours")):
+        assert f"cannot {step} {name}" in user.program.ask("fake", step=step, name=name).get("message", "")
+    user.ok("unlock")
+    assert not world.holders("ours")["tokens"] and world.holders("theirs")["tokens"]

@@ -101,3 +101,6 @@ def test_trace_is_passed_on_except_with_renewals(user: User) -> None:
     user.wait_for_renewals(1)
     traces = {(it.path, it.headers["traceparent"]) for it in user.nodes.requests}
     assert traces == {(ACQUIRE, parent), (RENEW, None)}
+    user.ok("unlock")
+    releases = eventually("it is released", lambda: user.nodes.to(*RELEASES))
+    assert releases[0].headers["traceparent"] == parent

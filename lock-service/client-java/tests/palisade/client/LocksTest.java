@@ -1,6 +1,5 @@
 package palisade.client;
 
-import static java.time.Duration.ZERO;
 import static java.time.Duration.ofHours;
 import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofSeconds;
@@ -16,7 +15,6 @@ import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
@@ -188,21 +186,6 @@ class LocksTest {
     }
 
     @Test
-    void metadata_is_in_the_lease_which_ends_if_it_gets_no_lock() throws Exception {
-        Callable<Long> described = () -> Json.objects(TestCluster.get(cluster.url + "/v1/leases?page_size=1000").get("leases"))
-                .stream().filter(lease -> Map.of("test", name).equals(lease.get("metadata"))).count();
-        LockRequest request = client.lock(name).metadata(Map.of("test", name)).ttl(ofHours(1)).timeout(ZERO);
-        try (var lock = request.acquire()) {
-            assertThrows(LockHeldException.class, request::acquire);
-            eventually("only the holder's lease is left", () -> described.call() == 1);
-            assertEquals("invalid_request", assertThrows(RefusedException.class, () -> lock.setValue("x".repeat(5_000))).code());
-            assertTrue(lock.isHeld());
-        }
-        assertEquals(0, described.call());
-        assertThrows(IllegalArgumentException.class, () -> request.metadata(Collections.singletonMap("zone", null)));
-    }
-
-    @Test
     void a_forgotten_lock_stays_held() throws Exception {
         client.lock(name).ttl(SHORT_TTL).acquire();
         for (int second = 0; second < SHORT_TTL.toSeconds() + 2; second++) {
@@ -219,6 +202,7 @@ class LocksTest {
         assertTrue(tooShort.contains("use 2665 ms or more"), tooShort);
         assertThrows(IllegalArgumentException.class, () -> client.lock(name).shared().permits(1, 2));
         assertThrows(IllegalArgumentException.class, () -> client.lock(name).ttl(ofSeconds(-1)));
+        assertThrows(IllegalArgumentException.class, () -> client.lock(name).metadata(Collections.singletonMap("zone", null)));
         assertThrows(IllegalArgumentException.class, () -> PalisadeClient.builder("a").token("a\nb").build());
         assertEquals("invalid_request", assertThrows(RefusedException.class, () -> client.lock("a\nb").acquire()).code());
     }

@@ -1,6 +1,5 @@
 package palisade.client;
 
-import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.ScriptedNodes.GRANT;
@@ -9,12 +8,9 @@ import static palisade.client.TestCluster.eventually;
 
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.stream.Collectors;
 import org.junit.jupiter.api.Test;
 import palisade.client.ScriptedNodes.Answer;
-import palisade.client.ScriptedNodes.Request;
 
 /** Tests responses that come too late, and the trace of a request. */
 class RetriesTest {
@@ -33,19 +29,6 @@ class RetriesTest {
             eventually("it is lost", () -> !lock.isHeld());
             lease.confirm(BootClock.now(), 15_000, 5_000);
             assertThrows(LockLostException.class, lease::check);
-        }
-    }
-
-    @Test
-    void a_trace_is_passed_on_except_with_renewals() throws Exception {
-        String trace = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
-        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, Map.of("ttl_ms", 15_000, "renew_after_ms", 0,
-                "granted", true)))) {
-            try (var lock = nodes.client().build().lock("a").traceparent(trace).acquire()) {
-                eventually("it is renewed", () -> lock.isHeld() && nodes.paths().contains("/v1/renew"));
-            }
-            assertEquals(Set.of("/v1/acquire", "/v1/leases/revoke"), nodes.requests.stream()
-                    .filter(request -> trace.equals(request.traceparent())).map(Request::path).collect(Collectors.toSet()));
         }
     }
 

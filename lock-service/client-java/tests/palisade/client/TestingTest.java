@@ -217,17 +217,6 @@ class TestingTest {
     }
 
     @Test
-    void the_fake_refuses_what_it_does_not_imitate() throws Exception {
-        try (var fake = new FakeCluster()) {
-            PalisadeClient client = fake.client();
-            for (Step step : List.<Step>of(name -> client.lock(name).shared().acquire(),
-                    name -> client.watch(name).next())) {
-                assertTrue(assertThrows(RefusedException.class, () -> step.on("a")).getMessage().contains("TestNode"));
-            }
-        }
-    }
-
-    @Test
     void start_explains_a_missing_program_and_a_failed_start(@TempDir Path folder) throws Exception {
         Path program = folder.resolve("palisaded");
         assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage()
