@@ -13,7 +13,7 @@ import (
 func doNothing(context.Context, *palisade.Lock) error { return nil }
 
 func TestWrongArgumentsOfAJobSendNothing(t *testing.T) {
-	s := nodes(t, 1, func(received) (int, string) { return http.StatusNotFound, `{"code":"not_found"}` })
+	s := startScript(t, func(received) (int, string) { return http.StatusNotFound, `{"code":"not_found"}` })
 	c := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: patience})
 	once := func(run string, options ...palisade.Option) error {
 		_, err := c.Once(background, "a", run, doNothing, options...)

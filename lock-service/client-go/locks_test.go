@@ -3,6 +3,7 @@ package palisade_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -127,3 +128,94 @@ func TestTheTransportCanBeWrappedAndSeesTheContextOfTheCall(t *testing.T) {
 type transport func(*http.Request) (*http.Response, error)
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
+
+// lateRejection is a transport that responds with an error code just when the context is done.
+type lateRejection struct {
+	ctx  context.Context
+	code string
+}
+
+func (l lateRejection) RoundTrip(*http.Request) (*http.Response, error) {
+	<-l.ctx.Done()
+	body := strings.NewReader(`{"code":"` + l.code + `","outcome":"not_applied"}`)
+	return &http.Response{StatusCode: http.StatusConflict, Body: io.NopCloser(body)}, nil
+}
+
+func TestABusyLockAtTheDeadlineIsHeldAndNotRefused(t *testing.T) {
+	for code, isBusy := range map[string]bool{"lock_held": true, "held_back": true, "wait_timeout": true, "forbidden": false} {
+		eventually(t, "the request is sent before its deadline", func() bool {
+			ctx, cancel := context.WithTimeout(background, 100*time.Millisecond)
+			defer cancel()
+			config := palisade.Config{Endpoints: []string{"127.0.0.1"}, HTTPClient: &http.Client{Transport: lateRejection{ctx, code}}}
+			_, err := newClient(t, config).Lock(ctx, "a")
+			if errors.Is(err, palisade.ErrUnavailable) {
+				return false
+			}
+			if errors.Is(err, palisade.ErrRefused) == isBusy || errors.Is(err, palisade.ErrHeld) != isBusy ||
+				errors.Is(err, context.DeadlineExceeded) != isBusy {
+				t.Error(err)
+			}
+			return true
+		})
+	}
+}
+
+// revocationGate holds back revocations until it is opened, whatever their timeouts are.
+type revocationGate struct {
+	next   http.RoundTripper
+	opened <-chan struct{}
+}
+
+func (g revocationGate) RoundTrip(request *http.Request) (*http.Response, error) {
+	if request.URL.Path == "/v1/leases/revoke" {
+		<-g.opened
+	}
+	return g.next.RoundTrip(request)
+}
+
+func TestWorkThatHasLostItsLockReturnsBeforeTheRevocation(t *testing.T) {
+	node := startNode(t)
+	untilLost := func(ctx context.Context, _ *palisade.Lock) error {
+		<-ctx.Done()
+		return nil
+	}
+	// The client's own release after the maximum hold comes too late for this test.
+	options := []palisade.Option{
+		palisade.MaximumHold(time.Millisecond), palisade.StopTime(2 * patience), palisade.TTL(5 * patience),
+	}
+	for name, call := range map[string]func(*palisade.Client, string) error{
+		"WithLock": func(c *palisade.Client, name string) error {
+			return c.WithLock(background, name, untilLost, options...)
+		},
+		"Record": func(c *palisade.Client, name string) error { return c.Record(background, name, untilLost, options...) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			gate, open := context.WithTimeout(background, patience)
+			defer open()
+			config := node.config()
+			config.Transport = func(next http.RoundTripper) http.RoundTripper { return revocationGate{next, gate.Done()} }
+			c := newClient(t, config)
+			if err := call(c, name); !errors.Is(err, palisade.ErrLost) || gate.Err() != nil {
+				t.Fatal(err, "; the gate: ", gate.Err())
+			}
+			open()
+			c.Close()
+			if holders := node.view(t, name).Holders; len(holders) > 0 {
+				t.Error("Close has not waited for the revocation: ", holders)
+			}
+		})
+	}
+}
+
+func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
+	for _, config := range []palisade.Config{{Token: "a\nb"}, {Token: "a", TokenFile: "b"}, {TokenFile: "/missing"}, {CA: "/missing"}, {CA: "go.mod"}} {
+		config.Endpoints = []string{"a"}
+		if _, err := palisade.New(config); err == nil {
+			t.Errorf("%+v is accepted", config)
+		}
+	}
+	client := newClient(t, palisade.Config{Endpoints: []string{"http://127.0.0.1:1"}})
+	if _, err := client.Lock(context.Background(), "a", palisade.TTL(2*time.Second)); err == nil || !strings.Contains(err.Error(), "use 2.7 s or more") {
+		t.Error(err)
+	}
+}

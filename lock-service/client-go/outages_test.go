@@ -47,7 +47,7 @@ func TestConnectionsToASilentNodeAreClosed(t *testing.T) {
 
 func TestCloseWaitsForAReleaseThatUnlockHasLeftToTheBackground(t *testing.T) {
 	var isUp, isReleased atomic.Bool
-	s := nodes(t, 1, func(got received) (int, string) {
+	s := startScript(t, func(got received) (int, string) {
 		if got.path == "/v1/leases/revoke" && !isUp.Load() {
 			return 0, ""
 		}
@@ -211,4 +211,25 @@ func TestAForgottenLockIsReportedAndFreedWhenItsContextEnds(t *testing.T) {
 	}
 	cancel()
 	eventually(t, "it is free", func() bool { return len(node.view(t, name).Holders) == 0 })
+}
+
+func TestAForgottenLockLeavesItsWorkTheStopTime(t *testing.T) {
+	s := inTurn(t, grantJSON)
+	var isReported atomic.Bool
+	c := newClient(t, palisade.Config{Endpoints: s.urls, Log: func(...any) { isReported.Store(true) }})
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	if _, err := c.Lock(ctx, "a", palisade.StopTime(time.Second)); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "it is reported", func() bool {
+		runtime.GC()
+		return isReported.Load()
+	})
+	begin := time.Now()
+	cancel()
+	eventually(t, "it is freed", func() bool { return len(s.to("/v1/leases/revoke")) > 0 })
+	if took := time.Since(begin); took < time.Second {
+		t.Error("it was freed after", took)
+	}
 }

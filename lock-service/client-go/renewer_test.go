@@ -43,7 +43,7 @@ func TestALoggerThatHangsStopsNoRenewal(t *testing.T) {
 	t.Parallel()
 	var isLogging atomic.Bool
 	var confirmed atomic.Int64
-	s := nodes(t, 1, func(got received) (int, string) {
+	s := startScript(t, func(got received) (int, string) {
 		if got.path == "/v1/renew" && !isLogging.Load() {
 			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true}`
 		} else if got.path == "/v1/renew" {
@@ -62,7 +62,7 @@ func TestALoggerThatHangsStopsNoRenewal(t *testing.T) {
 }
 
 func TestNoRenewalRunsAfterTheLastUnlock(t *testing.T) {
-	s := nodes(t, 1, func(got received) (int, string) {
+	s := startScript(t, func(got received) (int, string) {
 		if got.path == "/v1/renew" {
 			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true}`
 		}

@@ -74,7 +74,7 @@ func TestHTTPClientFollowsNoRedirect(t *testing.T) {
 func TestLockCancelsARequestThatNetHTTPHasSentBeforeADialError(t *testing.T) {
 	// With an Idempotency-Key, net/http repeats a POST that fails on an old connection.
 	var isDown atomic.Bool
-	s := nodes(t, 1, func(got received) (int, string) {
+	s := startScript(t, func(got received) (int, string) {
 		if got.path == "/v1/acquire" {
 			isDown.Store(true)
 			return 0, ""
@@ -158,7 +158,7 @@ func TestNewWarnsOfAnHTTPClientThatLimitsConnections(t *testing.T) {
 func TestLockNeedsNoRetryBudgetAfterAnOldConnectionFails(t *testing.T) {
 	// Each connection serves one request, and breaks at the next.
 	var used sync.Map
-	s := nodes(t, 1, func(received) (int, string) { return http.StatusOK, grantJSON })
+	s := startScript(t, func(received) (int, string) { return http.StatusOK, grantJSON })
 	s.observe = func(r *http.Request) {
 		if _, isOld := used.LoadOrStore(r.RemoteAddr, true); isOld {
 			panic(http.ErrAbortHandler)
@@ -173,7 +173,7 @@ func TestLockNeedsNoRetryBudgetAfterAnOldConnectionFails(t *testing.T) {
 
 func TestLockNeedsNoRetryBudgetAfterALoadBalancerHasCutItsWait(t *testing.T) {
 	var isCut atomic.Bool
-	c := patientClient(t, nodes(t, 1, func(got received) (int, string) {
+	c := patientClient(t, startScript(t, func(got received) (int, string) {
 		if got.path == "/v1/acquire" && got.body["wait_ms"] == 0.0 {
 			return http.StatusConflict, takenJSON
 		} else if got.path == "/v1/acquire" && !isCut.Swap(true) {
@@ -229,5 +229,29 @@ func TestHTTPClientLeavesASilentConnectionOfHTTP2(t *testing.T) {
 		if _, err := client.Holders(context.Background(), "a"); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+func TestCloseEndsTheSearchForTheLeader(t *testing.T) {
+	checks := make(chan *http.Request, 10)
+	own := transport(func(r *http.Request) (*http.Response, error) {
+		if r.URL.Path == "/healthz" {
+			checks <- r
+			<-r.Context().Done()
+			return nil, r.Context().Err()
+		}
+		response := httptest.NewRecorder()
+		response.Header().Set("Palisade-Leader", "0000000000000002")
+		answerView(response, r)
+		return response.Result(), nil
+	})
+	c := newClient(t, palisade.Config{Endpoints: []string{"127.0.0.1:1,127.0.0.1:2"}, HTTPClient: &http.Client{Transport: own}})
+	eventually(t, "it looks for the leader", func() bool {
+		_, err := c.Holders(background, "a")
+		return err == nil && len(checks) > 0
+	})
+	c.Close()
+	if (<-checks).Context().Err() == nil {
+		t.Error("the health check still runs")
 	}
 }

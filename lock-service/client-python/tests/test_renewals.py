@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -10,7 +13,7 @@ from unittest import mock
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _call, _renewal
+from palisade import _call, _keeper, _renewal
 from palisade._lease import Lease
 from palisade.testing import FakeCluster
 from test_retries import GRANT, LEASE, Nodes, Request
@@ -93,7 +96,7 @@ class Renewals(unittest.TestCase):
     def test_a_cycle_does_not_check_the_other_locks(self) -> None:
         client, checks = FakeCluster().client(timeout=PATIENCE), []
         held, began = self.hold(client, "held"), _call.now()
-        with mock.patch.object(held._lease, "poll", lambda time: checks.append(time) or Lease.poll(held._lease, time)):
+        with mock.patch.object(held._lease, "poll", lambda at: checks.append(at) or Lease.poll(held._lease, at)):
             for _ in range(200):
                 client.lock("a", ttl=600).acquire().release()
         self.assertLess(len(checks), 5 + _call.now() - began)
@@ -105,6 +108,28 @@ class Renewals(unittest.TestCase):
             with client.lock("a", ttl=600):
                 eventually("it runs", is_running)
             eventually("it has ended", lambda: not is_running())
+
+    def test_enter_keeps_the_lock_of_a_dropped_exit_stack(self) -> None:
+        # The first renewal is due soon.
+        nodes = Nodes(self, 1, lambda *_: (200, {**GRANT, "ttl_ms": 30_000, "renew_after_ms": 1_500}))
+        client = palisade.Client(nodes.urls, timeout=PATIENCE)
+        lease = contextlib.ExitStack().enter_context(client.lock("a"))._lease
+        self.addCleanup(lease._stop_renewals)
+        gc.collect()
+        renewals = len(nodes.requests)
+        eventually("time passes", lambda: len(nodes.requests) >= renewals + 3 or nodes.bodies("/v1/leases/revoke"))
+        self.assertEqual(nodes.bodies("/v1/leases/revoke"), [])
+
+    def test_maximum_hold_leaves_the_stop_time_after_a_pause(self) -> None:
+        nodes = Nodes(self, 1, lambda *_: (200, GRANT))
+        lock = palisade.Client(nodes.urls, timeout=PATIENCE).lock("a", maximum_hold=0.5, stop_time=1).acquire()
+        paused_until = time.monotonic() + 1.5
+        _keeper._pause()
+        time.sleep(1.5)
+        _keeper._resume()
+        eventually("it is freed", lambda: nodes.bodies("/v1/leases/revoke"))
+        self.assertGreaterEqual(time.monotonic(), paused_until + 1)
+        self.assertFalse(lock.held)
 
 
 class Values(unittest.TestCase):

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.BootClock.now;
+import static palisade.client.ScriptedNodes.GRANT;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
@@ -16,6 +17,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -159,6 +161,22 @@ class ReleasesTest {
             } finally {
                 process.destroyForcibly();
             }
+        }
+    }
+
+    @Test
+    void acquire_returns_no_lock_of_a_closed_client() throws Exception {
+        var client = new AtomicReference<PalisadeClient>();
+        try (var nodes = new ScriptedNodes(1, request -> {
+            if (request.path().equals("/v1/acquire")) {
+                new Thread(client.get()::close).start();
+                eventually("it is closed", () -> client.get().cluster.isClosed);
+            }
+            return Answer.of(200, GRANT);
+        })) {
+            client.set(nodes.client().build());
+            assertThrows(IllegalStateException.class, () -> client.get().lock("a").acquire());
+            assertTrue(nodes.paths().contains("/v1/leases/revoke"));
         }
     }
 }

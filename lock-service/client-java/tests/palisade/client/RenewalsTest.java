@@ -6,8 +6,11 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.BootClock.now;
+import static palisade.client.ScriptedNodes.GRANT;
+import static palisade.client.ScriptedNodes.LEASE;
 import static palisade.client.TestCluster.eventually;
 
 import java.util.Collections;
@@ -17,6 +20,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
+import palisade.client.ScriptedNodes.Answer;
 import palisade.client.testing.FakeCluster;
 
 /** Tests how leases gather in renewals, and that nothing stalls the loop. */
@@ -113,6 +117,24 @@ class RenewalsTest {
             end.countDown();
             logger.setFilter(null);
             fake.close();
+        }
+    }
+
+    @Test
+    void an_answer_that_arrives_after_the_deadline_renews_nothing() throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> {
+            if (request.path().equals("/v1/renew")) {
+                Thread.sleep(2_500);
+            }
+            return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
+        })) {
+            Lease lease = new Lease(nodes.client().build().cluster, nodes.client().build().lock("a"));
+            lease.reporter = new Reporter(nodes.client().build(), List.of("a"));
+            Map<String, Object> grant = Map.of("ttl_ms", 3_000, "remaining_ms", 3_000, "renew_after_ms", 1_000);
+            HeldLock lock = lease.hold(BootClock.now(), grant, Map.of());
+            eventually("it is lost", () -> !lock.isHeld());
+            lease.confirm(BootClock.now(), 15_000, 5_000);
+            assertThrows(LockLostException.class, lease::check);
         }
     }
 }

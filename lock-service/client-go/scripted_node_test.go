@@ -1,7 +1,6 @@
 package palisade_test
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -31,7 +30,7 @@ type received struct {
 	body map[string]any
 }
 
-// script is a set of fake nodes that answer with a status and a text. For the status 0, they close the connection.
+// script is a fake node that answers with a status and a text. For the status 0, it closes the connection.
 type script struct {
 	urls   []string
 	mutex  sync.Mutex
@@ -41,29 +40,27 @@ type script struct {
 	observe func(*http.Request)
 }
 
-func nodes(t *testing.T, count int, answer func(received) (int, string)) *script {
+func startScript(t *testing.T, answer func(received) (int, string)) *script {
 	s := &script{answer: answer}
-	for number := 0; number < count; number++ {
-		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			got := received{path: r.URL.Path}
-			text, _ := io.ReadAll(r.Body)
-			_ = json.Unmarshal(text, &got.body)
-			if s.observe != nil {
-				s.observe(r)
-			}
-			s.mutex.Lock()
-			defer s.mutex.Unlock()
-			s.all = append(s.all, got)
-			status, body := s.answer(got)
-			if status == 0 {
-				panic(http.ErrAbortHandler)
-			}
-			w.WriteHeader(status)
-			_, _ = io.WriteString(w, complete(got, body))
-		}))
-		t.Cleanup(server.Close)
-		s.urls = append(s.urls, server.URL)
-	}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		got := received{path: r.URL.Path}
+		text, _ := io.ReadAll(r.Body)
+		_ = json.Unmarshal(text, &got.body)
+		if s.observe != nil {
+			s.observe(r)
+		}
+		s.mutex.Lock()
+		defer s.mutex.Unlock()
+		s.all = append(s.all, got)
+		status, body := s.answer(got)
+		if status == 0 {
+			panic(http.ErrAbortHandler)
+		}
+		w.WriteHeader(status)
+		_, _ = io.WriteString(w, complete(got, body))
+	}))
+	t.Cleanup(server.Close)
+	s.urls = []string{server.URL}
 	return s
 }
 
@@ -134,15 +131,34 @@ func newClient(t testing.TB, config palisade.Config) *palisade.Client {
 	return client
 }
 
-func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
-	for _, config := range []palisade.Config{{Token: "a\nb"}, {Token: "a", TokenFile: "b"}, {TokenFile: "/missing"}, {CA: "/missing"}, {CA: "go.mod"}} {
-		config.Endpoints = []string{"a"}
-		if _, err := palisade.New(config); err == nil {
-			t.Errorf("%+v is accepted", config)
+const takenJSON = `{"code":"lock_held","detail":"taken"}`
+
+// with adds fields to an answer, or replaces them.
+func with(answer, fields string) string { return strings.TrimSuffix(answer, "}") + "," + fields + "}" }
+
+// inTurn starts a node that gives these answers, and then repeats the last.
+func inTurn(t *testing.T, answers ...string) *script {
+	return startScript(t, func(received) (int, string) {
+		answer := answers[0]
+		if len(answers) > 1 {
+			answers = answers[1:]
 		}
-	}
-	client := newClient(t, palisade.Config{Endpoints: []string{"http://127.0.0.1:1"}})
-	if _, err := client.Lock(context.Background(), "a", palisade.TTL(2*time.Second)); err == nil || !strings.Contains(err.Error(), "use 2.7 s or more") {
-		t.Error(err)
+		return http.StatusOK, answer
+	})
+}
+
+func patientClient(t *testing.T, s *script) *palisade.Client {
+	return newClient(t, palisade.Config{Endpoints: s.urls, Timeout: patience})
+}
+
+// loss waits until the lock is lost, and returns why.
+func loss(t *testing.T, lock *palisade.Lock) string {
+	t.Helper()
+	select {
+	case <-lock.Context().Done():
+		return lock.Check().Error()
+	case <-time.After(patience / 4):
+		t.Error("the lock is still held")
+		return ""
 	}
 }
