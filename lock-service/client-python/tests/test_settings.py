@@ -1,4 +1,4 @@
-"""Access tokens that are replaced, and certificates that are not accepted. tests/clients/protocol has what people type."""
+"""Access tokens that are replaced, and certificates that are not accepted."""
 
 from __future__ import annotations
 

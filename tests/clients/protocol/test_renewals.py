@@ -22,6 +22,8 @@ from users import (
     reply,
 )
 
+TRACEPARENT = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01"
+
 
 def test_node_cannot_ask_for_a_renewal_before_a_twentieth_of_the_ttl(user: User) -> None:
     def seconds_until_renewal() -> float:
@@ -95,12 +97,17 @@ def test_maximum_hold_ends_a_lock_and_frees_it_after_the_stop_time(user: User) -
 @pytest.mark.without("rust", "go")
 def test_trace_is_passed_on_except_with_renewals(user: User) -> None:
     """In the other languages, the trace comes from the caller's context."""
-    parent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01"
     user.open(healthy)
-    user.hold(ttl_ms=RENEWED_TTL_MS, traceparent=parent)
+    user.hold(ttl_ms=RENEWED_TTL_MS, traceparent=TRACEPARENT)
     user.wait_for_renewals(1)
     traces = {(it.path, it.headers["traceparent"]) for it in user.nodes.requests}
-    assert traces == {(ACQUIRE, parent), (RENEW, None)}
+    assert traces == {(ACQUIRE, TRACEPARENT), (RENEW, None)}
+
+
+@pytest.mark.without("rust", "go", "typescript")
+def test_trace_of_a_lock_is_passed_on_with_its_release(user: User) -> None:
+    """TypeScript does not send the lock's `traceparent` with the release."""
+    user.open(healthy)
+    user.hold(traceparent=TRACEPARENT)
     user.ok("unlock")
-    releases = eventually("it is released", lambda: user.nodes.to(*RELEASES))
-    assert releases[0].headers["traceparent"] == parent
+    assert eventually("it is released", lambda: user.nodes.to(*RELEASES))[0].headers["traceparent"] == TRACEPARENT
