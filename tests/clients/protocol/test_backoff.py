@@ -13,7 +13,7 @@ def test_backoff_does_not_outlast_the_most_urgent_lease(user: User) -> None:
     """Each pause is at most half of the time left. Unshortened, a pause lasts up to a second."""
 
     def count_retries_in_the_last_second(prefix: str) -> int:
-        arrivals = []
+        arrivals: list[float] = []
 
         def reject(request: Request, answer: Json) -> Answer:
             if lease in leases_of(request):
