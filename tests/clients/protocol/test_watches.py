@@ -40,7 +40,8 @@ def test_headers_and_path_prefix_go_with_a_watch(user: User) -> None:
 def test_quiet_watch_forgets_old_rejections(user: User) -> None:
     """TypeScript gives up at the first rejection of a token that no node has accepted yet."""
     answers = iter([UNAUTHENTICATED, HEARTBEAT, UNAUTHENTICATED])
-    user.open(lambda request, answer: next(answers, GRANTED), token_file=user.token_file("secret"))
+    # With a token file, a client would retry anyway, because the token may be in rotation.
+    user.open(lambda request, answer: next(answers, GRANTED))
     assert user.ok("watch", name="a", count=1)["events"][0]["type"] == "granted"
 
 
