@@ -103,6 +103,8 @@ def test_round_trips_of_500_ms_work_and_longer_ones_name_the_setting(cluster: In
 
     cluster.write("round-trip", "1300")
     a.wait_for_log("Increase election_timeout_ms", 15)
+    # A follower needs further round trips, which can exceed the command's timeout.
+    cluster.environment["PALISADE_ENDPOINTS"] = cluster.leader().url
     cluster.wait_for_status("increase election_timeout_ms", 15)
     cluster.wait_for_alert("StatusWarning timing")
 
