@@ -31,7 +31,7 @@ class Program:
             shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
             text=True, cwd=ROOT, env={**inherited, **variables}, start_new_session=True,
         )  # fmt: skip
-        self.log = ""
+        self.command, self.log = command, ""
         self.unread: dict[int, dict[str, Any]] = {}
 
     def ask(self, function: str, **fields: Any) -> dict[str, Any]:

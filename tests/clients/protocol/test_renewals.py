@@ -7,7 +7,7 @@ import time
 
 import pytest
 from cluster import eventually
-from scripted_nodes import HANG
+from scripted_nodes import HANG, Answer, Json, Request
 from users import (
     ACQUIRE,
     NO_LEADER,
@@ -57,6 +57,30 @@ def test_batch_outlasts_its_most_urgent_lease(user: User) -> None:
     user.wait_for_renewals(3)
     assert user.count_held() == 1
     assert len(leases_of(user.nodes.to(RENEW)[-1])) == 1, "the lost lease is still renewed"
+
+
+def test_backoff_does_not_outlast_the_most_urgent_lease(user: User) -> None:
+    """Each pause is at most half of the time left. Unshortened, a pause lasts up to a second."""
+
+    def count_retries_in_the_last_second(prefix: str) -> int:
+        arrivals: list[float] = []
+
+        def reject(request: Request, answer: Json) -> Answer:
+            if lease in leases_of(request):
+                arrivals.append(time.monotonic())
+            return NO_LEADER
+
+        user.open(healthy)
+        user.take(1, 16_300, prefix)
+        user.hold(ttl_ms=8_200)
+        lease = user.nodes.to(ACQUIRE)[-1].body["lease"]
+        eventually("it is in a batch", lambda: any(lease in it.body.get("leases", ()) for it in user.nodes.to(RENEW)))
+        user.nodes.script = always(RENEW, reject)
+        user.wait_for_loss()
+        return sum(it > time.monotonic() - 1 for it in arrivals)
+
+    # On a busy machine, few retries fit into a second.
+    assert any(count_retries_in_the_last_second(f"{number}/") >= 4 for number in range(3))
 
 
 def test_release_during_a_batch_harms_no_other_lease(user: User) -> None:
