@@ -1,4 +1,4 @@
-"""Describes the machine and the versions of the programs, for page.md."""
+"""Describes the machine and the versions of the programs, for passages.md."""
 
 from __future__ import annotations
 

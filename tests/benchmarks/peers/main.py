@@ -18,11 +18,12 @@ from pathlib import Path
 
 from client_program import ROOT
 from machine import describe_machine
+from page import PASSAGES, fill, find
 from server import measure_server
 from systems import Systems
 from users import measure_cycles, measure_failovers, measure_hand_offs
 
-TEMPLATE = Path(__file__).with_name("page.md")
+PAGE = ROOT / "docs/performance.md"
 # Failovers come last, because they disturb the clusters.
 PARTS = ("server", "cycles", "hand-offs", "failovers")
 # The text for each placeholder of the page.
@@ -38,7 +39,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--beside", type=Path, metavar="FOLDER", help="in the part `server`, also print ratios to this palisaded")
     add("--rounds", type=int, default=5, help="default: %(default)s")
     add("--seconds", type=float, default=5, help="the length of one measurement of cycles (default: %(default)s)")
-    add("--page", type=Path, default=ROOT / "docs/performance.md", help="where to write the page")
+    add("--page", type=Path, default=PAGE, help="where to write the page")
     arguments = parser.parse_args()
     if not arguments.clients and arguments.only != ["server"]:
         parser.error("these parts need Palisade's clients: run `tests/clients/test-clients peers FOLDER [OPTION...]`")
@@ -46,7 +47,9 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def main() -> None:
-    arguments = parse_arguments()
+    arguments, page = parse_arguments(), PAGE.read_text()
+    for passage in PASSAGES:  # Fail before the measurements.
+        find(passage, page)
     for ending in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
     # The user's own settings must not lead a client to another cluster.
@@ -80,8 +83,8 @@ def main() -> None:
         for table in ("server_rows", "cycle_rows"):
             pairs = zip(on_disk[table].splitlines(), in_memory[table].splitlines(), strict=True)
             on_disk[table] = "\n".join(f"{row} {other.split(' | ')[-1]}" for row, other in pairs)
-        page = TEMPLATE.read_text().format(**machine, **on_disk, rounds=arguments.rounds, seconds=arguments.seconds)
-        arguments.page.write_text(page)
+        settings = {"rounds": arguments.rounds, "seconds": arguments.seconds}
+        arguments.page.write_text(fill(page, {**machine, **on_disk, **settings}))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Measures the servers alone, with load generators that need little CPU time. Returns figures for page.md."""
+"""Measures the servers alone, with load generators that need little CPU time. Returns figures for passages.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Measures what programs get from real clients: cycles, hand-offs and failovers. Returns figures for page.md."""
+"""Measures what programs get from real clients: cycles, hand-offs and failovers. Returns figures for passages.md."""
 
 from __future__ import annotations
 
