@@ -1,4 +1,4 @@
-"""Writes new figures into docs/performance.md. passages.md has each passage with figures, with placeholders for them."""
+"""Writes new figures into docs/performance.md. passages.md has each passage with figures, as a template."""
 
 from __future__ import annotations
 
