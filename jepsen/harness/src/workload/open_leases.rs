@@ -51,6 +51,12 @@ struct WantedLock {
     last_wait_ends: Instant,
 }
 
+impl WantedLock {
+    fn takeover_wait(&self) -> Duration {
+        2 * self.longest_ttl.min(LONGEST_PROBED_TTL) + GRACE
+    }
+}
+
 impl OpenLeases {
     pub(super) fn note(
         &mut self,
@@ -114,6 +120,9 @@ impl OpenLeases {
             waiters: 0,
             last_wait_ends: now,
         });
+        if read_count(request, "wait_ms") == Some(wanted.takeover_wait().as_millis() as u64) {
+            wanted.last_wait_ends = now;
+        }
         wanted.requested = now;
         wanted.longest_ttl = wanted.longest_ttl.max(ttl);
         let is_granted = response.kind == EventKind::Ok;
@@ -148,7 +157,7 @@ impl OpenLeases {
         if !std::mem::take(&mut wanted.needs_waiter) || !has_room {
             return None;
         }
-        let wait = 2 * wanted.longest_ttl.min(LONGEST_PROBED_TTL) + GRACE;
+        let wait = wanted.takeover_wait();
         (wanted.waiters, wanted.last_wait_ends) = (wanted.waiters + 1, Instant::now() + wait);
         Some(wait.as_millis() as u64)
     }
