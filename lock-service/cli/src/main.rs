@@ -104,7 +104,9 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     match arguments.command {
         Command::Lock(arguments) => Box::pin(lock::run(client, *arguments)).await,
         Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
-        Command::Acquire(arguments) => pipeline::acquire(&client, &arguments, output).await,
+        Command::Acquire(arguments) => {
+            Box::pin(pipeline::acquire(&client, &arguments, output)).await
+        }
         Command::Renew(hold) => pipeline::renew(&client, &hold, output).await,
         Command::Release { hold, result } => {
             pipeline::release(&client, &hold, result, output).await
