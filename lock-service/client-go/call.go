@@ -55,7 +55,7 @@ type request struct {
 	about subject
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
 	until time.Duration
-	// When the most urgent lease of a renewal runs out of time. No pause may pass it.
+	// When the most urgent lease of a renewal runs out of time. The backoff ends before it.
 	urgent time.Duration
 	// When the program's call began, if that was before this request. See isClosedSince.
 	since time.Duration

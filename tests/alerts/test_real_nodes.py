@@ -8,7 +8,7 @@ from math import isnan
 from pathlib import Path
 
 import pytest
-from cluster import free_ports
+from cluster import eventually, free_ports
 from lab.secured_cluster import SecuredCluster
 from lab.shell import ROOT, retry
 from promtool import DAY, RULES, metric_of, series
@@ -54,7 +54,8 @@ def test_nodes_export_all_metrics_of_the_rules_and_the_dashboard(cluster: Secure
 
 
 def test_thresholds_fit_the_units_labels_and_defaults_of_real_nodes(cluster: SecuredCluster) -> None:
-    healthy = watch(cluster).scrape()
+    monitor = watch(cluster)
+    healthy = eventually("a scrape has no finding", lambda: {} if lasting_alerts(it := monitor.scrape(), it) else it)
     expiry = "raft_certificate_expiry_timestamp_seconds"
     for metric, value, alerts in [
         (expiry, healthy[series(expiry, "a")] - 340 * DAY, set()),

@@ -293,4 +293,4 @@ def test_hourly_job_that_fails_every_other_time_fires_each_time() -> None:
 
 def test_missing_scrape_job_for_schedules_fires() -> None:
     state = {name: value for name, value in cluster().items() if "palisade-schedules" not in name}
-    assert play((6, state)) == ["JobsNotWatched"]
+    assert play((6, state | of_other_cluster(cluster()))) == ["JobsNotWatched"]

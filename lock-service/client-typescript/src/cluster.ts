@@ -84,7 +84,7 @@ const LEASE_PATHS = ["/v1/renew", "/v1/update", "/v1/finish", "/v1/cancel", "/v1
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
   readonly until?: number | undefined;
-  /** When the most urgent lease of a renewal runs out of time. No pause may pass it. */
+  /** When the most urgent lease of a renewal runs out of time. The backoff ends before it. */
   readonly urgent?: number;
   readonly attempt?: number;
   /** How long the request may wait for a lock at a node. */

@@ -1,6 +1,7 @@
 /** Tests the loop that renews all leases of a client. */
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
@@ -24,6 +25,24 @@ void test("splitIntoBatches keeps the limits of a request", () => {
   assert.deepEqual(sizes(leases(5, 1 << 19, 9000)), [2, 2, 1]);
   assert.deepEqual(sizes(leases(2, 1 << 21, 9000)), [1, 1]);
   assert.deepEqual(sizes(leases(3, 70, 9000), leases(1, 70, 5000)), [4]);
+});
+
+void test("a failing renewal lets the process exit once its lock is released", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
+    path === "/v1/renew"
+      ? [503, { code: "no_leader", retryable: true }]
+      : [200, { ...GRANT, ttl_ms: 100_000, renew_after_ms: 5000 }],
+  );
+  const program = `
+    import { once } from "node:events";
+    import { Client } from "palisade-client";
+    const client = new Client(process.argv[1], { timeout: ${TEST_TIMEOUT} });
+    await client.withLock("a", () => once(process.stdin.resume(), "end"));`;
+  const child = spawn(process.execPath, ["--input-type=module", "--eval", program, nodes.urls.join()]);
+  t.after(() => child.kill());
+  await eventually("a renewal is tried", () => nodes.to("/v1/renew").length > 0);
+  child.stdin.end();
+  await eventually("the process has ended", () => child.exitCode === 0);
 });
 
 // A client renews the leases of a fake only after hours, so this test sends the request itself.

@@ -150,7 +150,7 @@ pub(crate) struct Call<'a> {
     pub(crate) is_periodic: bool,
     /// A lower bound for the timeout of each attempt, which does not grow with the rounds.
     pub(crate) shortest_attempt: Duration,
-    /// When the most urgent lease of a renewal runs out of time. No pause may pass it.
+    /// When the most urgent lease of a renewal runs out of time. The backoff ends before it.
     pub(crate) urgent: Option<BootTime>,
     /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
     /// once a node has answered.

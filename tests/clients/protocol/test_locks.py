@@ -204,6 +204,13 @@ def test_https_at_a_node_without_tls_is_explained(user: User, url: str) -> None:
     user.expect_unavailable("http, not https", healthy, endpoints=url.replace("http:", "https:"))
 
 
+@pytest.mark.without("java", "typescript")
+def test_https_at_a_node_without_tls_ends_a_call_at_once(user: User, url: str) -> None:
+    """The other clients retry until their timeout."""
+    user.open(healthy, endpoints=url.replace("http:", "https:"), request_timeout_ms=LONG_TTL_MS)
+    assert user.lock().get("error") == "unavailable"
+
+
 def test_lock_with_metadata_is_rejected_or_waits(user: User, world: World) -> None:
     world.hold(world.a)
     assert user.lock(name=world.a, metadata={"zone": "b"}).get("error") == "held"

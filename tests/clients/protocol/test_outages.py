@@ -85,6 +85,7 @@ def test_job_without_metadata_needs_no_revocation(user: User) -> None:
     """The other clients revoke every lease."""
     user.open(healthy)
     assert "ok" in user.once()
+    user.program.close()  # This waits for revocations in the background.
     assert not user.nodes.to(*RELEASES)
 
 

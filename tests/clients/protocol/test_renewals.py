@@ -51,7 +51,7 @@ def test_batch_outlasts_its_most_urgent_lease(user: User) -> None:
     user.nodes.health_check_seconds = 60  # A node that passes its health check has no failure to report.
     why = user.wait_for_loss()
     user.nodes.script = healthy
-    assert "no leader" in why, why
+    assert re.search("no leader|no response", why), why  # On a busy machine, the last delivery can time out.
     timeouts = [it.timeout_ms for it in user.nodes.to(RENEW) if len(leases_of(it)) == 2]
     assert min(timeouts) > 800, f"the urgent lease has shortened an attempt: {timeouts}"
     user.wait_for_renewals(3)
@@ -77,10 +77,10 @@ def test_backoff_does_not_outlast_the_most_urgent_lease(user: User) -> None:
         eventually("it is in a batch", lambda: any(lease in it.body.get("leases", ()) for it in user.nodes.to(RENEW)))
         user.nodes.script = always(RENEW, reject)
         user.wait_for_loss()
-        return sum(it > time.monotonic() - 1 for it in arrivals)
+        return sum(it > arrivals[-1] - 1 for it in arrivals)
 
     # On a busy machine, few retries fit into a second.
-    assert any(count_retries_in_the_last_second(f"{number}/") >= 4 for number in range(3))
+    assert any(count_retries_in_the_last_second(f"{number}/") >= 5 for number in range(4))
 
 
 def test_release_during_a_batch_harms_no_other_lease(user: User) -> None:

@@ -48,7 +48,7 @@ class Request:
     body: Json | None = None
     # When to give up. By default, that is after the client's timeout, counted from the first delivery.
     until: float | None = None
-    # When the most urgent lease of a renewal runs out of time. No pause may pass it.
+    # When the most urgent lease of a renewal runs out of time. The backoff ends before it.
     urgent: float | None = None
     # How long the first attempts may take, if not the usual time.
     attempt: float | None = None

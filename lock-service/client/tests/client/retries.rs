@@ -261,6 +261,17 @@ async fn bearer_token_is_sent_and_not_shown() {
 }
 
 #[tokio::test]
+async fn rejected_request_is_not_repeated_while_the_token_file_is_unchanged() {
+    let server = server(|_, _| problem("unauthenticated"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "old\n").unwrap();
+    let builder = http_builder(&[&server.endpoint]).bearer_token_file(file.path());
+    let error = take(&builder.build().unwrap()).await.unwrap_err();
+    assert_eq!(error.code(), Some(&ErrorCode::Unauthenticated));
+    assert_eq!(server.requests("/v1/acquire").len(), 1);
+}
+
+#[tokio::test]
 async fn acquire_survives_a_new_access_token() {
     let rejected_later: Answer = |_| {
         let rejection = Box::new(problem("unauthenticated"));

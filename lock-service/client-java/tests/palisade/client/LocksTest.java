@@ -63,7 +63,8 @@ class LocksTest {
 
     @Test
     void a_mode_applies_to_the_lock_that_was_named_last() throws Exception {
-        try (var both = client.lock(name).and(name + "/read").shared().acquire()) {
+        try (var both = client.lock(name + "/write").and(name + "/read").shared().acquire()) {
+            assertEquals(List.of(name + "/write", name + "/read"), List.copyOf(both.tokens().keySet()));
             assertEquals("exclusive", client.holders(both.name()).get(0).mode());
             assertEquals("shared", client.holders(name + "/read").get(0).mode());
         }

@@ -123,7 +123,7 @@ class Call {
         return this;
     }
 
-    /** Sets when the most urgent lease of a renewal runs out of time. No pause may pass it. */
+    /** Sets when the most urgent lease of a renewal runs out of time. The backoff ends before it. */
     Call urgent(long time) {
         urgent = time;
         return this;
