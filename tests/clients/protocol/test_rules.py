@@ -11,7 +11,6 @@ import json
 import re
 import socket
 import ssl
-import tempfile
 import threading
 import time
 from collections import Counter
@@ -178,23 +177,22 @@ def test_lease_of_an_acquire_with_an_unknown_outcome_is_revoked(user: User) -> N
     assert revocation.body["lease"] == user.nodes.to(ACQUIRE)[0].body["lease"]
 
 
-def test_token_file_is_read_again_after_a_rejection(user: User) -> None:
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, "token")
-        file.write_text("first\n")
+def test_token_file_is_read_again_after_a_rejection(user: User, tmp_path: Path) -> None:
+    file = tmp_path / "token"
+    file.write_text("first\n")
 
-        def replace_token(request: Request, answer: Json) -> Answer | None:
-            if request.headers["authorization"] == "Bearer second":
-                return None
-            file.write_text("second\n")
-            return problem(401, "unauthenticated")
+    def replace_token(request: Request, answer: Json) -> Answer | None:
+        if request.headers["authorization"] == "Bearer second":
+            return None
+        file.write_text("second\n")
+        return problem(401, "unauthenticated")
 
-        user.open(replace_token, token_file=str(file))
-        user.hold()
-        user.ok("unlock")
-        user.nodes.script = reply(problem(401, "unauthenticated"))
-        answer = user.lock()
-        assert answer.get("error") == "refused" and "second" not in answer["message"], answer
+    user.open(replace_token, token_file=str(file))
+    user.hold()
+    user.ok("unlock")
+    user.nodes.script = reply(problem(401, "unauthenticated"))
+    answer = user.lock()
+    assert answer.get("error") == "refused" and "second" not in answer["message"], answer
 
 
 @pytest.mark.nodes(2)
@@ -787,37 +785,35 @@ def test_refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
     assert user.nodes.to("/v1/leases/revoke")[0].body["lease"] == acquire["lease"]
 
 
-def test_token_file_may_be_missing_while_it_is_replaced(user: User) -> None:
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, "token")
-        file.write_text("\ufefffirst", encoding="utf-16-le")
-        user.open(healthy, token_file=str(file))
-        user.hold()
-        file.unlink()
-        user.ok("unlock")
-        user.hold()
-        assert {request.headers["authorization"] for request in user.nodes.requests} == {"Bearer first"}
+def test_token_file_may_be_missing_while_it_is_replaced(user: User, tmp_path: Path) -> None:
+    file = tmp_path / "token"
+    file.write_text("\ufefffirst", encoding="utf-16-le")
+    user.open(healthy, token_file=str(file))
+    user.hold()
+    file.unlink()
+    user.ok("unlock")
+    user.hold()
+    assert {request.headers["authorization"] for request in user.nodes.requests} == {"Bearer first"}
 
 
-def test_wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User) -> None:
+def test_wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User, tmp_path: Path) -> None:
     rejections = itertools.count(1)
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, "token")
-        file.write_text("first")
+    file = tmp_path / "token"
+    file.write_text("first")
 
-        def reject_old_token(request: Request, answer: Json) -> Answer | None:
-            if request.headers["authorization"] == "Bearer second":
-                return None
-            if next(rejections) == 3:
-                file.write_text("second")
-            return problem(401, "unauthenticated")
+    def reject_old_token(request: Request, answer: Json) -> Answer | None:
+        if request.headers["authorization"] == "Bearer second":
+            return None
+        if next(rejections) == 3:
+            file.write_text("second")
+        return problem(401, "unauthenticated")
 
-        # On a busy machine, the client can miss an answer. It must have seen that its token was accepted.
-        accepted = iter([STILL_WAITING] * 5)
-        script = if_waiting(lambda request, answer: next(accepted, None) or reject_old_token(request, answer))
-        user.open(script, token_file=str(file))
-        user.hold(timeout_ms=50_000)
-        assert len({it.body["request_id"] for it in waits(user)}) == 1, "it has lost its place"
+    # On a busy machine, the client can miss an answer. It must have seen that its token was accepted.
+    accepted = iter([STILL_WAITING] * 5)
+    script = if_waiting(lambda request, answer: next(accepted, None) or reject_old_token(request, answer))
+    user.open(script, token_file=str(file))
+    user.hold(timeout_ms=50_000)
+    assert len({it.body["request_id"] for it in waits(user)}) == 1, "it has lost its place"
 
 
 def test_deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:

@@ -1,4 +1,4 @@
-"""Uses locks through the proxies of `servers.py`, with each client. `run` starts this file."""
+"""Uses locks through the proxies of `servers.py`, with each client. `tests/clients/test-clients` starts this file."""
 
 from __future__ import annotations
 
