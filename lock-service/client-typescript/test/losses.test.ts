@@ -13,8 +13,9 @@ import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 const REVOKE = "/v1/leases/revoke";
 const ENDED = { code: "lease_ended" };
 
-async function lose(lock: Lock): Promise<void> {
-  if (!lock.signal.aborted) await once(lock.signal, "abort");
+/** Reads `lock.signal` only once, because each read may abort it. */
+async function lose({ signal }: Lock): Promise<void> {
+  if (!signal.aborted) await once(signal, "abort", { signal: AbortSignal.timeout(TEST_TIMEOUT) });
 }
 
 /** The client's own release after the maximum hold comes too late for these tests. */
