@@ -49,6 +49,9 @@ struct WantedLock {
     needs_waiter: bool,
     waiters: usize,
     last_wait_ends: Instant,
+    /// True for about half of the locks, because each choice hides a bug. A lock that each rejection extends expires
+    /// without probes. A queue that a dead holder blocks may advance when a probe gives up behind the waiter.
+    is_probed_during_waits: bool,
 }
 
 impl WantedLock {
@@ -110,6 +113,7 @@ impl OpenLeases {
         let now = Instant::now();
         let ttl_ms = read_count(&response.value, "ttl_ms").or(read_count(request, "ttl_ms"));
         let ttl = Duration::from_millis(ttl_ms.unwrap_or(TTL_MS));
+        let is_probed_during_waits = self.locks.len().is_multiple_of(2);
         let wanted = self.locks.entry(lock.to_owned()).or_insert(WantedLock {
             limit: read_count(request, "limit"),
             last_holder: None,
@@ -119,6 +123,7 @@ impl OpenLeases {
             needs_waiter: false,
             waiters: 0,
             last_wait_ends: now,
+            is_probed_during_waits,
         });
         if read_count(request, "wait_ms") == Some(wanted.takeover_wait().as_millis() as u64) {
             wanted.last_wait_ends = now;
@@ -150,7 +155,6 @@ impl OpenLeases {
     }
 
     /// Returns how long the next acquire must wait. In some libraries, only a waiter takes over an expired lock.
-    /// The probes continue meanwhile, because a lock that each rejection extends would expire without them.
     pub(super) fn take_wait_ms(&mut self, lock: &str) -> Option<u64> {
         let wanted = self.locks.get_mut(lock)?;
         let has_room = wanted.waiters < MAX_WAITERS && wanted.last_wait_ends <= Instant::now();
@@ -159,6 +163,9 @@ impl OpenLeases {
         }
         let wait = wanted.takeover_wait();
         (wanted.waiters, wanted.last_wait_ends) = (wanted.waiters + 1, Instant::now() + wait);
+        if !wanted.is_probed_during_waits {
+            wanted.requested = wanted.last_wait_ends;
+        }
         Some(wait.as_millis() as u64)
     }
 
