@@ -130,6 +130,8 @@ def _respond(call: Callable[..., dict[str, Any]]) -> None:
             place = traceback.extract_tb(error.__traceback__)[-1]
             is_in_adapter = place.filename == sys.modules["__main__"].__file__
             if is_in_adapter and isinstance(error, (AttributeError, NameError, TypeError)):
-                sys.exit(f"line {place.lineno} of the adapter: {error!r}")
+                # `sys.exit` would print this after closing `responses`, when the tester may have killed the process.
+                print(f"line {place.lineno} of the adapter: {error!r}", flush=True)
+                sys.exit(1)
             response = {"type": "info", "error": repr(error)}
         print(json.dumps(response), file=responses, flush=True)
