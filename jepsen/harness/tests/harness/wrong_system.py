@@ -84,7 +84,7 @@ def use_lock(data: Json, f: str, key: str, value: Any) -> Any:
     if WRONG == "renews-by-key":
         own = [hold for hold in own if hold["key"] == key]
     for hold in own:
-        hold["until"] = now + LIFE_S if f == "renew" else now
+        hold["until"] = max(hold["until"], now + LIFE_S) if f == "renew" else now
     if f == "renew" and not own:
         raise RefusedError("lease_ended")
     return {"ttl_ms": 2000} if f == "renew" else {"was_held": bool(own)}
