@@ -107,18 +107,6 @@ func TestLockCancelsARequestThatNetHTTPHasSentBeforeADialError(t *testing.T) {
 	eventually(t, "it is cancelled", func() bool { return len(s.to("/v1/cancel")) > 0 })
 }
 
-func TestAConnectionToAProxyCarriesOnePlainRequest(t *testing.T) {
-	proxy := startServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if !r.Close {
-			t.Error("the client wants to use the connection again")
-		}
-		answerView(w, r)
-	})
-	if err := readHolders(t, proxy, palisade.Config{Proxy: proxy}); err != nil {
-		t.Error(err)
-	}
-}
-
 // closable is a transport that notes whether somebody closes its connections.
 type closable struct {
 	transport

@@ -58,19 +58,15 @@ async function readHolders(url: string, options: ClientOptions = {}): Promise<vo
   assert.deepEqual(await new Client(url, { timeout: TEST_TIMEOUT, ...options }).holders("a"), []);
 }
 
-/** Returns HOST:PORT of a proxy. It answers plain requests by itself, if they ask it to close the connection. */
+/** Returns HOST:PORT of a proxy that only opens tunnels. */
 function startProxy(t: TestContext): Promise<string> {
-  const server = http.createServer(({ headers }, response) => response.end(headers.connection === "close" ? VIEW : ""));
+  const server = http.createServer();
   server.on("connect", (request, socket) => {
     socket.on("error", () => socket.destroy()).write("HTTP/1.1 200 OK\r\n\r\n");
     pipeline(socket, net.connect(Number(request.url?.split(":")[1]), "127.0.0.1"), socket, () => undefined);
   });
   return listen(t, server);
 }
-
-void test("a connection to a proxy carries one plain request", async (t) => {
-  await readHolders(await listen(t, net.createServer()), { proxy: `http://${await startProxy(t)}` });
-});
 
 void test("a request that is given up resets its connection, also under TLS and through a proxy", async (t) => {
   const [ca, secure] = [NODE.certificate, { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key) }];

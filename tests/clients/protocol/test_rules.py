@@ -971,6 +971,13 @@ def test_http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> No
     assert not any(request.node for request in user.nodes.requests)
 
 
+@pytest.mark.without("java")
+def test_http_proxy_gets_one_plain_request_per_connection(user: User) -> None:
+    """Some proxies close the connection without saying so. The JDK's client does not let a program set this header."""
+    user.open(healthy, proxy=proxy(user))
+    assert read_in_form(user, sized).headers["connection"] == "close"
+
+
 @pytest.mark.nodes(2)
 @pytest.mark.without("rust")
 def test_http_proxy_that_refuses_is_named_without_the_password(user: User) -> None:
