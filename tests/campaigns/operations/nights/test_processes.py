@@ -10,6 +10,7 @@ from lab.node import Rejected
 
 def test_logs_explain_without_an_error_that_one_node_too_many_was_stopped(cluster: Incident) -> None:
     a, b, c = cluster.begin()
+    b.wait_for_log("a leader was elected")
     a.stop()
     cluster.wait_for_grant()
     cluster.wait_for_alert("NodeLost")
