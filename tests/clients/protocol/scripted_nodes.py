@@ -229,13 +229,16 @@ class Handler(BaseHTTPRequestHandler):
 
     def start_tls(self) -> None:
         super().finish()
-        self.request = self.server.nodes.tls.wrap_socket(self.request, server_side=True)
+        self.request = self.server.nodes.tls.wrap_socket(self.request, server_side=True, do_handshake_on_connect=False)
         self.setup()
 
     def finish(self) -> None:
         super().finish()
         if isinstance(self.request, ssl.SSLSocket):
-            self.request.close()
+            # Read until the client closes. Unread data would reset the connection, and hide a TLS alert.
+            with self.request, self.request.makefile("rb") as rest, contextlib.suppress(OSError):
+                self.request.shutdown(socket.SHUT_WR)
+                rest.read()
 
     def do_CONNECT(self) -> None:
         status = self.server.nodes.connect_status if self.headers["proxy-authorization"] == PROXY_LOGIN else 407
