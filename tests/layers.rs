@@ -117,6 +117,23 @@ fn programs_are_built_without_test_support() {
     }
 }
 
+/// Cargo turns a feature on for the whole build, so one that replaces code would change programs that have not asked for it.
+#[test]
+fn features_only_add_code() {
+    for (package, _) in PACKAGES {
+        for (module, text) in read(package) {
+            for choice in [
+                "not(feature",
+                "not(any(feature",
+                "not(all(feature",
+                "cfg!(feature",
+            ] {
+                assert!(!text.contains(choice), "{package}: {module} has {choice}");
+            }
+        }
+    }
+}
+
 /// So either can be replaced. `tests/compatibility/check-interfaces` keeps the list of public items complete.
 #[test]
 fn raft_core_shows_no_type_of_openraft_or_rocksdb() {

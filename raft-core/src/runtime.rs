@@ -1,15 +1,11 @@
 //! The tasks, timers and channels of openraft, and a place for blocking work.
 
-#[cfg(feature = "simulation")]
 mod repeatable;
 
 use std::io;
 
 use crate::simulated_host::spawn_blocking;
 
-#[cfg(not(feature = "simulation"))]
-pub(crate) type Runtime = openraft::impls::TokioRuntime;
-#[cfg(feature = "simulation")]
 pub(crate) type Runtime = repeatable::RepeatableTokio;
 
 /// Runs blocking work where it delays no other task. The work completes even if the returned future is dropped.

@@ -1,5 +1,7 @@
 //! openraft's runtime for tokio, without what would keep a seed from repeating a simulation: tokio's `watch` wakes its
 //! receivers in a random order, and stable tokio has no seed for that.
+//!
+//! Every build has this runtime. Each channel chooses when it is created: outside of a simulation, it is tokio's own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinHandle, unconstrained};
 use tokio::time::{Sleep, Timeout};
 
-use crate::simulated_host::random;
+use crate::simulated_host::{self, random};
 
 #[derive(Debug)]
 pub(crate) struct RepeatableTokio(TokioRuntime);
@@ -75,20 +77,29 @@ impl AsyncRuntime for RepeatableTokio {
     }
 }
 
-/// tokio's channel holds the value. Receivers wait for a `Notify`, which wakes them in the order in which they came.
+/// tokio's channel holds the value. On a simulated host, receivers wait for a `Notify` instead of the channel, because a
+/// `Notify` wakes them in the order in which they came.
 pub(crate) struct OrderedWatch;
 
-pub(crate) struct Sender<T>(watch::Sender<T>, WakesOnDrop);
+pub(crate) struct Sender<T>(watch::Sender<T>, SimulatedWaiters);
 
-pub(crate) struct Receiver<T>(watch::Receiver<T>, Arc<Notify>);
+pub(crate) struct Receiver<T>(watch::Receiver<T>, Option<Arc<Notify>>);
 
-/// It is dropped after its sender, so that the receivers find the channel closed.
+/// `None` outside of a simulation. It is dropped after its sender, so that the receivers find the channel closed.
 #[derive(Clone)]
-struct WakesOnDrop(Arc<Notify>);
+struct SimulatedWaiters(Option<Arc<Notify>>);
 
-impl Drop for WakesOnDrop {
+impl SimulatedWaiters {
+    fn wake(&self) {
+        if let Some(waiters) = &self.0 {
+            waiters.notify_waiters();
+        }
+    }
+}
+
+impl Drop for SimulatedWaiters {
     fn drop(&mut self) {
-        self.0.notify_waiters();
+        self.wake();
     }
 }
 
@@ -110,7 +121,8 @@ impl Watch for OrderedWatch {
     type Ref<'a, T: OptionalSend + 'a> = watch::Ref<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(first: T) -> (Sender<T>, Receiver<T>) {
-        let sender = Sender(watch::Sender::new(first), WakesOnDrop(Arc::default()));
+        let waiters = simulated_host::current().map(|_| Arc::default());
+        let sender = Sender(watch::Sender::new(first), SimulatedWaiters(waiters));
         let receiver = sender.subscribe();
         (sender, receiver)
     }
@@ -119,14 +131,14 @@ impl Watch for OrderedWatch {
 impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         self.0.send(value).map_err(|unsent| SendError(unsent.0))?;
-        self.1.0.notify_waiters();
+        self.1.wake();
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
         let is_modified = self.0.send_if_modified(modify);
         if is_modified {
-            self.1.0.notify_waiters();
+            self.1.wake();
         }
         is_modified
     }
@@ -142,9 +154,12 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
+        let Some(waiters) = &self.1 else {
+            return self.0.changed().await.map_err(|_| RecvError(()));
+        };
         tokio::task::consume_budget().await;
         loop {
-            let woken = self.1.notified();
+            let woken = waiters.notified();
             match unconstrained(self.0.changed()).now_or_never() {
                 Some(changed) => return changed.map_err(|_| RecvError(())),
                 None => woken.await,
@@ -158,5 +173,64 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
 
     fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
         self.0.borrow_and_update()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use openraft_rt::testing::Suite;
+
+    use super::*;
+    use crate::simulated_host::{SimulatedHost, Socket, run_on};
+
+    /// Only marks a thread as simulated.
+    struct IdleHost;
+
+    impl SimulatedHost for IdleHost {
+        fn connect(&self, _: &str) -> BoxFuture<'_, std::io::Result<Box<dyn Socket>>> {
+            std::future::pending().boxed()
+        }
+
+        fn accept(&self) -> BoxFuture<'_, Box<dyn Socket>> {
+            std::future::pending().boxed()
+        }
+
+        fn wait_for_disk(&self) -> BoxFuture<'_, ()> {
+            std::future::pending().boxed()
+        }
+    }
+
+    /// The other parts of openraft's suite test tokio itself, and some depend on the machine's speed.
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn run_watch_suite() {
+        type Tests = Suite<RepeatableTokio>;
+        Tests::test_watch_init_value().await;
+        Tests::test_watch_overwrite_init_value().await;
+        Tests::test_watch_send_error_no_receiver().await;
+        Tests::test_watch_send_if_modified().await;
+        Tests::test_watch_wait_until_ge().await;
+        Tests::test_watch_wait_until().await;
+        Tests::test_watch_changed_marks_as_seen().await;
+        Tests::test_watch_borrow_and_update_marks_seen().await;
+        Tests::test_watch_changed_returns_immediately_when_unseen().await;
+        Tests::test_watch_changed_reports_final_value_before_close().await;
+        Tests::test_watch_multiple_borrow_then_changed().await;
+        Tests::test_watch_wait_loop_pattern().await;
+        Tests::test_watch_multiple_receivers().await;
+        Tests::test_watch_subscribe().await;
+    }
+
+    #[test]
+    fn watch_passes_openrafts_suite_with_and_without_a_simulation() {
+        run_watch_suite();
+        run_on(Arc::new(IdleHost), run_watch_suite);
+    }
+
+    #[test]
+    fn only_simulated_receivers_bypass_tokios_channel() {
+        let bypasses_tokio = || OrderedWatch::channel(()).1.1.is_some();
+        assert!(!bypasses_tokio());
+        assert!(run_on(Arc::new(IdleHost), bypasses_tokio));
     }
 }
