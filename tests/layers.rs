@@ -90,7 +90,7 @@ fn raft_core_imports_only_downwards() {
 /// Without this feature, the tests of power cuts and of the parsers would silently be left out.
 #[test]
 fn tests_turn_on_all_tests_of_raft_core() {
-    let manifest = read_to_string("Cargo.toml").unwrap();
+    let manifest = read_to_string("../raft-core/Cargo.toml").unwrap();
     let line = manifest
         .lines()
         .find(|line| line.starts_with("raft-core ="));

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tests::{ELECTION_TIMEOUT, PATIENCE, bin_dir};
+use tests::{ELECTION_TIMEOUT, PATIENCE, bin_dir, examples_dir};
 
 /// Shell functions that pages may use in their `before:` comments.
 const PRELUDE: &str = r#"
@@ -53,8 +53,8 @@ impl Shell {
         let home = folder.path().join("home");
         std::fs::create_dir_all(home.join("empty")).unwrap();
         std::os::unix::fs::symlink(repository, home.join("palisade")).unwrap();
-        let (programs, path) = (bin_dir(), std::env::var("PATH").unwrap());
-        let examples = programs.join("examples");
+        let (programs, examples) = (bin_dir(), examples_dir());
+        let path = std::env::var("PATH").unwrap();
         let path = format!("{}:{}:{path}", programs.display(), examples.display());
         let mut command = unshare();
         for (name, _) in std::env::vars_os() {

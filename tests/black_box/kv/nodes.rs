@@ -11,12 +11,12 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{
-    Authority, Http, Reply, bin_dir, eventually, free_in_a_row, patiently, send_signal, until,
+    Authority, Http, Reply, eventually, examples_dir, free_in_a_row, patiently, send_signal, until,
 };
 use tokio::process::{Child, Command};
 
 pub fn example(name: &str) -> PathBuf {
-    bin_dir().join("examples").join(name)
+    examples_dir().join(name)
 }
 
 /// A node with mutual TLS. Dropping it kills its process.

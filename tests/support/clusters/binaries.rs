@@ -1,4 +1,4 @@
-//! Finds and runs the built programs.
+//! Runs the built programs.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -7,6 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use test_support::patiently;
+use test_support::programs::bin_dir;
 
 /// The variable, and its value, that gives the nodes of tests a long election timeout. A flag overrides it.
 ///
@@ -15,28 +16,6 @@ use test_support::patiently;
 /// quarter of it, and a node reports no leader after one second without them. Also, a cluster whose nodes all start again
 /// waits for this timeout.
 pub const ELECTION_TIMEOUT: (&str, &str) = ("PALISADE_ELECTION_TIMEOUT_MS", "2000");
-
-/// Returns the folder of the built programs: `PALISADE_BIN_DIR` if it is set. Otherwise, searches the folder of this
-/// executable and its parent folder, because test executables are in `deps`.
-pub fn bin_dir() -> PathBuf {
-    let candidates = match std::env::var_os("PALISADE_BIN_DIR") {
-        Some(folder) => vec![PathBuf::from(folder)],
-        None => {
-            let own = std::env::current_exe().expect("this executable has a path");
-            own.ancestors().skip(1).take(2).map(PathBuf::from).collect()
-        }
-    };
-    candidates
-        .iter()
-        .find(|folder| folder.join("palisaded").is_file())
-        .unwrap_or_else(|| {
-            panic!(
-                "palisaded is not in {candidates:?}; build the programs first: make programs \
-                 (or name their folder in PALISADE_BIN_DIR)"
-            )
-        })
-        .clone()
-}
 
 /// The folder of an older build's programs, from which clusters are upgraded: `PALISADE_OLD_BIN_DIR`.
 pub fn old_bin_dir() -> PathBuf {

@@ -34,7 +34,7 @@ mod postgres;
 
 pub use acquire::{Granted, SendAcquire, position, queue};
 pub use binaries::{
-    ELECTION_TIMEOUT, bin_dir, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded,
+    ELECTION_TIMEOUT, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded,
     run_to_end, send_signal,
 };
 pub use certificates::{Authority, NodeCertificate, put};
@@ -50,4 +50,5 @@ pub use lock_load::http as raw;
 pub use metrics::Scrape;
 pub use ports::free_in_a_row;
 pub use postgres::Postgres;
+pub use test_support::programs::{bin_dir, examples_dir};
 pub use test_support::{Acquire, PATIENCE, eventually, holder, new_secret, patiently, skip, until};

@@ -1,4 +1,4 @@
-//! How tests wait for conditions, say that they cannot run, choose their seeds, and ask for locks.
+//! How tests wait for conditions, say that they cannot run, choose their seeds, get their programs, and ask for locks.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -9,6 +9,7 @@
 
 mod acquire;
 mod load;
+pub mod programs;
 pub mod properties;
 
 use std::io::Write;

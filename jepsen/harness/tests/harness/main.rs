@@ -1,5 +1,5 @@
 //! Tests `palisade-jepsen` as its users see it: a command that breaks a real cluster of `palisaded` processes, and ends
-//! with a verdict and a folder. Build the binaries first (`make test` does that).
+//! with a verdict and a folder.
 //!
 //! A run of a fixed length is valid only if the machine gets enough done in that time. Such runs are in [`real_time`].
 //! The other tests wait until enough has happened, and then interrupt the run.
@@ -22,18 +22,13 @@ use std::process::{Child, Command, Output, Stdio};
 
 use serde_json::Value;
 use test_support::blocking::eventually;
+use test_support::programs::palisaded;
 
+/// Without `PALISADE_BIN_DIR`, the harness would use the `palisaded` beside it, which may be outdated.
 fn jepsen() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_palisade-jepsen"))
-}
-
-/// `palisaded`, which cargo built beside the program under test.
-fn palisaded() -> PathBuf {
-    let sibling = Path::new(env!("CARGO_BIN_EXE_palisade-jepsen")).with_file_name("palisaded");
-    let named = std::env::var_os("PALISADE_BIN_DIR").map(|dir| Path::new(&dir).join("palisaded"));
-    let found = named.unwrap_or(sibling);
-    assert!(found.is_file(), "there is no {found:?}: build it first");
-    found
+    let mut command = Command::new(env!("CARGO_BIN_EXE_palisade-jepsen"));
+    command.env("PALISADE_BIN_DIR", palisaded().parent().unwrap());
+    command
 }
 
 fn temporary_folder() -> tempfile::TempDir {
