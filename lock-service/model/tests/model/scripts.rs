@@ -243,6 +243,6 @@ fn scripts_have_the_results_written_in_them() {
     }
     assert!(
         failures.is_empty(),
-        "{failures}\nThe differences: UPDATE_SCRIPTS=1 cargo test --release --test model; git diff"
+        "{failures}\nThe differences: UPDATE_SCRIPTS=1 cargo test --test model; git diff"
     );
 }
