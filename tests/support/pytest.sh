@@ -13,7 +13,7 @@ pytest_python() {
 # exec_pytest PROGRAMS PYTEST-ARGUMENT...: runs pytest at the repository's root, in namespaces that end with it. Needs root.
 exec_pytest() {
     local programs python isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
-    programs=$(realpath "$1")
+    programs=$("$(dirname "${BASH_SOURCE[0]}")/current-programs" "$1")
     cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
     quietly "${isolated[@]}" true || skip "it needs root and namespaces"
     python=$(pytest_python)
