@@ -57,7 +57,7 @@ def eventually(promise: str, condition: Callable[[], T], limit: float = PATIENCE
         time.sleep(0.02)
 
 
-# Abstract sockets that are named after the newest ports, so that concurrent test processes choose other ports.
+# UDP sockets on the newest ports, so that concurrent test processes choose other ports. The tests in Rust do the same.
 reservations: list[socket.socket] = []
 
 
@@ -66,10 +66,10 @@ def free_ports(count: int) -> list[int]:
     found: list[int] = []
     while len(found) < count:
         port = random.randrange(10_000, 32_000)
-        reservation = socket.socket(socket.AF_UNIX)
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
         with socket.socket() as probe:
             try:
-                reservation.bind(f"\0palisade-test-port-{port}")
+                reservation.bind(("127.0.0.1", port))
                 probe.bind(("", port))
             except OSError:
                 reservation.close()
