@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from client_program import PATIENCE
 from cluster import eventually
-from scripted_nodes import DROP, HANG, Answer, Json, Request, Server, problem
+from scripted_nodes import DROP, HANG, Answer, Json, Request, Script, Server, problem
 from users import (
     ACQUIRE,
     FINISH,
@@ -39,8 +39,8 @@ HOUR_MS = 3_600_000
 UNKNOWN_OUTCOME = "may have been applied|outcome is unknown"
 
 
-def begin_job(user: User, timeout_ms: int, ttl_ms: int = RENEWED_TTL_MS) -> None:
-    user.program.send("once", name="a", run="v7", ttl_ms=ttl_ms, timeout_ms=timeout_ms)
+def begin_job(user: User, timeout_ms: int, ttl_ms: int = RENEWED_TTL_MS, run: str = "v7") -> None:
+    user.program.send("once", name="a", run=run, ttl_ms=ttl_ms, timeout_ms=timeout_ms)
 
 
 def test_work_that_was_told_to_stop_has_no_result(user: User) -> None:
@@ -153,11 +153,16 @@ def test_outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
         user.nodes.script = reply(NO_LEADER)
         return DROP
 
+    def only_for(run: str, script: Script) -> Script:
+        """A late request of an earlier try must not cause the fault before this try has sent its own."""
+        return always(START, lambda request, answer: script(request, answer) if request.body["once"] == run else DROP)
+
     for script in (queue_and_fail, drop_and_fail):
         # On a busy machine, a wait can end before it has met the fault. So each try has more time.
         for timeout_ms in (2_000, 8_000, 30_000):
-            user.open(before_fault := always(START, script), request_timeout_ms=timeout_ms // 4)
-            begin_job(user, timeout_ms)
+            run = f"{script.__name__}-{timeout_ms}"
+            user.open(before_fault := only_for(run, script), request_timeout_ms=timeout_ms // 4)
+            begin_job(user, timeout_ms, run=run)
             answer = user.program.read_answer()
             if user.nodes.script is not before_fault:
                 break
