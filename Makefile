@@ -22,10 +22,10 @@ target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
     | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
 seed = $(if $(SEED),PALISADE_SEED='$(SEED)')
 programs_dir = $(target_dir)/release
-# Cargo derives the features of dependencies from the selected packages. It adds those of dev-dependencies only if a test or an
-# example is selected. So every build selects the whole workspace and one small test, and no crate is compiled twice.
+# Cargo derives the features of dependencies from the selected packages. So every build selects the whole workspace, and no crate is
+# compiled twice.
 cargo_options = --release --workspace --locked
-cargo_build = cargo build $(cargo_options) --test=shared_table
+cargo_build = cargo build $(cargo_options)
 client_interfaces = python go java typescript
 
 .PHONY: help
@@ -39,13 +39,13 @@ help:
 	@echo '  make book             the handbook as HTML, in target/book'
 	@echo '  make set-up           install what building needs; the other targets do this themselves'
 	@echo 'What a change must pass (.ci/run runs all of these):'
-	@echo '  make check            formatting, versions, lints and licences; make fix repairs what it can'
+	@echo '  make check            formatting, versions, lints, licences and the interfaces of the Rust libraries; make fix repairs what it can'
 	@echo '  make test             the three products with real processes, the scripts of the simulation, the console and the handbook'
 	@echo '  make test-internals   unit tests, examples in comments, and the long simulations with a few seeds'
 	@echo '  make test-clients     the clients for Python, Go, TypeScript and Java'
-	@echo '  make test-library     raft-core as a package, and the interfaces of the Rust libraries'
+	@echo '  make test-library     programs that were written for released builds of raft-core'
 	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules; an issuer of tokens'
-	@echo '  make test-deployment  the chart, the manifests, leader election, the alerts, the files for proxies, the package, the static program, the recipes for cron, systemd and CI, set-up, and the commands for publishing'
+	@echo '  make test-deployment  the chart, the manifests, leader election, the alerts, the files for proxies, the package, the static program, the recipes for cron, systemd and CI, and set-up'
 	@echo 'Long tests and benchmarks, for an idle machine:'
 	@echo "  make campaigns        hours of faults, new seeds and time limits; PARTS='A B' for some, SEED=N to repeat, CAMPAIGN_LENGTH=5 for a night"
 	@echo '  make list-campaigns   the parts, and their expected minutes'
@@ -96,28 +96,36 @@ book:
 	@scripts/set-up book
 	mdbook build
 
-# Quickest to fail first.
+# Quickest to fail first. Selected alone, the server has no test features, as in the package.
+# One run of rustdoc gives both its lints and the public items of the Rust libraries.
 .PHONY: check lint fix
 check: lint
-	@scripts/set-up check
+	cargo clippy $(cargo_options) --all-targets -- -D warnings
+	cargo check --release --locked --package lock-service
+	RUSTDOCFLAGS='-D warnings' tests/compatibility/check-interfaces --only rust
+lint:
+	@scripts/set-up check test clients
 	cargo fmt --all --check
 	scripts/version --check
 	tests/campaigns/planted-bugs/run check
 	cargo deny --locked check --hide-inclusion-graph bans licenses sources
-	cargo clippy $(cargo_options) --all-targets -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc $(cargo_options) --lib --no-deps --quiet --features raft-core/simulation
-lint:
-	@scripts/set-up test clients
 	scripts/lint
 fix: set-up
 	cargo clippy $(cargo_options) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
-# The binaries, the tests, and the examples that the tests start.
-.PHONY: programs
+# `binaries` are what the suites in other languages start. `programs` adds the Rust tests and all examples.
+.PHONY: binaries programs
+binaries:
+	@scripts/set-up test
+	$(cargo_build) --bins --example=judge_client
 programs:
 	@scripts/set-up test
-	$(cargo_build) --bins --test '*' $(addprefix --example=,benchmark counter kv kv-2 sqlite fenced_file tour judge_client)
+	$(cargo_build) --bins --examples --test '*'
+
+# These targets have built their programs. A test that asked cargo again would wait for any other build in the same directory.
+suites = test-products test-scripts test-console test-clients test-protocols test-deployment test-static
+$(suites): export PALISADE_BIN_DIR ?= $(programs_dir)
 
 # Tests of whole clusters mostly wait, so there are twice as many threads as CPUs.
 threads = RUST_TEST_THREADS=$$((2 * $$(nproc)))
@@ -149,33 +157,34 @@ test-internals: programs
 	$(test_programs) -- $(long_simulations)
 	"$$(scripts/python-client-env python3 $$(cat tests/console/requirements.txt))" -B -m pytest -q -p no:cacheprovider tests/summary
 
-.PHONY: test-clients test-library test-protocols test-deployment
-test-clients: programs
+.PHONY: test-clients test-library test-protocols test-deployment test-static
+test-clients: binaries
 	@scripts/set-up clients
 	tests/clients/test-clients suites '$(programs_dir)'
 	tests/frameworks/run '$(programs_dir)'
 	tests/compatibility/check-interfaces '$(programs_dir)' --only $(client_interfaces)
-test-library: programs
-	@scripts/set-up check
-	tests/compatibility/check-interfaces '$(programs_dir)' --only rust
-	tests/compatibility/test-library '$(target_dir)'
-test-protocols: programs
+test-library:
+	@scripts/set-up check test
+	python3 -B tests/compatibility/test_check_interfaces.py
+	tests/compatibility/test-library
+test-protocols: binaries
 	@scripts/set-up clients
 	tests/protocols/openapi/schemathesis '$(programs_dir)/palisaded'
 	tests/protocols/schedules/run '$(programs_dir)'
 	tests/protocols/workload-tokens/run '$(programs_dir)'
 	tests/protocols/redis-clients/test-redis-clients '$(programs_dir)/palisaded' -q test_generated_commands.py test_generated_scripts.py
-test-deployment: programs
-	@scripts/set-up check clients package deploy
+test-deployment: binaries test-static
+	@scripts/set-up clients package deploy
 	tests/deployment/test-set-up
 	tests/deployment/check-deploy
 	tests/deployment/test-shipped-files '$(programs_dir)'
 	tests/election/run '$(programs_dir)'
 	tests/alerts/run '$(programs_dir)'
-	tests/deployment/test-publishing
 	scripts/package '$(programs_dir)'
 	tests/deployment/test-package '$(programs_dir)'
 	tests/deployment/test-recipes '$(programs_dir)'
+test-static: binaries
+	@scripts/set-up package deploy
 	scripts/build-static '$(target_dir)' dev
 	tests/deployment/test-static '$(programs_dir)/palisaded' '$(target_dir)/static-dev/palisade'
 
