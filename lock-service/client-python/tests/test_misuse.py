@@ -16,6 +16,8 @@ import tempfile
 import threading
 import unittest
 import uuid
+import warnings
+from collections.abc import Iterator
 from datetime import date, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -30,6 +32,23 @@ from test_retries import Nodes
 
 setUpModule = test_testing.setUpModule
 PROGRAMS = Path(__file__).with_name("programs")
+
+
+def enter(lock: palisade.Lock) -> None:
+    with lock:
+        pass
+
+
+async def enter_async(lock: palisade.AsyncLock) -> None:
+    async with lock:
+        pass
+
+
+@contextlib.contextmanager
+def warnings_as_errors() -> Iterator[None]:
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", RuntimeWarning)
+        yield
 
 
 class Idioms(unittest.IsolatedAsyncioTestCase):
@@ -73,14 +92,70 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             async with lost(await self.async_lock(maximum_hold=0.01).acquire()):
                 self.fail("it is lost")
 
-    async def test_release_after_a_nested_with_says_that_locks_are_not_reentrant(self) -> None:
-        with (lock := self.lock().acquire()):
-            pass
+    async def test_with_in_a_helper_warns_at_once_and_the_callers_release_fails(self) -> None:
+        lock = self.lock().acquire()
+        with self.assertWarnsRegex(RuntimeWarning, "not reentrant") as caught:
+            enter(lock)
+        self.assertEqual(caught.filename, __file__)
         self.assertRaises(palisade.LockLost, lock.check)
         self.assertRaisesRegex(RuntimeError, "not reentrant", lock.release)
-        async with (lock := await self.async_lock().acquire()):
-            pass
+        lock = await self.async_lock().acquire()
+        with self.assertWarnsRegex(RuntimeWarning, "not reentrant") as caught:
+            await enter_async(lock)
+        self.assertEqual(caught.filename, __file__)
         with self.assertRaisesRegex(RuntimeError, "not reentrant"):
+            await lock.release()
+        self.assert_becomes_free()
+
+    async def test_warning_that_is_an_error_leaves_the_lock_to_the_helpers_caller(self) -> None:
+        with warnings_as_errors():
+            lock = self.lock().acquire()
+            self.assertRaises(RuntimeWarning, enter, lock)
+            lock.check()
+            lock.release()
+            lock = await self.async_lock().acquire()
+            with self.assertRaises(RuntimeWarning):
+                await enter_async(lock)
+            lock.check()
+            await lock.release()
+
+    async def test_release_in_finally_keeps_the_error_of_the_work(self) -> None:
+        lock, async_lock = self.lock(), self.async_lock()
+        with warnings_as_errors(), self.assertRaises(KeyError):
+            try:
+                with lock.acquire():
+                    raise KeyError
+            finally:
+                lock.release()
+        with warnings_as_errors(), self.assertRaises(KeyError):
+            try:
+                async with await async_lock.acquire():
+                    raise KeyError
+            finally:
+                await async_lock.release()
+        self.assert_becomes_free()
+
+    async def test_other_takeovers_do_not_warn_and_allow_another_release(self) -> None:
+        def acquire() -> Any:
+            return self.lock().acquire()
+
+        def push(stack: contextlib.ExitStack, lock: Any) -> None:
+            stack.enter_context(lock)
+
+        with warnings_as_errors():
+            lock = self.lock().acquire()
+            with lock:
+                pass
+            lock.release()
+            enter(lock := acquire())
+            lock.release()
+            with contextlib.ExitStack() as stack:
+                push(stack, lock := self.lock().acquire())
+            lock.release()
+            async with contextlib.AsyncExitStack() as async_stack:
+                lock = await async_stack.enter_async_context(await self.async_lock().acquire())
+            await lock.release()
+            await enter_async(lock := await asyncio.ensure_future(self.async_lock().acquire()))
             await lock.release()
         self.assert_becomes_free()
 

@@ -12,6 +12,7 @@ import functools
 import sys
 import threading
 import time
+import warnings
 import weakref
 from collections.abc import Coroutine, Iterator
 from types import TracebackType
@@ -29,6 +30,11 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 Lost = Callable[[LockLost], object]
 
+NESTED_WITH = (
+    "locks are not reentrant: the end of this `with` releases a lock that a calling function has acquired; "
+    "remove this `with`, or move acquire() into its statement"
+)
+
 
 class _Exit:
     """An `__exit__` method that notices when a `with` statement binds it, which happens before `__enter__`.
@@ -41,8 +47,8 @@ class _Exit:
         self._method = method
 
     def __get__(self, lock: BaseLock | None, kind: type | None = None) -> Any:
-        if lock is not None and (caller := sys._getframe().f_back):  # A compiled caller has no frame.
-            lock._statement = Statement(caller)
+        if lock is not None:
+            lock._statement = Statement.of_caller()
         return self._method.__get__(lock, kind)
 
 
@@ -59,8 +65,10 @@ class BaseLock:
         self._owner: object = None
         # The `with` statement that is about to call `__enter__`.
         self._statement: Statement | None = None
-        # Whether `acquire` has returned the lock, and whether a `with` block has begun or ended.
-        self._was_acquired = self._has_entered = self._has_exited = False
+        # The call of `acquire`, once it has got the lock.
+        self._acquired_at: Statement | None = None
+        # Whether a `with` block has begun or ended, and whether it is below the function that has called `acquire`.
+        self._has_entered = self._has_exited = self._is_nested = False
         # The threads or tasks whose `acquire` failed because this object had already been used.
         self._rejected_callers: list[object] = []
 
@@ -122,15 +130,18 @@ class BaseLock:
         """Begins a `with` block. Returns whether it takes over a held lock, as in `with lock.acquire():`."""
         # Before Python 3.12, `wait_for` acquires the lock in a task of its own.
         is_owner = caller is self._owner or (isinstance(self._owner, asyncio.Task) and self._owner.done())
-        is_held = self._was_acquired and is_owner and self._lease.is_wanted and not self._has_entered
+        is_held = self._acquired_at is not None and is_owner and self._lease.is_wanted and not self._has_entered
+        # From Python 3.15 on, `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
+        statement = self._statement if self._statement and self._statement.is_on_stack() else None
         if is_held:
+            # If `acquire` had a task of its own, its caller is the asyncio loop, which is above every statement.
+            if statement and self._acquired_at and caller is self._owner and self._acquired_at.is_above(statement):
+                warnings.warn(NESTED_WITH, RuntimeWarning, stacklevel=3)
+                self._is_nested = True
             self._owner = self._lease.caller = caller
         else:
             self._claim(caller)
-        self._has_entered = True
-        # From Python 3.15 on, `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
-        if self._statement is not None and self._statement.is_on_stack():
-            self._lease.statement = self._statement
+        self._has_entered, self._lease.statement = True, statement
         return is_held
 
     def _check_value(self, value: object) -> None:
@@ -153,7 +164,7 @@ class BaseLock:
 
     def _check_second_release(self) -> None:
         """A second `release` does nothing, unless the caller has relied on the lock after a nested `with`."""
-        if self._was_acquired and self._has_entered and self._has_exited:
+        if self._is_nested and self._has_exited:
             raise RuntimeError("locks are not reentrant: the end of `with` has already released this lock")
 
 
@@ -163,7 +174,9 @@ class Lock(BaseLock):
     The object belongs to one thread. A second `acquire()` raises `RuntimeError`, and the first caller keeps the lock.
 
     `with` takes over a lock that you have acquired, as in `with lock.acquire():`, and releases it at the end of the
-    block. A `release()` after that block raises `RuntimeError`.
+    block. Another `release()` does nothing. But locks are not reentrant: if the `with` is in a function below the one
+    that has called `acquire()`, it gives a `RuntimeWarning`, and a `release()` after its block raises `RuntimeError`.
+    `ExitStack` takes over a lock without a warning.
 
     `await` on the result of `acquire()` raises `TypeError`, and leaves the lock held. Use `AsyncClient` with asyncio.
     """
@@ -177,7 +190,7 @@ class Lock(BaseLock):
         self._claim(threading.current_thread())
         try:
             self._wait()
-            self._was_acquired = True
+            self._acquired_at = Statement.of_caller()
             # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
             for _ in range(9):
                 pass
@@ -317,7 +330,7 @@ class AsyncLock(BaseLock):
         """Like `Lock.acquire`."""
         self._claim(asyncio.current_task())
         await self._acquire()
-        self._was_acquired = True
+        self._acquired_at = Statement.of_caller()
         return self
 
     async def _acquire(self) -> None:

@@ -1,4 +1,4 @@
-"""The `with` statement that holds a lock.
+"""The `with` statement that holds a lock, or the statement that has acquired it.
 
 The thread or task alone does not tell who will release a lock. A thread of a pool enters a context manager for one
 request, and then serves the next request, while another thread will leave the context manager.
@@ -15,6 +15,16 @@ class Statement:
     def __init__(self, frame: FrameType) -> None:
         # A reference to the frame would keep its variables alive, and the lock object with them.
         self._frame_id, self._code = id(frame), frame.f_code
+
+    @staticmethod
+    def of_caller() -> Statement:
+        """The statement that has called the calling function. A compiled caller has no frame."""
+        frame = sys._getframe(1)
+        return Statement(frame.f_back or frame)
+
+    def is_above(self, running: Statement) -> bool:
+        """Whether this statement's function has called the function of `running`, directly or not."""
+        return self._frame_id != running._frame_id and self.is_on_stack()
 
     @property
     def is_in_coroutine(self) -> bool:
