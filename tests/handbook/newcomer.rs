@@ -1,5 +1,7 @@
 //! The campaign `newcomer`: a reader types what the pages print, each time on a new machine from `new-machine`. No
 //! `before:` script runs. The reader only fills in `URL` and `RELEASE`, and saves the blocks that have a file name.
+//! Then the reader installs each client's first program as a production build does: from a lock file, and without
+//! development dependencies.
 //!
 //! The machines share this machine's network, for its package registries. So the tests must run one at a time.
 
@@ -9,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
+use regex_lite::Regex;
 use tempfile::TempDir;
 
 use crate::page::{self, Block, Step};
@@ -45,6 +49,14 @@ press_ctrl_c() {
     while kill -0 $first_terminal 2>/dev/null; do sleep 0.2; done
 }
 "#;
+
+const POM: &str = "<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>example</groupId><artifactId>first</artifactId><version>1</version>
+  <dependencies>
+    <dependency><groupId>palisade</groupId><artifactId>palisade-client</artifactId><version>VERSION</version></dependency>
+  </dependencies>
+</project>";
 
 #[test]
 #[ignore = "the campaign `newcomer` runs it"]
@@ -107,29 +119,102 @@ fn library(mut reader: Reader) {
     reader.follow_first_steps("docs/library/overview.md");
 }
 
-fn go(reader: Reader) {
-    use_client(reader, "docs/reference/go.md");
+fn go(mut reader: Reader) {
+    use_client(&mut reader, "docs/reference/go.md");
+    reader.deploy("go clean -modcache; CGO_ENABLED=0 go build -mod=readonly; ./first");
+    reader.enter("go mod vendor");
+    reader.deploy("go clean -modcache; GOPROXY=off go run -mod=vendor .");
 }
 
-fn java(reader: Reader) {
-    use_client(reader, "docs/reference/java.md");
+fn java(mut reader: Reader) {
+    use_client(&mut reader, "docs/reference/java.md");
+    let version = env!("CARGO_PKG_VERSION");
+    let client = format!("palisade-client-{version}");
+    reader.enter("sudo apt-get install -y maven");
+    reader.enter(&match reader.source {
+        "git" => "(cd palisade/lock-service/client-java && mvn install -DskipTests)".to_owned(),
+        _ => format!(
+            "mvn install:install-file -Dfile={RELEASE}/{client}.jar -DpomFile={RELEASE}/{client}.pom"
+        ),
+    });
+    reader.save("pom.xml", &POM.replace("VERSION", version));
+    reader.deploy(&format!(
+        r#"mvn org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DincludeScope=runtime
+        test "$(ls target/dependency)" = {client}.jar
+        java -cp 'target/dependency/*' First.java"#
+    ));
 }
 
-fn python(reader: Reader) {
-    use_client(reader, "docs/reference/python.md");
+fn python(mut reader: Reader) {
+    use_client(&mut reader, "docs/reference/python.md");
+    let install = |option| {
+        format!(
+            "python3 -m venv --clear production
+            production/bin/pip install --no-cache-dir {option} --requirement requirements.txt
+            production/bin/pip check
+            production/bin/python first.py"
+        )
+    };
+    reader.enter("pip freeze >requirements.txt");
+    reader.deploy(&install("--no-deps"));
+
+    reader.enter(&match reader.source {
+        "git" => format!("pip wheel --no-deps 'git+{URL}#subdirectory=lock-service/client-python'"),
+        _ => format!("cp {RELEASE}/*.whl ."),
+    });
+    reader.enter(
+        "pip install pip-tools==7.5.2
+        rm requirements.txt
+        ls ./*.whl >requirements.in
+        pip-compile --generate-hashes",
+    );
+    reader.deploy(&install("--require-hashes"));
 }
 
-fn rust(reader: Reader) {
-    use_client(reader, "docs/reference/rust-client.md");
+/// The profile has no effect on what Cargo downloads, so these builds use the quicker one.
+fn rust(mut reader: Reader) {
+    use_client(&mut reader, "docs/reference/rust-client.md");
+    let clear_cache = "rm -rf ~/.cargo/{git,registry}";
+    reader.deploy(&format!("{clear_cache}; cargo run --locked"));
+    reader.enter("mkdir .cargo; cargo vendor --locked >.cargo/config.toml");
+    reader.deploy(&format!("{clear_cache}; cargo run --frozen"));
 }
 
 fn typescript(mut reader: Reader) {
     // The page asks for a later Node.js than Debian 12 has.
     reader.enter(". /opt/use-node");
-    use_client(reader, "docs/reference/typescript.md");
+    use_client(&mut reader, "docs/reference/typescript.md");
+    let install = |command| {
+        format!(
+            "rm -rf node_modules ~/.npm
+            {command}
+            test ! -e node_modules/typescript
+            node first.mjs"
+        )
+    };
+    reader.deploy(&install("npm ci --omit=dev"));
+    reader.deploy(&install("NODE_ENV=production npm ci"));
+    reader.enter("rm package-lock.json");
+    reader.deploy(&install("npm install --omit=dev"));
+
+    reader.enter("npm config set ignore-scripts true");
+    reader.enter(&match reader.source {
+        "git" => format!("npm pack --ignore-scripts=false git+{URL}"),
+        _ => format!("cp {RELEASE}/*.tgz ."),
+    });
+    reader.enter("npm install ./*.tgz");
+    reader.deploy(&install("npm ci --omit=dev --ignore-scripts"));
+    reader.enter(
+        "npm config delete ignore-scripts
+        npm install --global --prefix ~/pnpm pnpm@10.34.11
+        PATH=~/pnpm/bin:$PATH
+        rm -r node_modules package-lock.json
+        pnpm add ./*.tgz",
+    );
+    reader.deploy(&install("pnpm install --prod --frozen-lockfile"));
 }
 
-fn use_client(mut reader: Reader, page: &str) {
+fn use_client(reader: &mut Reader, page: &str) {
     reader.enter("sudo apt-get update");
     reader.enter(&format!("sudo apt-get install -y {RELEASE}/*.deb"));
     reader.enter("in_first_terminal 'palisaded dev'");
@@ -172,9 +257,25 @@ impl Reader {
         reader
     }
 
-    fn enter(&mut self, script: &str) {
+    /// Returns what the script has printed.
+    fn enter(&mut self, script: &str) -> String {
         let done = self.shell.run(script, true);
         assert_eq!(done.status, 0, "{script}\nprinted\n{}", done.output);
+        done.output
+    }
+
+    fn save(&mut self, file: &str, text: &str) {
+        self.enter(&format!("cat >{file} <<'END'\n{text}\nEND"));
+    }
+
+    /// Enters a script that ends with the page's first program, which must acquire its lock.
+    fn deploy(&mut self, script: &str) {
+        let began = Instant::now();
+        let output = self.enter(script);
+        let has_token = Regex::new(r"token \d+\n$").unwrap().is_match(&output);
+        assert!(has_token, "{script}\nprinted\n{output}");
+        let commands = script.lines().map(str::trim).join("; ");
+        println!("{commands}: {} s", began.elapsed().as_secs());
     }
 
     fn follow_whole_page(&mut self, path: &str) {
@@ -203,7 +304,7 @@ impl Reader {
         for mut block in blocks {
             if let Some(file) = &block.file {
                 assert!(text.contains(&format!("`{file}`")), "{path} lacks `{file}`");
-                self.enter(&format!("cat >{file} <<'END'\n{}\nEND", block.text));
+                self.save(file, &block.text);
                 continue;
             }
             for step in &mut block.steps {
