@@ -117,6 +117,31 @@ export class Lock {
     return this.aborting.signal;
   }
 
+  /** @internal Programs for 0.6.0 use the lock as its signal, as in node-redlock, and must still see a loss. */
+  get aborted(): boolean {
+    return this.signal.aborted;
+  }
+
+  /** @internal See `aborted`. */
+  get reason(): unknown {
+    return this.signal.reason as unknown;
+  }
+
+  /** @internal node-redlock's name for `reason`. */
+  get error(): unknown {
+    return this.reason;
+  }
+
+  /** @internal Node.js accepts any object with `aborted` as a signal, and then calls this. */
+  addEventListener(...listener: Parameters<EventTarget["addEventListener"]>): void {
+    this.signal.addEventListener(...listener);
+  }
+
+  /** @internal See `addEventListener`. */
+  removeEventListener(...listener: Parameters<EventTarget["removeEventListener"]>): void {
+    this.signal.removeEventListener(...listener);
+  }
+
   /**
    * Replaces the `value` of the lock, or of all locks that were acquired together. `null` removes it. Calls for one
    * `Lock` run one after the other, so none overtakes an earlier one.

@@ -150,23 +150,25 @@ void test("`using` without `await` releases the lock, and reports a loss", async
   }, LockLostError);
 });
 
-void test("a lock in place of its signal throws at once, and is released", async () => {
+void test("work that tests `aborted` and `error` on its lock, as with node-redlock, sees a loss but no release", async () => {
   const cluster = new FakeCluster();
   const client = cluster.client({ timeout: TEST_TIMEOUT });
-  const uses: ((signal: AbortSignal) => unknown)[] = [
-    (signal) => sleep(1, undefined, { signal }),
-    (signal) => new Request("http://127.0.0.1", { signal }),
-    (signal) => AbortSignal.any([signal]),
-    (signal) => client.withLock("b", { signal }, work),
-  ];
-  for (const use of uses) {
-    await assert.rejects(
-      client.withLock("a", (lock) => use(lock as never)),
-      TypeError,
-    );
-    assert.ok(!cluster.isHeld("a"));
-    await client.withLock("a", (lock) => use(lock.signal));
-  }
+  const released = await client.withLock("a", (lock) => lock);
+  assert.deepEqual([released.aborted, released.error], [false, undefined]);
+  const lost = await client.lock("a");
+  cluster.lose("a");
+  assert.ok(lost.aborted && lost.error instanceof LockLostError);
+});
+
+void test("a loss aborts a function that got the lock in place of its signal", async () => {
+  const cluster = new FakeCluster();
+  const signal = (await cluster.client({ timeout: TEST_TIMEOUT }).lock("a")) as never;
+  await sleep(1, undefined, { signal });
+  const sleeping = sleep(TEST_TIMEOUT, undefined, { signal });
+  const request = new Request("http://127.0.0.1", { signal });
+  cluster.lose("a");
+  await assert.rejects(sleeping, (error: Error) => error.cause instanceof LockLostError);
+  assert.ok(request.signal.reason instanceof LockLostError);
 });
 
 void test("a bound call ignores the argument of its scheduler", async () => {
