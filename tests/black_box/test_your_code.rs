@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_api::ErrorCode;
+use lock_api::{EndReason, ErrorCode};
 use lock_client::testing::{FakeCluster, TestNode};
 use lock_client::{Client, ClientBuilder, Error, JobResult, LockGuard, Loss, Metadata, RunState};
 use parking_lot::Mutex;
@@ -211,6 +211,27 @@ async fn run_is_tried_until_it_succeeds() {
         let (waited, finished) = tokio::join!(waiter.acquire(), finish);
         finished.unwrap();
         assert!(waited.unwrap_err().is_run_done());
+    }
+}
+
+#[tokio::test]
+async fn loss_frees_all_locks_of_a_request() {
+    for world in World::both().await {
+        let (client, _) = world.client();
+        let both = client.lock("a").and("b").acquire().await.unwrap();
+        world.lose("a", &both).await;
+        drop(client.lock("b").acquire().await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn loss_is_recorded_as_a_forced_release() {
+    for world in World::both().await {
+        let (client, _) = world.client();
+        let guard = client.lock("a").once("v1").acquire().await.unwrap();
+        world.lose("a", &guard).await;
+        let history = client.history(&"a".parse().unwrap(), None).await.unwrap();
+        assert_eq!(history.holds[0].end, Some(EndReason::LeaseForced));
     }
 }
 

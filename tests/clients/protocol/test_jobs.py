@@ -89,13 +89,16 @@ def test_waiter_takes_over_a_run_after_a_loss(user: User, job: Job, world: World
     assert sorted(it["kind"] for it in observations(user, 8) if it["token"] == old["token"]) == ["acquired", "lost"]
 
 
-@pytest.mark.without("java", "typescript")
 def test_forced_release_is_recorded_as_the_end_of_an_attempt(job: Job, world: World) -> None:
-    """The fakes of the other clients record `lease_expired`."""
     job.begin(awaits_loss=True)
     eventually("it runs", lambda: job.history()[0])
     world.lose(world.a)
-    assert job.history()[0][0]["end"] in ("lease_forced", "lease_revoked_by_id")
+    assert job.history()[0][0]["end"] == "lease_forced"
+
+
+def test_release_without_a_result_is_recorded_as_a_revocation(job: Job) -> None:
+    assert job.once(releases=True) == "lost"
+    assert eventually("it has ended", lambda: job.history()[0][0].get("end")) == "lease_revoked"
 
 
 def test_failed_run_is_retried_only_on_request_and_up_to_its_limit(job: Job) -> None:

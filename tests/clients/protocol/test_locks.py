@@ -98,9 +98,7 @@ def test_forced_release_is_a_loss(user: User, world: World) -> None:
     assert user.program.ask("unlock").get("error") == "lost"
 
 
-@pytest.mark.without("java")
 def test_forced_release_frees_all_locks_of_a_request(user: User, world: World) -> None:
-    """Java's fake frees only the lock that is named."""
     user.hold(name=world.a, **{"and": [world.b]})
     world.lose(world.a)
     assert not world.holders(world.b)["tokens"]

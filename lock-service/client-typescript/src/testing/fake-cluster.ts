@@ -40,7 +40,7 @@ export class FakeCluster {
     const claim = this.table.holders.get(name);
     if (!claim?.lose) throw new Error(`cannot lose ${name}: the application does not hold it`);
     claim.lose();
-    this.table.remove(claim, { end: "lease_expired" });
+    this.table.remove(claim, { end: "lease_forced" });
   }
 
   /** Whether anybody holds the lock: your program, or somebody else. */

@@ -82,7 +82,7 @@ export class FakeTransport implements Transport {
       case "/v1/cancel":
       case "/v1/leases/revoke": {
         const claim = this.table.find(body.lease);
-        if (claim) this.table.remove(claim, { end: route === "/v1/cancel" ? "cancel" : "revoke" });
+        if (claim) this.table.remove(claim, { end: route === "/v1/cancel" ? "cancel" : "lease_revoked" });
         if (claim && route === "/v1/cancel") this.table.endMinimumHold(claim);
         return { lease_id: leaseId(body.lease), result: "cancelled", was_live: true };
       }

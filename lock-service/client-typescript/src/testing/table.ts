@@ -71,7 +71,7 @@ export class Table {
   }
 
   /** Ends the wait of the claim, and frees its locks. */
-  remove(claim: Claim, how: Ending = { end: "revoke" }): void {
+  remove(claim: Claim, how: Ending = { end: "lease_revoked" }): void {
     this.claims.delete(claim);
     for (const name of claim.names.filter((name) => this.holders.get(name) === claim)) {
       this.holders.delete(name);

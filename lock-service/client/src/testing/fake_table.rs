@@ -296,7 +296,7 @@ impl FakeTable {
             return None;
         };
         let tokens = self.grants_of(lease).map(|(_, it)| it.token).collect();
-        self.end_grants(lease, &EndReason::LeaseExpired, |_| true);
+        self.end_grants(lease, &EndReason::LeaseForced, |_| true);
         self.revoke(lease);
         Some(tokens)
     }

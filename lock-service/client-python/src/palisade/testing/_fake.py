@@ -111,7 +111,7 @@ class FakeCluster:
             for client in self._clients:
                 if lease := client.local.keeper.leases.get(secret):
                     lease.end_grant("its lease expired or was revoked (FakeCluster.lose)")
-            self._end(secret, "lease_revoked_by_id")
+            self._end(secret, "lease_forced")
 
     def is_held(self, name: str) -> bool:
         """Whether the program or somebody else holds the lock."""

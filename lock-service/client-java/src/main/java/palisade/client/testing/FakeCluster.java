@@ -53,7 +53,8 @@ public final class FakeCluster implements AutoCloseable {
     }
 
     /**
-     * Takes the lock away from the program. When this method returns, the program's {@code HeldLock} is lost.
+     * Takes the lock away from the program, with all locks that were acquired together with it. When this method
+     * returns, the program's {@code HeldLock} is lost.
      *
      * @throws IllegalStateException if no client of this cluster holds the lock
      */

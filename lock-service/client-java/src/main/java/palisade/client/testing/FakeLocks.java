@@ -85,14 +85,13 @@ final class FakeLocks {
         grantToWaiters();
     }
 
-    /** Returns the secret of the lease that held the lock. */
+    /** Ends the lease that holds the lock, and returns its secret. */
     synchronized String takeAway(String name) {
         if (!isHeld(name) || holderByName.get(name).lease.equals(SOMEBODY_ELSE)) {
             throw new IllegalStateException("the application does not hold " + name);
         }
-        String lease = holderByName.remove(name).lease;
-        history(name).end("lease_expired");
-        grantToWaiters();
+        String lease = holderByName.get(name).lease;
+        end(lease, "lease_forced");
         return lease;
     }
 
@@ -120,7 +119,7 @@ final class FakeLocks {
                 }
                 yield end(lease, "cancel");
             }
-            case "/v1/leases/revoke" -> end(lease, "revoke");
+            case "/v1/leases/revoke" -> end(lease, "lease_revoked");
             case "/v1/locks" -> view((String) request.get("name"));
             case "/v1/fence" -> fence((String) request.get("lock"), Long.parseLong((String) request.get("token")));
             default -> notImitated(path.equals("/v1/events") ? "watches" : path);
