@@ -27,7 +27,8 @@ import palisade.client.PalisadeException;
  *
  * <p>At {@code lockAtMostFor}, the lock is released when the job returns, or at the latest after the stop time.
  * ShedLock unlocks in a {@code finally} block, so a {@code LockLostException} replaces the job's own result or
- * exception. Log errors inside the job.
+ * exception. Log errors inside the job. A second {@code unlock} does nothing, whereas ShedLock's contract asks for
+ * {@code IllegalStateException}.
  *
  * <p>With a {@code lockAtLeastFor} above 1 h, every invocation throws {@code LockException}, unless you increase the
  * nodes' {@code lock_delay_max_ms}. {@code LockExtender} and {@code KeepAliveLockProvider} are not supported. The

@@ -86,6 +86,16 @@ class PalisadeLockProviderTest {
     }
 
     @Test
+    void a_second_unlock_leaves_the_lock_to_its_next_holder() throws Exception {
+        SimpleLock first = hold("a");
+        first.unlock();
+        SimpleLock next = hold("a");
+        first.unlock();
+        assertEquals(client.holders("a").get(0).token(), fencingToken());
+        next.unlock();
+    }
+
+    @Test
     void lock_at_least_for_outlasts_the_job_and_has_a_limit() {
         lock("a", HOUR, HOUR).orElseThrow().unlock();
         assertTrue(lock("a", HOUR, ZERO).isEmpty());
