@@ -15,7 +15,8 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tests::measure::{is_alive, memory_kib};
 use tests::{
-    Acquire, Cluster, Http, SendAcquire, eventually, holder, others, patiently, queue, until,
+    Acquire, Authority, Cluster, Http, NodeCertificate, SendAcquire, eventually, holder, others,
+    patiently, queue, until,
 };
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -178,6 +179,52 @@ async fn sidecar_hands_over_at_sigterm() {
     assert_eq!(one.wait_for_end().await, Some(0));
     assert_eq!(read("leader"), None);
     assert_eq!(two.http.get("/").await.expect(200)["name"], "two");
+}
+
+#[tokio::test]
+async fn sidecar_and_lock_command_outlive_the_rotation_of_their_ca() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = NodeCertificate::below(folder.path());
+    let rotate = || {
+        let ca = Authority::create();
+        ca.issue("node", "IP:127.0.0.1").install(&files);
+    };
+    rotate();
+    let [certificate, key, ca] =
+        [&files.certificate, &files.key, &files.ca].map(|path| path.to_str().unwrap());
+    let mut cluster = Cluster::builder(3)
+        .arguments(["--http-cert", certificate, "--http-key", key])
+        .prepare();
+    cluster.restart_all();
+    let url = format!("https://{}", cluster.http_address(0));
+    let command = |line: &str| {
+        let mut command = tests::palisade_command();
+        command.args(["--endpoints", &url, "--ca", ca]);
+        command.args(line.split(' '));
+        command
+    };
+    let sidecar = Sidecar::start_at(std::slice::from_ref(&url), "one", &["--ca", ca]).await;
+    sidecar.wait_to_lead().await;
+    let mut waiter = command("lock e --wait 10m --ttl 10m --owner waiter -- true")
+        .spawn()
+        .unwrap();
+    until("the command waits", async || {
+        let shown = command("locks --json").output().await.unwrap().stdout;
+        String::from_utf8_lossy(&shown).contains("waiter")
+    })
+    .await;
+
+    cluster.terminate(0).await;
+    rotate();
+    cluster.restart(0);
+    until("the node serves", async || {
+        command("locks").output().await.unwrap().status.success()
+    })
+    .await;
+    // The command can run only if the sidecar has reached the node to resign.
+    sidecar.send(Signal::SIGTERM);
+    let end = patiently("the command ends", waiter.wait()).await;
+    assert_eq!(end.unwrap().code(), Some(0));
 }
 
 #[tokio::test]

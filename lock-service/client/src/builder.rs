@@ -1,7 +1,7 @@
 //! Builds a [`Client`] from its settings.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use raft_core_shared::host_names::HostNames;
 use tokio_util::task::TaskTracker;
 use user_input::unquote;
 
+use crate::ca_file::{CaFile, Trust};
 use crate::connector::connector;
 use crate::gateway::GatewayOptions;
 use crate::http::{BearerToken, Http};
@@ -27,6 +28,7 @@ pub struct ClientBuilder {
     attempt_timeout: Duration,
     bearer_token: Option<BearerToken>,
     authorities_pem: Option<Vec<u8>>,
+    authorities_file: Option<PathBuf>,
     clock: Arc<dyn Clock>,
     exchange: Option<Box<dyn Exchange>>,
     gateway: GatewayOptions,
@@ -51,6 +53,7 @@ impl Default for ClientBuilder {
             attempt_timeout: Duration::from_secs(1),
             bearer_token: None,
             authorities_pem: None,
+            authorities_file: None,
             clock: Arc::new(BootClock),
             exchange: None,
             gateway: GatewayOptions::default(),
@@ -132,6 +135,15 @@ impl ClientBuilder {
     #[must_use]
     pub fn certificate_authorities(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.authorities_pem = Some(pem.into());
+        self
+    }
+
+    /// The PEM file with the CA certificates to trust. If the client cannot verify a node's certificate, it reads the
+    /// file again: you can replace a CA while the client is in use. If you also call
+    /// [`ClientBuilder::certificate_authorities`], the client begins with those CAs instead of reading the file.
+    #[must_use]
+    pub fn certificate_authorities_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.authorities_file = Some(path.into());
         self
     }
 
@@ -219,16 +231,16 @@ impl ClientBuilder {
             let text = || variable("PALISADE_TOKEN").or_else(|| stored?.token.clone());
             self.bearer_token = file.or_else(|| text().map(BearerToken::Text));
         }
-        if self.authorities_pem.is_none() {
-            self.authorities_pem = match variable("PALISADE_CA") {
-                Some(path) => Some(read_file(Path::new(&path))?),
-                None => stored.and_then(|stored| stored.ca.clone().map(String::into_bytes)),
-            };
+        if self.authorities_pem.is_none() && self.authorities_file.is_none() {
+            match variable("PALISADE_CA") {
+                Some(path) => self.authorities_file = Some(path.into()),
+                None => self.authorities_pem = stored.and_then(|it| Some(it.ca.clone()?.into())),
+            }
         }
         Ok(self)
     }
 
-    /// Builds the client. It reads the access token file and sends nothing; see [`Client::connect`].
+    /// Builds the client. It reads its files and sends nothing; see [`Client::connect`].
     ///
     /// Without endpoints, the client uses the cluster that `PALISADE_ENDPOINTS` or `PALISADE_CLUSTER` names, or else
     /// the current cluster of `palisade login`. It also uses that cluster's CA and access token, unless you set your
@@ -239,6 +251,9 @@ impl ClientBuilder {
     pub fn build(mut self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
             self = self.add_defaults(|name| std::env::var(name).ok(), &StoredClusters::load()?)?;
+        }
+        if let (None, Some(path)) = (&self.authorities_pem, &self.authorities_file) {
+            self.authorities_pem = Some(tls::read_file(path)?);
         }
         let endpoints = self
             .endpoints
@@ -270,7 +285,6 @@ impl ClientBuilder {
                     // Without https, the client need not read the machine's CA certificates.
                     authorities = Some(Vec::new());
                 }
-                let knows_ca = self.authorities_pem.is_some();
                 let tls = tls::config(authorities.as_deref(), self.gateway.certificate.as_ref())?;
                 // Behind a proxy, only the proxy looks up the nodes.
                 let nodes = if gateway.proxy.is_some() {
@@ -279,8 +293,19 @@ impl ClientBuilder {
                     &*endpoints
                 };
                 let resolver = resolver(HostNames::default(), nodes);
-                let connector = connector(tls, resolver, gateway.proxy.clone());
-                Box::new(Http::new(self.bearer_token, connector, knows_ca, gateway)?)
+                let proxy = gateway.proxy.clone();
+                let connector = move |tls| connector(tls, resolver.clone(), proxy.clone());
+                let trust = Trust {
+                    authorities_pem: self.authorities_pem,
+                    connector: connector(tls),
+                };
+                let ca_file = self.authorities_file.map(|path| CaFile {
+                    // The program may change its directory.
+                    path: std::path::absolute(&path).unwrap_or(path),
+                    certificate: self.gateway.certificate,
+                    connector: Box::new(connector),
+                });
+                Box::new(Http::new(self.bearer_token, trust, ca_file, gateway)?)
             }
         };
         Ok(Client {
@@ -294,11 +319,6 @@ impl ClientBuilder {
             is_periodic: false,
         })
     }
-}
-
-fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
-    user_input::read_file(path)
-        .map_err(|error| Error::SetUp(format!("cannot read {}: {error}", path.display())))
 }
 
 #[cfg(test)]

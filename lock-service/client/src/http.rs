@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +30,7 @@ use tower::timeout::error::Elapsed;
 use tower_http::decompression::{Decompression, DecompressionBody};
 
 use crate::access_token::{parse_token, read_token};
+use crate::ca_file::{CaFile, Trust};
 use crate::connector::{CONNECT_TIMEOUT, Connector};
 use crate::error::CERTIFICATE_REJECTED;
 use crate::gateway::Gateway;
@@ -41,15 +43,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 type Pool = Client<Connector, Full<Bytes>>;
 
 pub(crate) struct Http {
-    connector: Connector,
+    trust: RwLock<Arc<Trust>>,
+    ca_file: Option<Arc<CaFile>>,
     /// Each endpoint has its own pool of connections, which can be dropped alone.
     pools: Mutex<HashMap<Endpoint, Pool>>,
     /// For [`Exchange::is_leader`].
     leads: Mutex<HashMap<Endpoint, Option<bool>>>,
     authorization: RwLock<Option<HeaderValue>>,
     token_file: Option<PathBuf>,
-    /// Whether the user named the CAs to trust.
-    knows_ca: bool,
     gateway: Gateway,
 }
 
@@ -62,8 +63,8 @@ pub(crate) enum BearerToken {
 impl Http {
     pub(crate) fn new(
         bearer_token: Option<BearerToken>,
-        connector: Connector,
-        knows_ca: bool,
+        trust: Trust,
+        ca_file: Option<CaFile>,
         gateway: Gateway,
     ) -> Result<Self, Error> {
         let (authorization, token_file) = match bearer_token {
@@ -78,10 +79,10 @@ impl Http {
         Ok(Self {
             pools: Mutex::default(),
             leads: Mutex::default(),
-            connector,
+            trust: RwLock::new(Arc::new(trust)),
+            ca_file: ca_file.map(Arc::new),
             authorization: RwLock::new(authorization),
             token_file,
-            knows_ca,
             gateway,
         })
     }
@@ -102,6 +103,22 @@ impl Http {
             .filter(|token| Some(token) != rejected)?;
         *self.authorization.write() = Some(token.clone());
         Some(token)
+    }
+
+    /// Reads the CA file again. If it differs from `used`, trusts its CAs from now on, and returns `Some`. If the file
+    /// is unusable, the previous CAs stay.
+    async fn reload_ca(&self, used: Arc<Trust>) -> Option<()> {
+        let file = self.ca_file.clone()?;
+        let trust = tokio::task::spawn_blocking(move || file.reload(&used))
+            .await
+            .ok()?
+            .inspect_err(|error| tracing::warn!(%error, "the CA file cannot be read again"))
+            .ok()??;
+        // Under this lock, so that a request that sees the new CAs cannot get an old pool.
+        let mut pools = self.pools.lock();
+        *self.trust.write() = Arc::new(trust);
+        pools.clear();
+        Some(())
     }
 
     fn request(
@@ -157,6 +174,7 @@ impl Http {
         let request = self
             .request(endpoint, request, authorization)
             .map_err(|error| not_sent(error.to_string()))?;
+        let trust = self.trust.read().clone();
         let client = Decompression::new(self.pool(endpoint));
         let sending: BoxFuture<'_, Result<_, ClientError>> = Box::pin(client.oneshot(request));
         match sending.await {
@@ -176,7 +194,14 @@ impl Http {
                 Ok(response)
             }
             // Only if the connection failed is it certain that nothing was sent.
-            Err(error) if error.is_connect() => Err(not_sent(self.describe_connect_error(&error))),
+            Err(error) if error.is_connect() => {
+                let reason = self.describe_connect_error(&error);
+                if reason.starts_with(CERTIFICATE_REJECTED) && self.reload_ca(trust).await.is_some()
+                {
+                    return Err(not_sent("the CA file has just changed".to_owned()));
+                }
+                Err(not_sent(reason))
+            }
             Err(error) => Err(NoReply {
                 may_have_arrived: true,
                 reason: describe_lost_connection(&error),
@@ -187,7 +212,8 @@ impl Http {
     fn pool(&self, endpoint: &Endpoint) -> Pool {
         let mut pools = self.pools.lock();
         let pool = pools.entry(endpoint.clone());
-        pool.or_insert_with(|| new_client(&self.connector)).clone()
+        pool.or_insert_with(|| new_client(&self.trust.read().connector))
+            .clone()
     }
 
     fn describe_connect_error(&self, error: &(dyn std::error::Error + 'static)) -> String {
@@ -205,7 +231,7 @@ impl Http {
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => {
-                let advice = if self.knows_ca {
+                let advice = if self.trust.read().authorities_pem.is_some() {
                     "it was not issued by the given CA"
                 } else {
                     "name the CA that issued it"

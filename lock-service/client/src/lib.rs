@@ -47,6 +47,7 @@ mod acquire;
 mod admin;
 mod boot_time;
 mod builder;
+mod ca_file;
 mod client;
 mod clock;
 mod clusters;

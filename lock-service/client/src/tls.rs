@@ -1,5 +1,6 @@
 //! Configures which CAs the client trusts. The client always verifies the certificates of nodes.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
@@ -15,6 +16,11 @@ use crate::error::{Error, NO_CA_CERTIFICATES};
 pub fn tls_config(authorities_pem: Option<&[u8]>) -> Result<ClientConfig, Error> {
     let authorities = authorities_pem.map(read_authorities).transpose()?;
     config(authorities.as_deref(), None)
+}
+
+pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
+    user_input::read_file(path)
+        .map_err(|error| Error::SetUp(format!("cannot read {}: {error}", path.display())))
 }
 
 /// Parses the certificates of a file. Errors never quote the file, because it may be a private key given by mistake.

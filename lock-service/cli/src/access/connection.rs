@@ -84,6 +84,7 @@ pub(crate) struct Connection {
     token_file: Option<PathBuf>,
     /// The certificate authorities, as the content of a PEM file.
     pub(crate) authorities: Option<Vec<u8>>,
+    ca_file: Option<PathBuf>,
     gateway: GatewayArguments,
 }
 
@@ -132,6 +133,7 @@ impl Connection {
             token,
             token_file: arguments.token_file.clone(),
             authorities: arguments.ca.as_deref().map(read).transpose()?,
+            ca_file: arguments.ca.clone(),
             gateway: arguments.gateway.clone(),
         })
     }
@@ -199,6 +201,9 @@ impl Connection {
         }
         if let Some(authorities) = &self.authorities {
             builder = builder.certificate_authorities(authorities.clone());
+        }
+        if let Some(path) = &self.ca_file {
+            builder = builder.certificate_authorities_file(path);
         }
         if let Some(proxy) = &self.gateway.proxy {
             builder = builder.proxy(proxy);

@@ -235,7 +235,7 @@ impl User {
         }
         let read = |file| std::fs::read(file).map_err(|error| Error::SetUp(error.to_string()));
         if let Some(file) = &request.ca {
-            builder = builder.certificate_authorities(read(file)?);
+            builder = builder.certificate_authorities_file(file);
         }
         if let Some(url) = &request.proxy {
             builder = builder.proxy(url);
