@@ -41,7 +41,7 @@ const (
 	maxRetryBurst    = 30
 	retriesPerSecond = 10
 	// How many requests may run at the same time, each on its own connection. Further requests wait in the client.
-	// Renewals, and requests that wait at a node for a lock, do not count.
+	// Urgent requests have as many turns again. Renewals, and requests that wait at a node for a lock, do not count.
 	maxRequests = 64
 )
 
@@ -178,12 +178,20 @@ func (a *call) askAll(ctx context.Context) (pause time.Duration, isOver bool) {
 func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Duration, isOver bool) {
 	c := a.client
 	if a.wait == 0 && !a.isRenewal {
-		queued := now()
+		queued, turns := now(), c.requests
+		if a.isRelease || a.uncertain { // Behind new acquires, these would keep locks held in vain.
+			turns = c.urgentRequests
+		}
 		select {
-		case c.requests <- struct{}{}:
-			defer func() { <-c.requests }()
+		case turns <- struct{}{}:
+			defer func() { <-turns }()
 		case <-ctx.Done():
 			a.err = a.giveUp(ctx.Err())
+			return 0, true
+		}
+		// The wait for a turn does not count against the timeout, unless the cluster has been failing all that time.
+		if !a.isRelease && now()-queued > c.timeout && c.hasFailedFor(c.timeout) {
+			a.err = a.giveUp(nil)
 			return 0, true
 		}
 		if a.until != 0 {

@@ -40,7 +40,8 @@ type Config struct {
 	// name several nodes. One string may name several nodes, separated by commas. The default scheme is http. The
 	// default port is 7101 for http, and 443 for https.
 	Endpoints []string
-	// CA is a PEM file with the CAs to trust for https, instead of those of the machine.
+	// CA is a PEM file with the CAs to trust for https, instead of those of the machine. The client reads it again if
+	// it cannot verify a node's certificate.
 	CA string
 	// Token is the access token, for clusters that need one.
 	Token string
@@ -88,8 +89,7 @@ type Config struct {
 // Client is a client of one cluster. Make one for the whole process.
 type Client struct {
 	nodes       []*node
-	http        *http.Client
-	closeIdle   func()
+	http        *httpClient
 	hasProxy    bool
 	newHeaders  func() http.Header // A function, so that fmt cannot print credentials.
 	pathPrefix  string
@@ -105,15 +105,17 @@ type Client struct {
 	leader leader
 	slack  slack
 	budget budget
-	// A semaphore with room for maxRequests.
-	requests chan struct{}
-	renewer  *renewer
+	// Semaphores, each with room for maxRequests.
+	requests, urgentRequests chan struct{}
+	renewer                  *renewer
 	// Whether any node has ever served a request.
 	accepted atomic.Bool
 	// When Close has last returned. The program may use the client again afterwards.
 	closedAt atomic.Int64
 	// The time of the first failure since a node last served a request. It is forever if there is none, and zero at first.
 	failingSince atomic.Int64
+	// When the client noticed that failure, which is much later if the process was paused. It is zero if there is none.
+	failureNoticedAt atomic.Int64
 
 	mutex sync.Mutex
 	// How many goroutines are freeing locks in the background.
@@ -140,7 +142,7 @@ func New(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	httpClient, closeIdle, err := newHTTPClient(config, pem, nodes)
+	httpClient, err := newHTTPClient(config, pem, nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +164,6 @@ func New(config Config) (*Client, error) {
 	c := &Client{
 		nodes:       nodes,
 		http:        httpClient,
-		closeIdle:   closeIdle,
 		hasProxy:    config.Proxy != "",
 		newHeaders:  headers.Clone,
 		pathPrefix:  pathPrefix,
@@ -175,6 +176,7 @@ func New(config Config) (*Client, error) {
 		requests:    make(chan struct{}, maxRequests),
 		freeing:     make(map[string]int),
 	}
+	c.urgentRequests = make(chan struct{}, maxRequests)
 	c.cleaned = sync.NewCond(&c.mutex)
 	c.renewer = newRenewer(c)
 	c.leader.preferred.Store(nodes[int(random()*float64(len(nodes)))])
@@ -221,7 +223,7 @@ func (c *Client) Close() {
 		c.log("closed while locks are still being released; those that are not become free after their TTL: ", left)
 	}
 	c.closedAt.Store(int64(now()))
-	c.closeIdle()
+	c.http.closeIdle()
 }
 
 // isClosedSince reports whether Close was called after t, and during the current outage.
@@ -230,10 +232,20 @@ func (c *Client) isClosedSince(t time.Duration) bool {
 	return closedAt > int64(t) && closedAt >= c.failingSince.Load()
 }
 
-func (c *Client) noteServed() { c.failingSince.Store(int64(forever)) }
+func (c *Client) noteServed() {
+	c.failingSince.Store(int64(forever))
+	c.failureNoticedAt.Store(0)
+}
 
 func (c *Client) noteFailure(at time.Duration) {
 	c.failingSince.CompareAndSwap(int64(forever), int64(at))
+	c.failureNoticedAt.CompareAndSwap(0, int64(now()))
+}
+
+// hasFailedFor reports whether a request failed more than d ago, and no node has served one since.
+func (c *Client) hasFailedFor(d time.Duration) bool {
+	noticedAt := time.Duration(c.failureNoticedAt.Load())
+	return noticedAt != 0 && now()-noticedAt > d
 }
 
 // cleanUp runs work, which frees these locks, in another goroutine. Close waits for this goroutine. work must have a

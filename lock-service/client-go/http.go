@@ -132,13 +132,24 @@ func (c *Client) open(
 	if err != nil {
 		return nil, nil, &noReply{reason: err.Error()}
 	}
+	var trusted *http.Transport
+	if c.http.ca != nil {
+		trusted = c.http.ca.current.Load()
+	}
 	response, err = c.http.Do(request)
 	used := p.connection.Load()
 	if err != nil {
 		failure := c.explainFailure(err, &p)
+		if failure.misconfigured && trusted != nil {
+			if hasChanged, err := c.http.ca.reload(trusted); hasChanged {
+				failure.reason, failure.misconfigured = "the CA file has just changed", false
+			} else if err != nil {
+				failure.reason += "; the CA file cannot be read again: " + err.Error()
+			}
+		}
 		failure.wasReused = used != nil && used.Reused
 		if failure.wasReused && !errors.Is(ctx.Err(), context.Canceled) {
-			c.closeIdle() // The other old connections are probably dead too, and each would cost an attempt.
+			c.http.closeIdle() // The other old connections are probably dead too, and each would cost an attempt.
 			n.hasSuspectConnection.Store(true)
 		}
 		return nil, nil, failure

@@ -20,10 +20,18 @@ const (
 	longestIdle = 25 * time.Second
 )
 
-// newHTTPClient returns the HTTP client for config, and a function that closes the idle connections unless they belong
-// to the program. If storedCA is not nil, it is the text of config.CA.
-func newHTTPClient(config Config, storedCA []byte, nodes []*node) (client *http.Client, closeIdle func(), err error) {
-	client, closeIdle = &http.Client{Transport: http.DefaultTransport}, func() {}
+// httpClient sends the requests of a Client.
+type httpClient struct {
+	http.Client
+	// Closes the idle connections, unless they belong to the program.
+	closeIdle func()
+	// It is nil unless the CAs come from a CA file.
+	ca *caFile
+}
+
+// newHTTPClient returns the HTTP client for config. If storedCA is not nil, it is the text of config.CA.
+func newHTTPClient(config Config, storedCA []byte, nodes []*node) (*httpClient, error) {
+	client := &httpClient{Client: http.Client{Transport: http.DefaultTransport}, closeIdle: func() {}}
 	if own := config.HTTPClient; own != nil {
 		// Leave out its Timeout, which would end waits and watches.
 		client.Jar = own.Jar
@@ -33,16 +41,22 @@ func newHTTPClient(config Config, storedCA []byte, nodes []*node) (client *http.
 	} else {
 		transport, err := newTransport(config, storedCA, nodes)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		client.Transport, closeIdle = transport, transport.CloseIdleConnections
+		client.Transport, client.closeIdle = transport, transport.CloseIdleConnections
+		if config.CA != "" && storedCA == nil {
+			if client.ca, err = newCAFile(config.CA, transport); err != nil {
+				return nil, err
+			}
+			client.closeIdle = func() { client.ca.current.Load().CloseIdleConnections() }
+		}
 	}
 	if config.Transport != nil {
 		client.Transport = config.Transport(client.Transport)
 	}
 	// A redirect could send the secret of a lease to another host.
 	client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return client, closeIdle, nil
+	return client, nil
 }
 
 // checkHTTPClient returns an error if c has both an HTTPClient and a field that only the client's own transport uses.
