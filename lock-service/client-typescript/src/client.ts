@@ -26,7 +26,7 @@ import { warn } from "./log.js";
 import { findCluster } from "./login.js";
 import { Renewer } from "./renewer.js";
 import { Report } from "./report.js";
-import { Credentials, parseEndpoints, readCertificates } from "./settings.js";
+import { Authorities, Credentials, parseEndpoints } from "./settings.js";
 import { watch } from "./watch.js";
 
 /** All times are in milliseconds. */
@@ -168,7 +168,7 @@ export class Client {
     if (options.token !== undefined && options.tokenFile !== undefined) {
       throw new TypeError("give either `token` or `tokenFile`");
     }
-    const ca = options.ca === undefined ? undefined : readCertificates(options.ca);
+    const ca = options.ca === undefined ? undefined : Authorities.read(options.ca);
     const given = { token: options.token, tokenFile: options.tokenFile, ca };
     const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
     const credentials = new Credentials(found.token, found.tokenFile);

@@ -6,7 +6,7 @@ import { warn } from "./log.js";
 import { createLookup } from "./names.js";
 import { Node, Slack } from "./node.js";
 import { parseProxy } from "./proxy.js";
-import { readClientCertificate, type Endpoint } from "./settings.js";
+import { readClientCertificate, type Authorities, type Endpoint } from "./settings.js";
 import { HttpTransport, type Transport } from "./transport.js";
 import type { ConnectionOptions } from "./types.js";
 
@@ -18,18 +18,18 @@ const RESERVED_HEADERS = [
   "palisade-timeout-ms",
 ];
 
-/** `ca` is the text of the CAs to trust, which may come from the environment. */
+/** `ca` has the CAs to trust, which may come from the environment. */
 export function createNodes(
   endpoints: readonly Endpoint[],
   options: ConnectionOptions & { readonly [FAKE_TRANSPORT]?: Transport },
-  ca: string | undefined,
+  ca: Authorities | undefined,
   hasToken: boolean,
 ): Node[] {
   const agent = checkAgent(options);
   const proxy = options.proxy === undefined ? undefined : parseProxy(options.proxy);
   const secure = {
     // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA.
-    ...(ca === undefined ? {} : { ca, allowPartialTrustChain: true }),
+    ...(ca === undefined ? {} : { allowPartialTrustChain: true }),
     ...readClientCertificate(options.certificate, options.key),
   };
   const lookup = createLookup((proxy ? [proxy] : endpoints).map(({ host }) => host));
@@ -37,7 +37,7 @@ export function createNodes(
   const pathPrefix = parsePathPrefix(options.pathPrefix ?? "");
   const slack = new Slack();
   return endpoints.map((endpoint) => {
-    const transport = options[FAKE_TRANSPORT] ?? new HttpTransport(endpoint, { agent, proxy, secure, lookup });
+    const transport = options[FAKE_TRANSPORT] ?? new HttpTransport(endpoint, { agent, proxy, secure, ca, lookup });
     return new Node(endpoint, transport, pathPrefix, headers, slack);
   });
 }

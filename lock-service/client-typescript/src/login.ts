@@ -4,19 +4,18 @@
 
 import path from "node:path";
 
-import { parseCertificates, parseEndpoints, readCertificates, readText, withoutQuotes } from "./settings.js";
+import { Authorities, parseCertificates, parseEndpoints, readText, withoutQuotes } from "./settings.js";
 
 interface StoredCluster {
   readonly endpoints: readonly string[];
-  readonly ca: string | undefined;
+  readonly ca: Authorities | undefined;
   readonly token: string | undefined;
 }
 
 interface GivenSettings {
   readonly token: string | undefined;
   readonly tokenFile: string | URL | undefined;
-  /** The text of a PEM file. */
-  readonly ca: string | undefined;
+  readonly ca: Authorities | undefined;
 }
 
 /**
@@ -48,7 +47,7 @@ export function findCluster(given: GivenSettings): GivenSettings & { readonly en
   if (token === undefined) tokenFile ??= variable("TOKEN_FILE");
   if (tokenFile === undefined) token ??= variable("TOKEN") ?? stored?.token;
   const caFile = given.ca === undefined ? variable("CA") : undefined;
-  return { endpoints: nodes, token, tokenFile, ca: given.ca ?? (caFile ? readCertificates(caFile) : stored?.ca) };
+  return { endpoints: nodes, token, tokenFile, ca: given.ca ?? (caFile ? Authorities.read(caFile) : stored?.ca) };
 }
 
 function hasEndpoints(cluster: StoredCluster, endpoints: string): boolean {
@@ -92,7 +91,8 @@ function parseStoredCluster(cluster: unknown): StoredCluster {
   const isList = Array.isArray(endpoints) && endpoints.every((endpoint) => typeof endpoint === "string");
   if (!isList) throw new TypeError("no endpoints");
   const certificates = optionalString(ca);
-  return { endpoints, ca: certificates && parseCertificates(certificates), token: optionalString(token) };
+  const authorities = certificates ? new Authorities(parseCertificates(certificates)) : undefined;
+  return { endpoints, ca: authorities, token: optionalString(token) };
 }
 
 function optionalString(value: unknown): string | undefined {

@@ -8,7 +8,7 @@ import type { Json } from "./json.js";
 import { TunnelRefused } from "./proxy.js";
 import type { Question } from "./question.js";
 import type { Endpoint } from "./settings.js";
-import type { HttpResponse, Transport } from "./transport.js";
+import { isCertificateError, OutdatedAuthorities, type HttpResponse, type Transport } from "./transport.js";
 
 /** How long a node may take to accept a connection. All times are in milliseconds. */
 const CONNECT_TIMEOUT = 1000;
@@ -328,8 +328,8 @@ function parseObject(text: string): Json {
 
 function toNoAnswer(error: unknown, isConnected: boolean): NoAnswer {
   const reason = describeError(error);
-  const code = String((error as NodeJS.ErrnoException).code);
-  if (/^(?!ERR_SSL).*(CERT|SIGNATURE)/.test(code)) {
+  if (error instanceof OutdatedAuthorities) return new NoAnswer(`cannot connect (${reason})`, false);
+  if (isCertificateError(error)) {
     // Node.js checks the certificate before it sends anything.
     return new NoAnswer(
       `cannot connect (${reason}; name the CA that issued the node's certificate with \`ca\`)`,

@@ -1,7 +1,10 @@
 /** Parses endpoints, access tokens and CA files. tests/support/inputs lists the spellings and encodings that are accepted. */
 
 import { createPrivateKey, X509Certificate, type KeyObject } from "node:crypto";
-import { closeSync, openSync, readSync } from "node:fs";
+import { closeSync, openSync, readSync, statSync } from "node:fs";
+import path from "node:path";
+
+import { warn } from "./log.js";
 
 const DEFAULT_PORTS = { http: 7101, https: 443 };
 const MAX_FILE_BYTES = 16 << 20;
@@ -82,6 +85,28 @@ export function readText(file: string | URL): string {
 /** Reads a file with CAs: PEM, or one certificate in DER. Returns the certificates in PEM. */
 export function readCertificates(file: string | URL): string {
   return decodeCertificates(readFile(file), String(file));
+}
+
+/** The CAs to trust, in PEM, and the file that they come from, if any. */
+export class Authorities {
+  constructor(
+    public pem: string,
+    private readonly file?: string | URL,
+  ) {}
+
+  static read(file: string | URL): Authorities {
+    // The program may change its directory.
+    return new Authorities(readCertificates(file), typeof file === "string" ? path.resolve(file) : file);
+  }
+
+  /** Reads the file again, unless it is a pipe. If the file is unusable, the previous CAs stay. */
+  reload(): void {
+    try {
+      if (this.file !== undefined && statSync(this.file).isFile()) this.pem = readCertificates(this.file);
+    } catch (error) {
+      warn(`the CA file cannot be read again: ${(error as Error).message}`);
+    }
+  }
 }
 
 function decodeCertificates(content: Buffer, name: string): string {

@@ -8,7 +8,7 @@ import tls from "node:tls";
 import { createGunzip } from "node:zlib";
 
 import { TunnelAgent, type HttpProxy } from "./proxy.js";
-import type { Endpoint } from "./settings.js";
+import type { Authorities, Endpoint } from "./settings.js";
 import { reset, TlsAgent } from "./sockets.js";
 
 /** Nothing limits the open connections: requests that wait for a lock would use up the limit, and block renewals. */
@@ -57,7 +57,20 @@ export interface ConnectionSettings {
   readonly agent: http.Agent | undefined;
   readonly proxy: HttpProxy | undefined;
   readonly secure: tls.SecureContextOptions;
+  readonly ca: Authorities | undefined;
   readonly lookup: LookupFunction;
+}
+
+/** A node's certificate was checked against CAs that are no longer current, so a retry may succeed. */
+export class OutdatedAuthorities extends Error {
+  constructor() {
+    super("the CA file has just changed");
+  }
+}
+
+/** Whether the client has rejected a node's certificate. */
+export function isCertificateError(error: unknown): boolean {
+  return /^(?!ERR_SSL).*(CERT|SIGNATURE)/.test(String((error as NodeJS.ErrnoException).code));
 }
 
 export class HttpTransport implements Transport {
@@ -84,7 +97,9 @@ export class HttpTransport implements Transport {
         if (!this.settings.proxy) opening = socket;
       };
       const method = body === undefined ? "GET" : "POST";
-      const options = { ...this.route(path, headers), method, agent: this.agent, onOpening };
+      const authorities = this.settings.agent ? undefined : this.settings.ca;
+      const ca = authorities?.pem;
+      const options = { ...this.route(path, headers), method, agent: this.agent, onOpening, ...(ca && { ca }) };
       const request = (this.endpoint.isHttps ? https : http).request(options);
       let isCancelled = false;
       onAbort((reason) => {
@@ -112,7 +127,9 @@ export class HttpTransport implements Transport {
         const isLeaderSearch = isBackground && method === "GET";
         // The other old connections are probably dead too, and each would cost an attempt.
         if (request.reusedSocket && !isCancelled && !isLeaderSearch) this.closeIdle();
-        reject(error);
+        const isRejected = isCertificateError(error);
+        if (isRejected) authorities?.reload();
+        reject(isRejected && authorities?.pem !== ca ? new OutdatedAuthorities() : error);
       });
       request.end(body);
     });

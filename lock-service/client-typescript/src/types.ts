@@ -97,7 +97,10 @@ export type Observer = (observation: Observation) => unknown;
 
 /** The options of a client that say how to reach the nodes. */
 export interface ConnectionOptions {
-  /** A PEM file with the CAs to trust for `https`. Default: the CAs that Node.js trusts. */
+  /**
+   * A PEM file with the CAs to trust for `https`. The client reads it again if it cannot verify a node's certificate.
+   * Default: the CAs that Node.js trusts.
+   */
   readonly ca?: string | URL | undefined;
   /** A PEM file with a client certificate, for a gateway that wants one. */
   readonly certificate?: string | URL | undefined;

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import ssl
 from contextlib import closing
+from pathlib import Path
 
 import pytest
-from scripted_nodes import Json, Nodes, problem
+from scripted_nodes import Answer, Json, Nodes, Request, problem
 from users import ACQUIRE, LONG_TTL_MS, User, healthy, proxy, reply
 
 PROXIES = ["a:1", "me:sesame@a:1", "https://me:sesame@a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x"]
@@ -77,6 +80,43 @@ def test_certificate_that_is_not_accepted_ends_a_call_at_once(user: User) -> Non
     ca, _, _ = user.nodes.use_tls(names="DNS:node.invalid")
     expect(r"certificate.*127\.0\.0\.1", ca=ca)
     assert not user.nodes.to(ACQUIRE)
+
+
+def test_ca_file_is_read_again_if_a_certificate_is_not_accepted(user: User, tmp_path: Path) -> None:
+    def issue(names: str = "IP:127.0.0.1") -> tuple[str, ssl.SSLContext]:
+        """Returns a new CA, and the settings of a node with its certificate. These resume no earlier TLS session."""
+        user.nodes.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        return Path(user.nodes.use_tls(names)[0]).read_text(), user.nodes.tls
+
+    def respond_and_close(request: Request, answer: Json) -> Answer:
+        body = json.dumps(answer).encode()
+        return Answer(raw=[b"HTTP/1.0 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body)])
+
+    def is_accepted(node: ssl.SSLContext) -> bool:
+        user.nodes.tls = node
+        answer = user.program.ask("holders", name="a")
+        assert "ok" in answer or "certificate" in answer["message"], answer
+        return "ok" in answer
+
+    (old_ca, old), (new_ca, new), (other_ca, other_host) = issue(), issue(), issue("DNS:node.invalid")
+    file = tmp_path / "ca.crt"
+    for route in ({}, {"proxy": proxy(user)}):
+        file.write_text(old_ca)
+        user.open(respond_and_close, endpoints=user.nodes.urls[0].replace("http:", "https:"), ca=str(file), **route)
+        assert is_accepted(old) and not is_accepted(new)
+        file.unlink()
+        assert not is_accepted(new) and is_accepted(old)
+        for unusable in ("", "no certificate", new_ca[: len(new_ca) // 2]):
+            file.write_text(unusable)
+            assert not is_accepted(new) and is_accepted(old), unusable
+        file.unlink()
+        os.mkfifo(file)  # Reading it would block.
+        assert not is_accepted(new) and is_accepted(old)
+        file.unlink()
+        file.write_text(new_ca + other_ca)
+        assert is_accepted(new)
+        assert not is_accepted(other_host)
+        assert not is_accepted(old), "a removed CA is still trusted"
 
 
 @pytest.mark.without("rust", "python", "python-sync", "typescript")

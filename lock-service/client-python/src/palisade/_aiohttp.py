@@ -143,7 +143,7 @@ async def _exchange(
             allow_redirects=False,
             proxy=_url("http", ip, proxy.port, "") if proxy else None,
             proxy_headers=proxy.login if proxy and is_https else None,
-            ssl=delivery.route.tls() if is_https else True,
+            ssl=delivery.route.tls.context() if is_https else True,
             server_hostname=name if is_https and not proxy else None,
             timeout=timeout,
         )

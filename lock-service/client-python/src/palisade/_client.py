@@ -59,7 +59,7 @@ from ._login import find_cluster
 from ._nodes import Nodes
 from ._observer import Observer
 from ._request import Json, Request
-from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_proxy
+from ._route import Route, Tls, check_headers, parse_path_prefix, parse_proxy
 from ._secret import hides_arguments
 from ._settings import Credentials, parse_endpoints
 from ._tasks import import_sessions
@@ -125,7 +125,8 @@ class BaseClient(Generic[L]):
             environment variables name, or that `palisade login` has stored, with its access token and CA.
         token: the access token, for clusters with an `--auth-file`. A `Path` names a file that contains the access
             token. The file can be replaced at any time.
-        ca: a PEM file with the CAs to trust for `https`. By default, the client trusts the CAs of the machine.
+        ca: a PEM file with the CAs to trust for `https`. By default, the client trusts the CAs of the machine. The
+            client reads the file again if it cannot verify a node's certificate.
         owner: a text that shows people who holds the locks. By default, it is the host and the process id.
         timeout: how long a call may take, retries included, in seconds. The time spent waiting for a lock does not
             count.
@@ -165,8 +166,7 @@ class BaseClient(Generic[L]):
         endpoints, credentials = parse_endpoints(urls), Credentials(token)
         needs_tls = transport is None and any(endpoint.is_https for endpoint in endpoints)
         route = Route(
-            tls=client_tls(needs_tls, ca, pem, certificate, key),
-            ca=ca,
+            tls=Tls(needs_tls, ca, pem, certificate, key),
             proxy=parse_proxy(proxy),
             headers=check_headers(headers, has_token=any(credentials.headers())),
             path_prefix=parse_path_prefix(path_prefix),

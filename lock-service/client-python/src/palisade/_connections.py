@@ -119,4 +119,4 @@ def _connect(delivery: Delivery, target: Target) -> socket.socket:
                 if response.status >= 300:
                     raise delivery.refused_by_proxy(f"{response.status} {response.reason}")
             connection.settimeout(target.connect)
-        return delivery.route.tls().wrap_socket(connection, server_hostname=name)
+        return delivery.route.tls.context().wrap_socket(connection, server_hostname=name)

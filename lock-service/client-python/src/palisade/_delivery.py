@@ -57,6 +57,7 @@ class Delivery:
     def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:
         self.node, self.request, self.route, self.limit = node, request, nodes.route, limit
         self.is_long, self.began = request.is_long, now()
+        self._authorities = self.route.tls.authorities
         self.method = "GET" if request.body is None else "POST"
         self.scheme = "https" if node.endpoint.is_https else "http"
         self.path = self.route.path_prefix + request.path
@@ -133,7 +134,10 @@ class Delivery:
         maybe_arrived = self.route.transport is not None
         cause = _root_cause(error)
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return NotConnected(f"cannot connect ({why_not_trusted(cause, self.route.ca)})", maybe_arrived, True)
+            self.route.tls.reload()
+            if self.route.tls.authorities != self._authorities:
+                return NotConnected("cannot connect (the CA file has just changed)", maybe_arrived)
+            return NotConnected(f"cannot connect ({why_not_trusted(cause, self.route.tls.ca)})", maybe_arrived, True)
         if isinstance(cause, ssl.SSLError) and "WRONG_VERSION" in str(cause):
             return NotConnected("cannot connect (the node serves http, not https)", maybe_arrived, True)
         through = " through the proxy" if self.route.proxy else ""

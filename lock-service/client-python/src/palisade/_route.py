@@ -9,13 +9,15 @@ import base64
 import functools
 import re
 import ssl
+import stat
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Callable, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
-from ._secret import Secret
+from ._background import warn
+from ._secret import Secret, find_signal_handler, frames_of
 from ._settings import PADDING, load_client_certificate, read_bytes, tls_context
 
 # How long an idle connection is kept. If it has died in silence, a long request would notice that only at its end.
@@ -29,38 +31,63 @@ class Proxy(NamedTuple):
     login: dict[str, str]  # The header with the user and the password, if there are any.
 
 
+class Tls:
+    """Gives the context for https. `pem` is the content of `ca`, if that is not a CA file but the saved login."""
+
+    def __init__(
+        self,
+        is_needed: bool,
+        ca: str | Path | None,
+        pem: bytes | None,
+        certificate: str | Path | None,
+        key: str | Path | None,
+    ) -> None:
+        if key and not certificate:
+            raise ValueError("key needs a certificate: name its file with certificate=...")
+        # Keep what was read. A file may be a pipe, or a forked worker may not be allowed to read it.
+        read = functools.cache(read_bytes)
+
+        # When gevent patches, it replaces the class, and contexts of the old class stop working.
+        @functools.lru_cache(maxsize=2)
+        def make_context(_class: type, authorities: bytes) -> ssl.SSLContext:
+            context = tls_context(ca, authorities)
+            if certificate:
+                load_client_certificate(context, Path(certificate), Path(key or certificate), read)
+            return context
+
+        self.ca, self.authorities, self._make_context = ca, pem or b"", make_context
+        self._ca_file: Path | None = None
+        if is_needed or certificate:
+            if ca and pem is None:
+                self.authorities = read_bytes(Path(ca))
+                self._ca_file = Path(ca).absolute()  # The program may change its directory.
+            self.context()
+
+    def context(self) -> ssl.SSLContext:
+        return self._make_context(ssl.SSLContext, self.authorities)
+
+    def reload(self) -> None:
+        """Reads the CA file again, unless it is a pipe. If the file is unusable, the previous CAs stay."""
+        try:
+            if self._ca_file and stat.S_ISREG(self._ca_file.stat().st_mode):
+                authorities = read_bytes(self._ca_file)
+                self._make_context(ssl.SSLContext, authorities)
+                self.authorities = authorities
+        except (OSError, ValueError) as error:
+            if find_signal_handler(frames_of(error)) is not None:
+                raise
+            warn("the CA file cannot be read again: %s", error)
+
+
 @dataclass(repr=False)
 class Route:
     """The checked options of a client, which `BaseClient` explains."""
 
-    tls: Callable[[], ssl.SSLContext]
-    ca: str | Path | None
+    tls: Tls
     proxy: Proxy | None
     headers: dict[str, str]
     path_prefix: str
     transport: object
-
-
-def client_tls(
-    is_needed: bool, ca: str | Path | None, pem: bytes | None, certificate: str | Path | None, key: str | Path | None
-) -> Callable[[], ssl.SSLContext]:
-    """Returns a function that gives the context for https. `pem` is the content of `ca`, if it is known."""
-    if key and not certificate:
-        raise ValueError("key needs a certificate: name its file with certificate=...")
-    # Read each file only once. It may be a pipe, or a forked worker may not be allowed to read it.
-    read = functools.cache(read_bytes)
-
-    # When gevent patches, it replaces the class, and contexts of the old class stop working.
-    @functools.cache
-    def make_context(_class: type) -> ssl.SSLContext:
-        context = tls_context(ca, read(Path(ca)) if ca and pem is None else pem or b"")
-        if certificate:
-            load_client_certificate(context, Path(certificate), Path(key or certificate), read)
-        return context
-
-    if is_needed or certificate:
-        make_context(ssl.SSLContext)
-    return lambda: make_context(ssl.SSLContext)
 
 
 def parse_proxy(url: str | None) -> Proxy | None:

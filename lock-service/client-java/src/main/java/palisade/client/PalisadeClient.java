@@ -192,7 +192,7 @@ public class PalisadeClient implements AutoCloseable {
 
         /**
          * A PEM file with the certificate authorities to trust for {@code https}. By default, Java's trust store is
-         * used.
+         * used. The client reads the file again if it cannot verify a node's certificate.
          */
         public Builder ca(Path file) {
             ca = file;
