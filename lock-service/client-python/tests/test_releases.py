@@ -49,7 +49,7 @@ class Releases(unittest.TestCase):
             return 200, json.dumps({**grant, **ids, **hold, "remaining_ms": grant["ttl_ms"]}).encode()
         if path != "/v1/acquire":
             self.recovery.wait(LONG)
-        return 200, grant if "lease" in body else {"lock": "b", "holders": [], "position": "1.0"}
+        return 200, grant
 
     @contextlib.contextmanager
     def assert_prompt(self) -> Iterator[None]:
@@ -98,20 +98,21 @@ class Releases(unittest.TestCase):
             self.recovery.set()
             release.result(PATIENCE)
 
-    def test_release_gives_up_by_the_deadline_even_if_other_calls_have_all_turns(self) -> None:
+    def test_release_gives_up_by_the_deadline_even_if_other_releases_have_all_turns(self) -> None:
         async def release_in_task() -> None:
             async with self.async_client.lock("a", ttl=TTL) as lock:
-                other = asyncio.ensure_future(self.async_client.holders("b"))
-                await asyncio.to_thread(eventually, "it has the turn", lambda: len(self.nodes.bodies(read)) == 2)
+                sent = len(self.nodes.bodies(REVOKE))
+                other = asyncio.ensure_future((await self.async_client.lock("b", ttl=TTL).acquire()).release())
+                await asyncio.to_thread(eventually, "it has the turn", lambda: self.nodes.bodies(REVOKE)[sent:])
                 lock._lease.deadline = _lease.now() + SHORT_TTL
             other.cancel()
 
-        read = "/v1/locks?name=b"
         for module in (_tasks, _threads):
             self.patch(module, "PARALLEL_REQUESTS", 1)
         with self.assert_prompt(), self.client.lock("a", ttl=TTL) as lock:
-            threading.Thread(target=self.client.holders, args=["b"], daemon=True).start()
-            eventually("it has the turn", lambda: self.nodes.bodies(read))
+            threading.Thread(target=lambda: self.client.lock("b", ttl=TTL).acquire().release(), daemon=True).start()
+            eventually("it has the turn", lambda: self.nodes.bodies(REVOKE))
             lock._lease.deadline = _lease.now() + SHORT_TTL
         with self.assert_prompt():
             asyncio.run(release_in_task())
+        eventually("all four are revoked", lambda: len({it["lease"] for it in self.nodes.bodies(REVOKE)}) == 4)

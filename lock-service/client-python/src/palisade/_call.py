@@ -13,7 +13,7 @@ from ._background import now, warn
 from ._delivery import FOREIGN, PROXY_LOGIN, Delivery, Response, no_answer
 from ._errors import Refused, RefusedForNow, Unavailable
 from ._nodes import NoAnswer, Node, Nodes
-from ._request import USING_LEASE, Json, Request, is_from_palisade
+from ._request import RELEASING, USING_LEASE, Json, Request, is_from_palisade
 from ._trace import header
 
 # How long the client waits for one node before it asks the next node. A round asks each node once. This time doubles
@@ -31,7 +31,7 @@ LONGEST_RETRY_AFTER = 5.0
 # it knows no leader.
 SHORT_BACKOFF = 0.25
 # How many quick requests the program's calls send at the same time. Further quick requests wait for their turn, so that
-# hundreds of threads or tasks need few connections. Long requests need no turn.
+# hundreds of threads or tasks need few connections. Urgent requests have as many turns again.
 PARALLEL_REQUESTS = 32
 # The temporary errors that are about the whole cluster, and not about one node.
 REJECTIONS = ("quota_exceeded", "limit_reached", "disk_full")
@@ -77,6 +77,11 @@ class Call:
         self._next_node: Node | None = None
         self._rejection: Json | None = None
 
+    @property
+    def is_urgent(self) -> bool:
+        """Whether a lock may be held in vain until the next delivery, which must then not wait behind new acquires."""
+        return self._maybe_applied or self._request.path in RELEASING
+
     def pause(self) -> float:
         """Returns how long to sleep before asking again, or 0 if the next delivery may begin."""
         self._request.check_stop()
@@ -93,10 +98,10 @@ class Call:
         time, nodes = now(), self._nodes
         if self._request.until is None:
             # The wait for a turn does not count against the timeout. But if that wait was longer than the timeout and
-            # all nodes are failing, give up at once.
+            # the cluster has been failing for as long, give up at once.
             queued = time - self._ready_at
             self._ends_at = min(self._ends_at + queued, time + nodes.timeout)
-            if queued > nodes.timeout:
+            if min(queued, time - nodes.failing_since) > nodes.timeout:
                 known = {node: NoAnswer(reason, False) for node in nodes.all if (reason := node.failure)}
                 if len(known) == len(nodes.all):
                     self._ends_at, self._failures = time, known

@@ -11,7 +11,7 @@ from ._connections import Connections
 from ._keeper import Keeper
 from ._nodes import Nodes
 from ._tasks import Tasks
-from ._threads import Http, Threads, Turns
+from ._threads import Http, Threads
 
 
 class Local:
@@ -19,7 +19,7 @@ class Local:
 
     def __init__(self, nodes: Nodes, own: Http | None) -> None:
         self.process = os.getpid()
-        self.threads = Threads(nodes, own or Connections(), Turns())
+        self.threads = Threads(nodes, own or Connections(), has_turns=True)
         # Background jobs have their own connections and need no turns, so that the program's calls cannot delay them.
         self.background = Threads(nodes, own or Connections())
         self.keeper = Keeper(nodes, self.background)

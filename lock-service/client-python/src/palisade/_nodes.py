@@ -103,6 +103,8 @@ class Nodes:
         self.closed_at = -math.inf
         # When the current outage began, or infinity while the cluster responds.
         self.outage_since = -math.inf
+        # When the client noticed the first failure since a node last served a request, or infinity.
+        self.failing_since = math.inf
         # The hosts to which the client connects.
         self.names = HostNames([route.proxy.host] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]
@@ -130,12 +132,13 @@ class Nodes:
         return self.closed_at > max(since, self.outage_since)
 
     def record_success(self, node: Node) -> None:
-        self.outage_since = math.inf
+        self.outage_since = self.failing_since = math.inf
         node.record_success()
         self._retries_left += 1  # `take_retry` applies the limit.
 
     def record_failure(self, node: Node, sent: float, failure: NoAnswer) -> None:
         node.record_failure(sent, failure)
+        self.failing_since = min(self.failing_since, now())
         # Prefer the next node from now on, unless another call has already changed the preferred node.
         if self.all[self._preferred] is node:
             self._preferred = (self._preferred + 1) % len(self.all)

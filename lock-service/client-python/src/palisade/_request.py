@@ -23,6 +23,8 @@ NOT_HELD = (*LEASE_IS_GONE, "token_stale")
 GRANTING = ("/v1/acquire", "/v1/start")
 # The routes that use a lease that already exists.
 USING_LEASE = ("/v1/renew", "/v1/update", "/v1/finish", "/v1/cancel", "/v1/leases/revoke")
+# The routes that free locks.
+RELEASING = ("/v1/finish", "/v1/cancel", "/v1/leases/revoke")
 # The fields that a successful reply of each route has.
 FIELDS = {
     "/v1/acquire": ("lease_id", "request_id", "granted", "locks"),
@@ -74,6 +76,11 @@ class Request:
     def is_long(self) -> bool:
         """Whether the request waits for a lock, or for events."""
         return self.wait > 0 or self.is_stream
+
+    @property
+    def needs_turn(self) -> bool:
+        """A renewal needs none, because its lease could expire while it waits for one."""
+        return not self.is_long and self.path != "/v1/renew"
 
 
 def lease_id(secret: str) -> str:

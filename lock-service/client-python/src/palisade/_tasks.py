@@ -26,7 +26,8 @@ T = TypeVar("T")
 
 class Tasks:
     def __init__(self, nodes: Nodes, own: OwnAsyncTransport | None, background: Threads) -> None:
-        self._nodes, self._turns, self.background = nodes, Turns(), background
+        self._nodes, self.background = nodes, background
+        self._turns, self._urgent_turns = Turns(), Turns()
         self._sessions = None
         if own is None:
             self._sessions = import_sessions()()
@@ -45,11 +46,12 @@ class Tasks:
             raise
 
     async def _call(self, request: Request) -> Json:
-        call, turns = Call(self._nodes, request), None if request.is_long else self._turns
+        call = Call(self._nodes, request)
         while True:
             while pause := call.pause():
                 await asyncio.sleep(pause)
-            has_turn = turns and await turns.take(request.until)
+            turns = self._urgent_turns if call.is_urgent else self._turns
+            has_turn = request.needs_turn and await turns.take(request.until)
             try:
                 delivery = call.next_delivery()
                 response = await self._send(delivery)
@@ -59,7 +61,7 @@ class Tasks:
             except NoAnswer as failure:
                 call.record_failure(delivery, failure)
             finally:
-                if turns and has_turn:
+                if has_turn:
                     turns.give()
 
     async def close(self) -> None:

@@ -32,10 +32,11 @@ class Http(Protocol):
 
 
 class Threads:
-    """Any number of threads may share this object. With `turns`, only some send their quick requests at once."""
+    """Any number of threads may share this object. With `has_turns`, only some send their quick requests at once."""
 
-    def __init__(self, nodes: Nodes, http: Http, turns: Turns | None = None) -> None:
-        self._nodes, self._http, self._turns = nodes, http, turns
+    def __init__(self, nodes: Nodes, http: Http, has_turns: bool = False) -> None:
+        self._nodes, self._http, self._has_turns = nodes, http, has_turns
+        self._turns, self._urgent_turns = Turns(), Turns()
         self.close = http.close
 
     def call(self, request: Request) -> Json:
@@ -48,11 +49,12 @@ class Threads:
             raise
 
     def _call(self, request: Request) -> Json:
-        call, turns = Call(self._nodes, request), None if request.is_long else self._turns
+        call, needs_turn = Call(self._nodes, request), self._has_turns and request.needs_turn
         while True:
             while pause := call.pause():
                 time.sleep(pause)
-            turn = turns and turns.take(request.until or math.inf)
+            turns = self._urgent_turns if call.is_urgent else self._turns
+            turn = turns.take(request.until or math.inf) if needs_turn else None
             try:
                 delivery = call.next_delivery()
                 response = self.send(delivery)
@@ -62,7 +64,7 @@ class Threads:
             except NoAnswer as failure:
                 call.record_failure(delivery, failure)
             finally:
-                if turns and turn:
+                if turn:
                     turns.give(turn)
                     turn = None  # A turn that nobody took counts until its last reference is gone.
 
@@ -116,23 +118,28 @@ class Turns:
 
     def take(self, until: float) -> Turn | None:
         """Returns None if no turn is free in time."""
-        while (left := until - now()) > 0:
-            try:
-                return self._free.pop()
-            except IndexError:
-                pass
-            self._all = [turn for turn in self._all if turn() is not None]
-            if len(self._all) < PARALLEL_REQUESTS:
-                turn = Turn()
-                self._all.append(weakref.ref(turn))
+        if turn := self._take_spare():
+            return turn
+        given: Mailbox[Turn] = Mailbox()
+        self._waiting.append(given)
+        while turn is None and (left := until - now()) > 0:
+            # The more threads wait, the less often each looks for a lost turn. Otherwise they would use up the CPU.
+            if turn := given.get(min(left, 0.2 * (1 + len(self._waiting) / PARALLEL_REQUESTS))):
                 return turn
-            given: Mailbox[Turn] = Mailbox()
-            self._waiting.append(given)
-            if received := given.get(min(left, 0.2)):
-                return received
-            with contextlib.suppress(ValueError):
-                self._waiting.remove(given)
-        return None
+            turn = self._take_spare()
+        with contextlib.suppress(ValueError):
+            self._waiting.remove(given)
+        return turn
+
+    def _take_spare(self) -> Turn | None:
+        with contextlib.suppress(IndexError):
+            return self._free.pop()
+        self._all = [turn for turn in self._all if turn() is not None]
+        if len(self._all) >= PARALLEL_REQUESTS:
+            return None
+        turn = Turn()
+        self._all.append(weakref.ref(turn))
+        return turn
 
     def give(self, turn: Turn) -> None:
         if self._waiting:
