@@ -78,8 +78,10 @@ const DECISION_CODES = [
   "token_stale",
   "wait_timeout",
 ];
+/** The routes that free locks. */
+const RELEASE_PATHS = ["/v1/finish", "/v1/cancel", "/v1/leases/revoke"];
 /** The routes that use a lease that already exists. */
-const LEASE_PATHS = ["/v1/renew", "/v1/update", "/v1/finish", "/v1/cancel", "/v1/leases/revoke"];
+const LEASE_PATHS = ["/v1/renew", "/v1/update", ...RELEASE_PATHS];
 
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
@@ -102,13 +104,31 @@ export interface CallOptions {
   readonly traceparent?: string | undefined;
 }
 
+/** Lets `PARALLEL_REQUESTS` requests run, and gives the next turn to the one that has waited longest. */
+class Turns {
+  private running = 0;
+  private readonly waiting: (() => void)[] = [];
+
+  async take(): Promise<void> {
+    if (this.running < PARALLEL_REQUESTS) this.running += 1;
+    else await new Promise<void>((resolve) => this.waiting.push(resolve));
+  }
+
+  give(): void {
+    const next = this.waiting.shift();
+    if (next) next();
+    else this.running -= 1;
+  }
+}
+
 /** Knows the nodes of a cluster, and chooses the node for each request. */
 export class Cluster {
   /** The nodes, in the order in which the client asks them. */
   private nodes: readonly Node[];
   private readonly leaderSearch: LeaderSearch;
-  private runningRequests = 0;
-  private readonly waitingForTurn: (() => void)[] = [];
+  private readonly turns = new Turns();
+  /** For releases, and for retries that may have had an effect. Behind new acquires, they would keep locks in vain. */
+  private readonly urgentTurns = new Turns();
   private retryBudget = MAX_RETRY_BUDGET;
   private budgetUpdatedAt = now();
   private retryTokenUntil = -Infinity;
@@ -116,6 +136,8 @@ export class Cluster {
   private closedAt = -Infinity;
   /** When the current outage began, or `Infinity` while the cluster responds. */
   private outageSince = -Infinity;
+  /** When the client noticed the first failure since the cluster last responded, or `Infinity`. */
+  private failingSince = Infinity;
   private nextClose = sharedController();
   /** The releases that run in the background, each with the names of its locks. */
   private readonly inBackground = new Map<Promise<unknown>, readonly string[]>();
@@ -179,12 +201,14 @@ export class Cluster {
       const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
       if (!isFree) await this.takeRetry(until, closing);
       const queued = now();
-      if (needsTurn) await this.takeTurn();
+      const turns: Turns = maybeApplied || RELEASE_PATHS.includes(path) ? this.urgentTurns : this.turns;
+      if (needsTurn) await turns.take();
       const sent = now();
       if (options.until === undefined) {
         // The wait for a turn does not count towards the timeout. But if that wait alone was longer than the timeout,
-        // and all nodes are failing, the call gives up.
-        const isClusterDown = sent - queued > this.timeout && this.nodes.every((each) => each.failure);
+        // and the cluster has been failing for as long, the call gives up.
+        const isClusterDown =
+          sent - Math.max(queued, this.failingSince) > this.timeout && this.nodes.every((each) => each.failure);
         until = isClusterDown ? sent : until + sent - queued;
       }
       // A single address may be a load balancer. Then a second short attempt is likely to reach another node.
@@ -228,7 +252,7 @@ export class Cluster {
         // A busy machine can pause this process. Time beyond the attempt's limit does not count towards the timeout.
         if (options.until === undefined) until += Math.max(now() - sent - limit, 0);
       } finally {
-        if (needsTurn) this.endTurn();
+        if (needsTurn) turns.give();
       }
 
       this.recordOutage(wait > 0 ? now() : sent);
@@ -300,7 +324,7 @@ export class Cluster {
   }
 
   recordResponse(): void {
-    this.outageSince = Infinity;
+    this.outageSince = this.failingSince = Infinity;
     this.retryTokenUntil = now() + TOKEN_RETRY_TIME;
   }
 
@@ -351,18 +375,8 @@ export class Cluster {
 
   private recordFailure(node: Node, sent: number, failure: NoAnswer): void {
     node.recordFailure(sent, failure);
+    this.failingSince = Math.min(this.failingSince, now());
     this.nodes = [...this.nodes.filter((each) => each !== node), node];
-  }
-
-  private async takeTurn(): Promise<void> {
-    if (this.runningRequests < PARALLEL_REQUESTS) this.runningRequests += 1;
-    else await new Promise<void>((resolve) => this.waitingForTurn.push(resolve));
-  }
-
-  private endTurn(): void {
-    const next = this.waitingForTurn.shift();
-    if (next) next();
-    else this.runningRequests -= 1;
   }
 
   /** Waits until the budget allows another attempt. */

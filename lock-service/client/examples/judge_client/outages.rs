@@ -33,6 +33,7 @@ pub struct Take {
     #[serde(default)]
     and: Vec<String>,
     ttl_ms: u64,
+    timeout_ms: Option<u64>,
 }
 
 #[derive(Default)]
@@ -122,7 +123,8 @@ pub async fn take(client: &Client, take: &Take) -> (Vec<LockGuard>, Value) {
             .lock(format!("{}{number}", take.prefix))
             .ttl(Duration::from_millis(take.ttl_ms));
         let request = take.and.iter().fold(request, LockRequest::and);
-        timed(request.wait(NO_TIMEOUT).acquire())
+        let wait = take.timeout_ms.map_or(NO_TIMEOUT, Duration::from_millis);
+        timed(request.wait(wait).acquire())
     });
     let mut calls = Calls::default();
     let mut taken = Vec::new();

@@ -38,9 +38,9 @@ class ReleasesTest {
         return client.lock("a").ttl(HOUR).stopTime(Duration.ofMinutes(10)).maximumHold(ofMillis(1));
     }
 
-    /** Takes all of the client's turns, so that no further request can be sent. */
+    /** Takes all of the client's turns for releases, so that no further release can be sent. */
     private static void blockRequests(PalisadeClient client) {
-        client.cluster.requests.drainPermits();
+        client.cluster.urgentRequests.drainPermits();
     }
 
     private static Void awaitLoss(PalisadeClient client, Callable<Boolean> isHeld) throws Exception {
@@ -51,7 +51,7 @@ class ReleasesTest {
 
     private static void assertRevokedLater(ScriptedNodes nodes, PalisadeClient client) throws Exception {
         assertEquals(List.of(), nodes.at(REVOKE));
-        client.cluster.requests.release();
+        client.cluster.urgentRequests.release();
         eventually("the lease is revoked", () -> !nodes.at(REVOKE).isEmpty());
     }
 

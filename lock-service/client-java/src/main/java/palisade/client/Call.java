@@ -13,6 +13,7 @@ import java.util.LinkedHashMap;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
@@ -218,12 +219,9 @@ class Call {
             long pause = 0;
             while (pause == 0 && (slowNode != null || asked.size() < cluster.nodes.size())) {
                 boolean needsTurn = wait == 0 && !isRenewal;
+                Semaphore turns = isRelease || maybeApplied && body != null ? cluster.urgentRequests : cluster.requests;
                 if (needsTurn) {
-                    long queued = now();
-                    if (!cluster.requests.tryAcquire(neverAfter - queued, TimeUnit.MILLISECONDS)) {
-                        throw finalError();
-                    }
-                    until += until == 0 ? 0 : now() - queued;
+                    takeTurn(turns);
                 }
                 try {
                     Node node = slowNode != null ? slowNode : cluster.chooseNode(asked);
@@ -245,7 +243,7 @@ class Call {
                     }
                 } finally {
                     if (needsTurn) {
-                        cluster.requests.release();
+                        turns.release();
                     }
                 }
             }
@@ -271,6 +269,19 @@ class Call {
             longestPause = Math.min(2 * longestPause, MAX_PAUSE);
             rounds++;
         }
+    }
+
+    /** The wait for a turn does not count against the timeout, unless the cluster has been failing all that time. */
+    private void takeTurn(Semaphore turns) throws InterruptedException {
+        long queued = now();
+        if (!turns.tryAcquire(neverAfter - queued, TimeUnit.MILLISECONDS)) {
+            throw finalError();
+        }
+        if (!isRelease && now() - Math.max(queued, cluster.failingSince.get()) > cluster.timeout) {
+            turns.release();
+            throw finalError();
+        }
+        until += until == 0 ? 0 : now() - queued;
     }
 
     /** Records the start of a delivery, and returns how long the delivery may take. Throws if the call must give up. */
@@ -360,9 +371,7 @@ class Call {
             rejection = answer;
         } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")) {
             // held_back is marked as retryable, but the client must join the queue instead of retrying.
-            node.recordSuccess();
-            cluster.restoreQuickRetries();
-            cluster.hasAnswered = true;
+            recordAnswer(node);
             throw refused(answer, maybeApplied && !DECISION_CODES.contains(code));
         } else {
             maybeApplied |= "unknown".equals(Json.text(answer, "outcome"));
@@ -378,10 +387,15 @@ class Call {
         return 0;
     }
 
-    private void recordSuccess(Node node) {
+    private void recordAnswer(Node node) {
         node.recordSuccess();
         cluster.restoreQuickRetries();
         cluster.hasAnswered = true;
+        cluster.failingSince.set(Long.MAX_VALUE);
+    }
+
+    private void recordSuccess(Node node) {
+        recordAnswer(node);
         cluster.servedAt = now();
         cluster.aliveAt = now();
         if (!keepsToken) {
@@ -391,6 +405,7 @@ class Call {
 
     private void recordFailure(Node node, String reason, long limit) {
         node.recordFailure();
+        cluster.failingSince.compareAndSet(Long.MAX_VALUE, now());
         if (limit >= ATTEMPT_TIMEOUT || !failures.containsKey(node.url)) {
             // An attempt that had little time does not replace an earlier failure, which says more about the cause.
             failures.put(node.url, reason);

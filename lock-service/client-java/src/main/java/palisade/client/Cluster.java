@@ -14,6 +14,7 @@ import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
 
 /** Chooses the node for each request, and runs the client's background threads. */
@@ -45,6 +46,10 @@ final class Cluster {
     final Transport transport;
     final LeaderSearch leader;
     final Semaphore requests = new Semaphore(MAX_PARALLEL_REQUESTS, true);
+    /** For releases, and for retries that may have had an effect. Behind new acquires, they would keep locks in vain. */
+    final Semaphore urgentRequests = new Semaphore(MAX_PARALLEL_REQUESTS, true);
+    /** When the client noticed the first failure since a node last answered, or {@code Long.MAX_VALUE}. */
+    final AtomicLong failingSince = new AtomicLong(Long.MAX_VALUE);
     /** Whether any node has ever answered. */
     volatile boolean hasAnswered;
     /** When a node last served a request, and when a node last served a request or passed a health check. */
