@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import itertools
 import json
+import math
 import pickle
 import socket
 import ssl
 import threading
+import time
 import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Callable
 from unittest import mock
 
 import palisade
-from palisade import _call, _nodes
+from cluster import PATIENCE, eventually
+from palisade import _call, _nodes, _threads
 
 Request = dict[str, Any]
 LEASE = {"ttl_ms": 15000, "renew_after_ms": 5000}
@@ -174,6 +178,28 @@ class Retries(unittest.TestCase):
         nodes, stop, connect = Nodes(self, 1, answer), threading.Event(), socket.create_connection
         with mock.patch("socket.create_connection", connect_once), self.assertRaises(palisade.Stopped):
             palisade.Client(nodes.urls, timeout=1).lock("a", timeout=5, stop=stop).acquire()
+
+    def test_threads_get_their_turns_in_order_however_long_they_wait(self) -> None:
+        def wait(number: int) -> None:
+            turn = turns.take(math.inf)
+            assert turn is not None
+            order.append(number)
+            turns.give(turn)
+
+        def are_waiting(count: int) -> bool:
+            return len(turns._waiting) == count
+
+        turns, order = _threads.Turns(), list[int]()
+        taken = [turn for _ in range(_call.PARALLEL_REQUESTS) if (turn := turns.take(math.inf))]
+        threads = [threading.Thread(target=wait, args=[number], daemon=True) for number in range(10)]
+        for count, thread in enumerate(threads, 1):
+            thread.start()
+            eventually("it waits", functools.partial(are_waiting, count))
+            time.sleep(0.07)  # The first threads meanwhile look for lost turns.
+        turns.give(taken.pop())
+        for thread in threads:
+            thread.join(PATIENCE)
+        self.assertEqual(order, list(range(10)))
 
 
 if __name__ == "__main__":

@@ -97,5 +97,6 @@ def test_outage_ends_a_burst_and_its_unsent_requests_need_no_cancel(user: User) 
 
     user.nodes.script, user.nodes.silent_node = healthy, None
     eventually("what was sent is ended", lambda: sent <= leases_at(user, CANCEL, *RELEASES))
+    user.program.close()  # Before it exits, it waits for any further cancels.
     # On a busy machine, a client can reset a request before the node has read it.
     assert len(leases_at(user, CANCEL, *RELEASES) - sent) < (count - len(sent)) / 2
