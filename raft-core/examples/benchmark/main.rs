@@ -3,6 +3,8 @@
 //! The nodes run in this process and talk over loopback, without TLS. They sync their logs, all to the same disk.
 #![expect(clippy::print_stdout, reason = "the figures are its output")]
 
+#[path = "../sqlite/commands.rs"]
+mod commands;
 #[path = "../kv/store.rs"]
 mod kv;
 mod nodes;

@@ -11,7 +11,7 @@ use raft_core::{Config, Member, Node, RaftNode, Start};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use crate::{kv, sqlite};
+use crate::{commands, kv, sqlite};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -85,7 +85,7 @@ impl AnyNode {
                     .index
             }
             Self::OnDisk(node) => {
-                node.propose(sqlite::Command::Put { key, value }, deadline())
+                node.propose(commands::Command::Put { key, value }, deadline())
                     .await?
                     .index
             }

@@ -12,9 +12,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::admin;
+use crate::commands::{Command, Outcome};
 use crate::failure::{Answer, Failure};
 use crate::server::deadline;
-use crate::store::{Command, Outcome, Store};
+use crate::store::Store;
 
 type App = State<Arc<DiskNode<Store>>>;
 

@@ -1,4 +1,4 @@
-//! The replicated state: an SQLite database, and the commands that change it.
+//! The replicated state: an SQLite database.
 //!
 //! Every node must reach the same state, so no statement may use `random()`, the time, or an unspecified order of rows.
 
@@ -11,9 +11,9 @@ use raft_core::disk::{Batch, DiskError, DiskStateMachine};
 use rusqlite::{Connection, OptionalExtension};
 use serde::{Deserialize, Serialize};
 
+use super::commands::{Command, Outcome};
+
 const FILE: &str = "store.db";
-/// `apply` uses this limit, so it is part of the commands' meaning.
-const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// In this mode, a commit is atomic but does not wait for the disk, and readers do not wait for the writer.
 const MODE: &str =
@@ -23,32 +23,6 @@ const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS raft_checkpoint (number INTEGER PRIMARY KEY, bytes BLOB NOT NULL);";
 const PUT_ITEM: &str = "INSERT INTO items VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2";
 const PUT_PART: &str = "REPLACE INTO raft_checkpoint VALUES (?1, ?2)";
-
-/// Commands are stored in the log. Add new variants at the end, and never change the old ones.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum Command {
-    Put {
-        key: String,
-        value: String,
-    },
-    /// With `None`, the key must be absent.
-    CompareAndSet {
-        key: String,
-        old: Option<String>,
-        value: String,
-    },
-    Append {
-        key: String,
-        text: String,
-    },
-}
-
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub enum Outcome {
-    Done,
-    ValueDiffers,
-    ValueTooLong,
-}
 
 /// A line of a copy. It needs a variant for each table.
 #[derive(Serialize, Deserialize)]
@@ -145,21 +119,10 @@ impl DiskStateMachine for Store {
 
 /// A rejected command is an `Outcome`. An error, such as a full disk, stops this node.
 pub fn execute(database: &Connection, command: Command) -> rusqlite::Result<Outcome> {
-    let (key, value) = match command {
-        Command::Put { key, value } => (key, value),
-        Command::CompareAndSet { key, old, value } if select(database, &key)? == old => {
-            (key, value)
-        }
-        Command::CompareAndSet { .. } => return Ok(Outcome::ValueDiffers),
-        Command::Append { key, text } => {
-            let value = select(database, &key)?.unwrap_or_default() + &text;
-            (key, value)
-        }
+    match command.decide(|key| select(database, key))? {
+        Ok(item) => database.prepare_cached(PUT_ITEM)?.execute(item)?,
+        Err(rejected) => return Ok(rejected),
     };
-    if value.len() > MAX_VALUE_BYTES {
-        return Ok(Outcome::ValueTooLong);
-    }
-    database.prepare_cached(PUT_ITEM)?.execute((key, value))?;
     Ok(Outcome::Done)
 }
 

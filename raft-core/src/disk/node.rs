@@ -17,12 +17,9 @@ use crate::consensus::apply::Machine;
 use crate::consensus::pending::Applied;
 use crate::error::{ProposeError, ReadError};
 use crate::failure::StartError;
-use crate::machine::{Priority, Stamper};
-use crate::node::{RaftNode, encode};
-use crate::sessions::{
-    Action, CommandId, SessionCommand, SessionError, SessionId, SessionResponse,
-};
-use crate::types::FIRST_COMMAND_VERSION;
+use crate::machine::Stamper;
+use crate::node::RaftNode;
+use crate::sessions::{CommandId, SessionError, SessionId, SessionProposer};
 
 /// Far below tokio's 512 threads for blocking work, which the node needs too.
 const MAX_CONCURRENT_READS: usize = 64;
@@ -72,16 +69,12 @@ impl<M: DiskStateMachine> DiskNode<M> {
         command: M::Command,
         deadline: Instant,
     ) -> Result<Applied<M::Response>, ProposeError> {
-        let action = Action::WithoutSession(command);
-        self.submit(action, deadline).await?.without_session()
+        self.sessions().without_session(command, deadline).await
     }
 
     /// See [`Node::open_session`](crate::Node::open_session).
     pub async fn open_session(&self, deadline: Instant) -> Result<SessionId, ProposeError> {
-        let (session, limit) = (SessionId(rand::random()), M::SESSION_LIMIT);
-        self.submit(Action::Open { session, limit }, deadline)
-            .await?;
-        Ok(session)
+        self.sessions().open(M::SESSION_LIMIT, deadline).await
     }
 
     /// See [`Node::propose_in_session`](crate::Node::propose_in_session).
@@ -91,8 +84,7 @@ impl<M: DiskStateMachine> DiskNode<M> {
         command: M::Command,
         deadline: Instant,
     ) -> Result<Applied<M::Response>, SessionError> {
-        let action = Action::InSession(id, command);
-        self.submit(action, deadline).await?.in_session()
+        self.sessions().in_session(id, command, deadline).await
     }
 
     /// See [`Node::close_session`](crate::Node::close_session).
@@ -101,25 +93,15 @@ impl<M: DiskStateMachine> DiskNode<M> {
         session: SessionId,
         deadline: Instant,
     ) -> Result<(), ProposeError> {
-        self.submit(Action::Close(session), deadline)
-            .await
-            .map(drop)
+        self.sessions().close(session, deadline).await
     }
 
-    async fn submit(
-        &self,
-        action: Action<M::Command>,
-        deadline: Instant,
-    ) -> Result<Applied<SessionResponse<M::Response>>, ProposeError> {
-        let command = SessionCommand::new(action);
-        let priority = command.command().map_or(Priority::Normal, M::priority);
-        let version = command
-            .command()
-            .map_or(FIRST_COMMAND_VERSION, M::version_of);
-        let proposed = self
-            .node
-            .propose(priority, version, encode(&command)?, deadline, None);
-        Ok(proposed.await?.into_typed())
+    fn sessions(&self) -> SessionProposer<'_, M::Command> {
+        SessionProposer {
+            node: self,
+            priority: M::priority,
+            version_of: M::version_of,
+        }
     }
 
     /// Calls `read` with this node's machine, on a thread that may block. The read is linearizable only after a

@@ -6,6 +6,7 @@
 pub(crate) mod leadership;
 mod open;
 mod start;
+mod state_changes;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -31,6 +32,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::DropGuard;
 
+pub(crate) use self::state_changes::StateChanges;
 use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::checkpoints::StateComparison;
@@ -216,27 +218,13 @@ impl<M: StateMachine> Node<M> {
         deadline: std::time::Instant,
         mut find: impl FnMut(&M) -> Option<T>,
     ) -> Result<T, WaitError> {
-        let mut applied = self.router.applied.clone();
-        let found = async {
-            loop {
-                // Before the read, so that no entry is missed between the read and the wait.
-                drop(applied.borrow_and_update());
-                if !self.is_intact() {
-                    return Err(WaitError::Stopped);
-                }
-                if let Some(found) = self.read(&mut find) {
-                    return Ok(found);
-                }
-                applied.changed().await.map_err(|_| WaitError::Stopped)?;
+        let mut changes = StateChanges::new(self, deadline);
+        loop {
+            changes.next().await?;
+            if let Some(found) = self.read(&mut find) {
+                return Ok(found);
             }
-        };
-        let found = timeout_at(deadline.into(), found).await;
-        // A node that was removed, for example, has only stopped getting entries.
-        let no_change = || {
-            self.failure()
-                .map_or(WaitError::TimedOut, |_| WaitError::Stopped)
-        };
-        found.unwrap_or_else(|_| Err(no_change()))
+        }
     }
 }
 

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{AppliedCommand, Session, SessionTable};
 use super::{CommandId, SessionError, SessionId};
-use crate::consensus::pending::Applied;
 use crate::error::{ProposeError, corrupt_data};
 use crate::machine::{
     EntryContext, MachineError, Priority, SnapshotWriter, StateMachine, encode_readable,
@@ -153,6 +152,14 @@ impl<C> SessionCommand<C> {
             Action::Open { .. } | Action::Close(_) => None,
         }
     }
+
+    pub(super) fn priority(&self, of_command: fn(&C) -> Priority) -> Priority {
+        self.command().map_or(Priority::Normal, of_command)
+    }
+
+    pub(super) fn version(&self, of_command: fn(&C) -> u32) -> u32 {
+        self.command().map_or(FIRST_COMMAND_VERSION, of_command)
+    }
 }
 
 /// The response of [`Sessions`].
@@ -167,29 +174,6 @@ pub enum SessionResponse<R> {
     Repeated(R),
     /// The command was not applied now, and there is no earlier response.
     Refused(SessionError),
-}
-
-impl<R> Applied<SessionResponse<R>> {
-    /// The result of a command in a session.
-    pub(crate) fn in_session(self) -> Result<Applied<R>, SessionError> {
-        let index = self.index;
-        match self.response {
-            SessionResponse::Applied(response) | SessionResponse::Repeated(response) => {
-                Ok(Applied { index, response })
-            }
-            SessionResponse::Refused(error) => Err(error),
-            SessionResponse::Done => Err(ProposeError::Unknown.into()),
-        }
-    }
-
-    /// The result of a command without a session.
-    pub(crate) fn without_session(self) -> Result<Applied<R>, ProposeError> {
-        let index = self.index;
-        match self.response {
-            SessionResponse::Applied(response) => Ok(Applied { index, response }),
-            _ => Err(ProposeError::Unknown),
-        }
-    }
 }
 
 impl SessionTable {
@@ -307,9 +291,7 @@ where
     }
 
     fn version_of(command: &Self::Command) -> u32 {
-        command
-            .command()
-            .map_or(FIRST_COMMAND_VERSION, M::version_of)
+        command.version(M::version_of)
     }
 
     fn is_skipped(&self, entry: EntryContext) -> bool {
@@ -321,7 +303,7 @@ where
     }
 
     fn priority(command: &Self::Command) -> Priority {
-        command.command().map_or(Priority::Normal, M::priority)
+        command.priority(M::priority)
     }
 
     fn before_handover(&self) -> Option<Self::Command> {

@@ -1,9 +1,11 @@
 //! Client sessions, with which a command is applied only once, however often it is proposed. See section 6.3 of Diego
 //! Ongaro's dissertation, *Consensus: Bridging Theory and Practice*.
 //!
-//! `machine` wraps the user's state machine, and `table` has the sessions. This file has what callers use.
+//! `machine` wraps the user's state machine, `table` has the sessions, and `proposer` proposes their commands. This file has
+//! what callers use.
 
 mod machine;
+mod proposer;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -15,8 +17,11 @@ use std::time::Instant;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(crate) use self::machine::{Action, DEFAULT_LIMIT};
+#[cfg(test)]
+pub(crate) use self::machine::Action;
+pub(crate) use self::machine::DEFAULT_LIMIT;
 pub use self::machine::{SessionCommand, SessionResponse, Sessions};
+pub(crate) use self::proposer::SessionProposer;
 pub(crate) use self::table::{Session, SessionTable};
 use crate::consensus::pending::Applied;
 use crate::error::ProposeError;
@@ -117,11 +122,8 @@ where
     /// Opens a session, which is valid on all nodes. After an error, simply call this again: a session that nobody uses
     /// expires.
     pub async fn open_session(&self, deadline: Instant) -> Result<SessionId, ProposeError> {
-        let session = SessionId(rand::random());
         let limit = self.read(Sessions::limit);
-        let open = SessionCommand::new(Action::Open { session, limit });
-        self.propose(&open, deadline).await?;
-        Ok(session)
+        self.sessions().open(limit, deadline).await
     }
 
     /// Like [`propose`](Self::propose), but the command is applied at most once for each `id`. A retry gets the first
@@ -135,8 +137,7 @@ where
         command: M::Command,
         deadline: Instant,
     ) -> Result<Applied<M::Response>, SessionError> {
-        let command = SessionCommand::in_session(id, command);
-        self.propose(&command, deadline).await?.in_session()
+        self.sessions().in_session(id, command, deadline).await
     }
 
     /// Proposes a command that belongs to no session, so that each call can apply it once more.
@@ -145,8 +146,7 @@ where
         command: M::Command,
         deadline: Instant,
     ) -> Result<Applied<M::Response>, ProposeError> {
-        let command = SessionCommand::without_session(command);
-        self.propose(&command, deadline).await?.without_session()
+        self.sessions().without_session(command, deadline).await
     }
 
     /// Closes a session, to make room for others. Succeeds even if the session is unknown.
@@ -155,7 +155,14 @@ where
         session: SessionId,
         deadline: Instant,
     ) -> Result<(), ProposeError> {
-        let close = SessionCommand::new(Action::Close(session));
-        self.propose(&close, deadline).await.map(drop)
+        self.sessions().close(session, deadline).await
+    }
+
+    fn sessions(&self) -> SessionProposer<'_, M::Command> {
+        SessionProposer {
+            node: self,
+            priority: M::priority,
+            version_of: M::version_of,
+        }
     }
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use raft_core::disk::{Batch, DiskError, DiskStateMachine};
 use raft_core::{EntryContext, SnapshotWriter};
 
-use super::store::{Command, Outcome, Store, execute};
+use super::commands::{Command, Outcome};
+use super::store::{Store, execute};
 
 /// A `Put` of this key lasts while [`Switches::is_slow`].
 pub const SLOW: &str = "slow";

@@ -1,6 +1,8 @@
 //! State machines on disk, with the store of the example `sqlite`.
 
 mod backups;
+#[path = "../../../examples/sqlite/commands.rs"]
+mod commands;
 mod machine;
 mod power_cuts;
 mod real_time;
@@ -17,8 +19,8 @@ use futures::future::join_all;
 use raft_core::disk::{self, DiskError, DiskNode};
 use raft_core::{CommandId, RaftNode, SessionError, Start, StartError};
 
+use self::commands::{Command, Outcome};
 use self::machine::{Machine, Mistake, Switches};
-use self::store::{Command, Outcome};
 use crate::support::*;
 
 type TestNode<const VERSION: u32 = 1> = DiskNode<Machine<VERSION>>;
