@@ -1,12 +1,13 @@
 //! Simulates a power cut from outside the process under test.
 
 use crate::disk::{Disk, Fsync};
-use crate::durable::{DirectoryId, Durable, DurableFile, EntryKind, Inode};
+use crate::durable::{DirectoryId, Durable, DurableFile, Entry, EntryKind, Inode, files_among};
 use crate::error::{Error, Result};
 use crate::hard_links::{HardLinks, directory_id};
 use crate::report::{Report, compare, survey};
 use crate::watch::watch;
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
@@ -136,7 +137,8 @@ impl Cut {
     }
 
     /// Like [`apply`](Cut::apply), but each file keeps a part of its unsynced bytes, as on a real disk. `tear` gets the
-    /// number of a file's unsynced bytes, and returns how many to keep. A file whose sync failed keeps none.
+    /// number of a file's unsynced bytes, and returns how many to keep. A file whose sync failed keeps none. A new file that
+    /// keeps some also keeps its name.
     ///
     /// # Errors
     /// As for [`apply`](Cut::apply).
@@ -158,20 +160,26 @@ impl Cut {
         }
         let before = survey(directory)?;
         let mut report = std::mem::take(&mut durable.report);
-        // A file that has no durable name is lost completely.
-        for (length_bytes, inode) in before.values() {
-            if !durable.files.contains_key(&Inode(*inode)) {
-                report.unsynced_bytes += length_bytes;
-                report.lost_bytes += length_bytes;
-            }
-        }
-        // The inodes of the files whose synced bytes had been overwritten.
-        let mut reverted = BTreeSet::new();
+        let new_files = self.track_new_files(&mut durable, before.keys());
+        let new_files = new_files.map_err(Error::io("reading everything in", directory))?;
+        // The inodes of the files whose synced bytes had been overwritten, and of those that keep unsynced bytes.
+        let (mut reverted, mut torn) = (BTreeSet::new(), BTreeSet::new());
         for (&file, known) in &durable.files {
             let path = self.disk.hard_links.path(file);
+            let kept_before = report.unsynced_bytes - report.lost_bytes;
             let restored = restore_file(&path, known, &mut tear, &mut report);
             if restored.map_err(Error::io("restoring", &path))? {
                 reverted.insert(file.0);
+            }
+            if report.unsynced_bytes - report.lost_bytes > kept_before {
+                torn.insert(file);
+            }
+        }
+        for (file, parent, name) in new_files {
+            let entries = &mut durable.directories.entry(parent).or_default().entries;
+            if torn.contains(&file) && entries.iter().all(|entry| entry.name != name) {
+                let kind = EntryKind::File(file);
+                entries.push(Entry { name, kind });
             }
         }
         self.restore_names(&durable)?;
@@ -182,6 +190,29 @@ impl Cut {
         self.set_full(false);
         self.set_fsync(self.fsync);
         Ok(report)
+    }
+
+    /// Returns the files at `paths` that have no durable name, each with its directory and its name there.
+    fn track_new_files<'a>(
+        &self,
+        durable: &mut Durable,
+        paths: impl Iterator<Item = &'a PathBuf>,
+    ) -> io::Result<Vec<(Inode, DirectoryId, OsString)>> {
+        let directories = durable.directories.values();
+        let named: BTreeSet<Inode> = directories
+            .flat_map(|it| files_among(&it.entries))
+            .collect();
+        let mut new_files = Vec::new();
+        for path in paths.map(|path| self.directory().join(path)) {
+            if let Some(EntryKind::File(file)) = self.disk.hard_links.entry(&path)?
+                && !named.contains(&file)
+                && let Some((parent, name)) = path.parent().zip(path.file_name())
+            {
+                durable.files.entry(file).or_default();
+                new_files.push((file, directory_id(&fs::metadata(parent)?), name.to_owned()));
+            }
+        }
+        Ok(new_files)
     }
 
     /// Builds the durable tree from the hard links, and moves it into the emptied directory.

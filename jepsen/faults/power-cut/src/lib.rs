@@ -54,8 +54,8 @@
 //! # What this does not model
 //!
 //! * **Most partial losses.** A real cut may keep any part of what was not synced. Examples are the first part of each
-//!   file's changes (which [`Cut::apply_torn`] models), the second of two pages, or an unlink without the rename before
-//!   it. [`Cut::apply`] keeps nothing that was not synced, and a plain `kill -9` keeps everything.
+//!   file's changes and the names of new files (which [`Cut::apply_torn`] models), the second of two pages, or an unlink
+//!   without the rename before it. [`Cut::apply`] keeps nothing that was not synced, and a plain `kill -9` keeps everything.
 //! * **Some writes through `mmap`.** `apply` fails if a mapped file is larger than 256 MiB, or if
 //!   [`Cut::check_mappings`] has found a mapping that only `mprotect` made writable.
 //! * **Rare calls.** `io_uring` and `io_submit` fail with `ENOSYS`, as in many containers. If the program collapses or

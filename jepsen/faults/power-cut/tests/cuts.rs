@@ -140,6 +140,24 @@ fn torn_cut_keeps_the_first_unsynced_bytes() {
     }
 }
 
+#[test]
+fn torn_cut_can_keep_a_new_file_and_lose_an_older_one() {
+    let machine = Machine::boot();
+    machine.run("printf 1 > moved; printf 1 > replaced; sync moved replaced .");
+    machine.run("printf A > older; printf BB > newer");
+    machine.run("printf CC >> moved; mv moved renamed; printf DD > other; mv other replaced");
+    let cut = machine.cut.apply_torn(|unsynced| Tear {
+        kept_bytes: unsynced - 1,
+        zeroed_bytes: 0,
+    });
+    cut.unwrap();
+    let names = ["older", "newer", "moved", "renamed", "replaced"];
+    assert_eq!(
+        names.map(|name| machine.content(name)),
+        ["-", "B", "1C", "-", "1"]
+    );
+}
+
 /// Test cases for what survives a cut. A plain line is a script that runs in its own process. A line with `=` cuts the
 /// power and lists files with their expected content, or `-` if gone. A script after `+` must succeed after the cut.
 const SURVIVORS: &str = "\
