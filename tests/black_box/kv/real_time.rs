@@ -29,6 +29,12 @@ fn sqlite_is_linearizable_under_faults() {
     check_under_faults("sqlite");
 }
 
+#[test]
+#[ignore = "real time: `make campaigns` runs it"]
+fn rocksdb_is_linearizable_under_faults() {
+    check_under_faults("rocksdb");
+}
+
 /// The seed begins with a power cut and a new member, because these two count only if the cluster works meanwhile.
 fn check_under_faults(program: &str) {
     let folder = tempfile::TempDir::with_prefix("palisade-kv-faults-").unwrap();

@@ -1,4 +1,4 @@
-//! State machines on disk, with the store of the example `sqlite`.
+//! State machines on disk, with the stores of the examples `sqlite` and `rocksdb`.
 
 mod backups;
 #[path = "../../../examples/sqlite/commands.rs"]
@@ -8,8 +8,12 @@ mod power_cuts;
 mod real_time;
 mod replication;
 mod restarts;
+mod rocksdb_power_cuts;
+#[path = "../../../examples/rocksdb/store.rs"]
+mod rocksdb_store;
 #[path = "../../../examples/sqlite/store.rs"]
 mod store;
+mod victim;
 
 use std::path::Path;
 use std::sync::Arc;
