@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use ::metrics::histogram;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchSender;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -198,7 +198,7 @@ impl Applier {
                 }
             }
             Machine::OnDisk(store) => {
-                let mut entries = entries.fuse();
+                let mut entries = read_commands(&self.log, entries.try_collect().await?).fuse();
                 while let Some(batch) = next_batch(&mut entries).await? {
                     self.apply_batch(store.clone(), batch).await?;
                 }
@@ -330,6 +330,17 @@ impl Applier {
         let (snapshots, meta) = (self.snapshots.clone(), meta.clone());
         blocking(move || snapshots.adopt(received, &meta)).await
     }
+}
+
+/// Replaces openraft's entries by those in the log, one piece at a time: see [`LogStore::omits_commands_to_apply`].
+fn read_commands(
+    log: &LogStore,
+    items: Vec<EntryResponder<TypeConfig>>,
+) -> impl Stream<Item = Item> + use<> {
+    let first = items.first().map_or(0, |(entry, _)| entry.log_id.index);
+    let entries = log.entries(first..first + items.len() as u64);
+    let pairs = entries.zip(stream::iter(items));
+    pairs.map(|(entry, (_, responder))| Ok((entry?, responder)))
 }
 
 /// Takes the entries that a machine on disk applies together. A comparison ends a batch, because it needs the state at

@@ -250,7 +250,9 @@ async fn start_raft(
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
     let mut config = config.to_openraft(&identity.cluster.to_string())?;
     turn_off_timer(&mut config, applier.timing.get());
+    let mut log = log.clone();
     if applier.is_on_disk() {
+        log.omits_commands_to_apply = true;
         config.state_machine_channel_size = Some(COMMITS_DURING_A_SLOW_BATCH);
     }
     let machine_failure = applier.failure.clone();
@@ -258,7 +260,7 @@ async fn start_raft(
         Some(failure) => StartError::Failed(NodeFailure::Machine(failure.clone())),
         None => StartError::Raft(error.to_string()),
     };
-    let raft = new_raft(identity.node, config, network, log.clone(), applier)
+    let raft = new_raft(identity.node, config, network, log, applier)
         .await
         .map_err(explain)?;
     // Until openraft has handled a message, its metrics do not show what this node has committed.

@@ -93,9 +93,9 @@ impl HealthWatch {
         self.findings.lock().health.can_serve()
     }
 
-    /// Whether this node waits for its disk.
+    /// Whether this node waits for its disk, or for a machine on disk.
     pub fn is_writing(&self) -> bool {
-        let writes = [&self.log.writes, &self.snapshot_writes];
+        let writes = [&self.log.writes, &self.snapshot_writes, &self.batches];
         writes.iter().any(|it| !it.oldest_age().is_zero())
     }
 

@@ -40,15 +40,17 @@ mod writer;
 use std::fmt::Debug;
 use std::fs::File;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft::LogIdOptionExt;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
+use openraft::{EntryPayload, LogIdOptionExt};
 use parking_lot::RwLock;
 use rocksdb::DB;
 use tokio::time::Instant;
@@ -100,6 +102,9 @@ struct Shared {
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     writer: Writer,
+    /// Whether openraft gets blank entries to apply, in place of those with commands. It collects what it will apply in
+    /// memory, and limits only the number of entries. So the applier of a machine on disk reads the commands itself.
+    pub omits_commands_to_apply: bool,
 }
 
 impl LogStore {
@@ -123,7 +128,11 @@ impl LogStore {
         });
         let extension = WalExtension::new(directory.join(recovery::DATABASE));
         let writer = Writer::start(db, shared.clone(), mark, extension, sync)?;
-        Ok(Self { shared, writer })
+        Ok(Self {
+            shared,
+            writer,
+            omits_commands_to_apply: false,
+        })
     }
 
     /// Keeps the data directory locked until the log is dropped or released. Tasks of openraft can outlive their node. The
@@ -152,6 +161,11 @@ impl LogStore {
     pub async fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
         let entries = self.shared.read(index, index.saturating_add(1)).await?;
         Ok(entries.into_iter().next())
+    }
+
+    /// Reads the entries in pieces, while the stream is polled. A missing entry is an error.
+    pub fn entries(&self, indexes: Range<u64>) -> BoxStream<'static, io::Result<Entry>> {
+        self.shared.clone().stream(indexes)
     }
 
     /// Counts how many entries, from `last` backwards, fit into `bytes`. Returns `most` if that many fit, or all do. The
@@ -230,6 +244,19 @@ impl LogStore {
 }
 
 impl Shared {
+    fn stream(self: Arc<Self>, indexes: Range<u64>) -> BoxStream<'static, io::Result<Entry>> {
+        let end = indexes.end;
+        let pieces = stream::try_unfold((self, indexes.start), move |(log, next)| async move {
+            if next >= end {
+                return Ok(None);
+            }
+            let piece = log.read(next, end).await?;
+            let last = piece.last().ok_or_else(|| missing_entry(next))?.index();
+            io::Result::Ok(Some((stream::iter(piece).map(Ok), (log, last + 1))))
+        });
+        pieces.try_flatten().boxed()
+    }
+
     /// Returns consecutive entries from `start` on: at least one entry, and at most about [`MAX_READ_BYTES`]. Returns
     /// no entries if `start` is not before `end`, or if the log has no entry at `start`.
     async fn read(self: &Arc<Self>, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -260,8 +287,7 @@ fn read_from_disk(db: &DB, start: u64, end: u64) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut bytes = 0;
     for index in start..end {
-        let entry = keys::read_entry(db, index)?
-            .ok_or_else(|| corrupt_data(format!("log entry {index} is missing")))?;
+        let entry = keys::read_entry(db, index)?.ok_or_else(|| missing_entry(index))?;
         bytes += tail::size(&entry);
         entries.push(entry);
         if bytes >= MAX_READ_BYTES {
@@ -269,6 +295,10 @@ fn read_from_disk(db: &DB, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         }
     }
     Ok(entries)
+}
+
+fn missing_entry(index: u64) -> io::Error {
+    corrupt_data(format!("log entry {index} is missing"))
 }
 
 /// Checks that entry `next` follows `last` without a gap. A node that appended or applied an entry out of order would
@@ -286,6 +316,21 @@ pub(crate) fn check_follows(last: Option<LogId>, next: LogId) -> io::Result<()> 
 #[derive(Clone)]
 pub(crate) struct LogReader {
     shared: Arc<Shared>,
+    omits_commands_to_apply: bool,
+}
+
+fn indexes(range: impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(&start) => start,
+        Bound::Excluded(&start) => start.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(&end) => end.saturating_add(1),
+        Bound::Excluded(&end) => end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
 }
 
 impl RaftLogReader<TypeConfig> for LogReader {
@@ -293,16 +338,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let start = match range.start_bound() {
-            Bound::Included(&start) => start,
-            Bound::Excluded(&start) => start.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(&end) => end.saturating_add(1),
-            Bound::Excluded(&end) => end,
-            Bound::Unbounded => u64::MAX,
-        };
+        let Range { start, end } = indexes(range);
         let mut next = start.max(self.shared.state.read().first);
         let mut entries = Vec::new();
         loop {
@@ -313,6 +349,28 @@ impl RaftLogReader<TypeConfig> for LogReader {
             next += part.len() as u64;
             entries.extend(part);
         }
+    }
+
+    /// openraft calls this only for the entries that it applies.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + Send
+    where
+        RB: RangeBounds<u64> + Clone + Debug + Send,
+    {
+        let range = indexes(range);
+        if !self.omits_commands_to_apply {
+            let whole = self.try_get_log_entries(range);
+            let whole = whole.map_ok(|entries| stream::iter(entries).map(Ok));
+            return whole.try_flatten_stream().left_stream();
+        }
+        let omit_commands = |entry: Entry| match entry.payload {
+            EntryPayload::Normal(_) => Entry::new_blank(entry.log_id),
+            EntryPayload::Blank | EntryPayload::Membership(_) => entry,
+        };
+        let entries = self.shared.clone().stream(range);
+        entries.map_ok(omit_commands).right_stream()
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -338,6 +396,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn get_log_reader(&mut self) -> LogReader {
         LogReader {
             shared: self.shared.clone(),
+            omits_commands_to_apply: self.omits_commands_to_apply,
         }
     }
 
