@@ -6,7 +6,6 @@
 //! version, nor counts that member's hash.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use itertools::Itertools;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::consensus::apply::Applier;
 use crate::consensus::state_hashes::StateHashes;
@@ -28,7 +27,7 @@ use crate::network::{PeerLinks, Reply, Request};
 use crate::status::other_members;
 use crate::types::{NodeId, Proposal, StateHash, TypeConfig};
 
-/// How long a node waits for a member to apply a checkpoint and hash its state.
+/// How long a node waits for a member to apply a checkpoint, or to respond while it hashes its state.
 pub(super) const HASH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of [`RaftNode::compare_states`](crate::RaftNode::compare_states).
@@ -68,7 +67,7 @@ impl Checkpoints {
         }
         let written = self.raft.client_write(Proposal::checkpoint());
         let limit = self.links.timing().checkpoint_timeout;
-        match tokio::time::timeout(limit, written).await {
+        match timeout(limit, written).await {
             Ok(Ok(written)) => Ok(written.log_id.index),
             Ok(Err(_)) | Err(_) => Err(CompareError::NoLeader),
         }
@@ -83,22 +82,24 @@ impl Checkpoints {
             .await
             .map_err(|_| CompareError::NoLeader)??;
         let limit = deadline.saturating_duration_since(Instant::now());
-        let own = self.hashes.wait_for(index, limit);
+        let own = async {
+            timeout(limit, self.hashes.wait_for(index, limit))
+                .await
+                .ok()?
+        };
         let hashes = self.collect_hashes(index, own, limit).await;
         Ok(StateComparison { index, hashes })
     }
 
-    /// Fails unless all members have the same state, or the machine has nothing to compare. Only for the leader. `limit`
-    /// is for hashing this node's state.
-    pub async fn check_all_agree(&self, limit: Duration) -> Result<(), MembershipError> {
+    /// Fails unless all members have the same state, or the machine has nothing to compare. Only for the leader.
+    pub async fn check_all_agree(&self) -> Result<(), MembershipError> {
         let index = match self.append().await {
             Ok(index) => index,
             Err(CompareError::Unsupported) => return Ok(()),
             Err(_) => return Err(MembershipError::NoLeader),
         };
-        // The others hash meanwhile, so their own time limit is enough even for a large state.
-        let own = self.hashes.wait_for(index, limit).await;
-        let hashes = self.collect_hashes(index, ready(own), HASH_TIMEOUT).await;
+        let own = self.hashes.wait_for(index, HASH_TIMEOUT);
+        let hashes = self.collect_hashes(index, own, Duration::MAX).await;
         if !hashes.values().flatten().all_equal() {
             return Err(MembershipError::StatesDiffer);
         }
@@ -160,8 +161,9 @@ impl Checkpoints {
                 index,
                 build: Some(own),
             };
-            let (hash, build) = match peers.call_apart(member, &request, limit).await {
-                Ok(Reply::StateHash { hash, build }) => (hash, build),
+            let reply = peers.call_apart_while_responsive(member, &request, HASH_TIMEOUT);
+            let (hash, build) = match timeout(limit, reply).await {
+                Ok(Ok(Reply::StateHash { hash, build })) => (hash, build),
                 Ok(_) | Err(_) => (None, None),
             };
             Answer {

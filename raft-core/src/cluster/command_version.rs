@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{OwnedMutexGuard, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::membership_coordinator::{MembershipCoordinator, RefusedVersion};
 use crate::error::ProposeError;
@@ -23,8 +23,6 @@ use crate::membership::{MembershipError, MembershipRequest};
 use crate::network::{Reply, Request};
 use crate::types::{Callback, FIRST_COMMAND_VERSION, Member, NodeId, Proposal, TypeConfig};
 
-/// How long the members have to confirm a version and compare their states.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a new cluster tries to begin with the version of its members.
 const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 const NEW_CLUSTER_PAUSE: Duration = Duration::from_millis(100);
@@ -126,9 +124,8 @@ impl MembershipCoordinator {
         // This goes on if the caller stops waiting, because a large state takes longer to hash than a proposal may wait.
         let raising = tokio::spawn(async move {
             let _turn = turn;
-            let confirmed = timeout(CONFIRM_TIMEOUT, coordinator.confirm(version)).await;
             // No node may be added until the entry is applied.
-            let (term, _changing) = confirmed.map_err(|_| MembershipError::InProgress)??;
+            let (term, _changing) = coordinator.confirm(version).await?;
             let is_raised = version <= coordinator.command_version()
                 || coordinator.commit_version(version, term).await;
             is_raised.then_some(()).ok_or(MembershipError::NoLeader)
@@ -156,9 +153,7 @@ impl MembershipCoordinator {
                 .iter()
                 .map(|(node, member)| self.check_understands(*node, member, version));
             try_join_all(asked).await?;
-            self.checkpoints
-                .check_all_agree(CONFIRM_TIMEOUT / 2)
-                .await?;
+            self.checkpoints.check_all_agree().await?;
             confirmed.extend(members.into_keys());
         }
     }

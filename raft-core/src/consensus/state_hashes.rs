@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::machine::SnapshotWriter;
-use crate::runtime::blocking;
+use crate::runtime::write_until_dropped;
 use crate::types::StateHash;
 
 /// How many hashes a node remembers for members that are behind.
@@ -26,61 +26,95 @@ pub(crate) struct StateHashes {
     /// The newest checkpoint that waits to be hashed.
     frozen: Mutex<Option<(u64, SnapshotWriter)>>,
     has_frozen: Notify,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
     /// The newest hashes, by the log index of their checkpoint.
-    hashes: watch::Sender<BTreeMap<u64, StateHash>>,
+    hashes: BTreeMap<u64, StateHash>,
+    /// The newest checkpoint that this node has applied.
+    reached: u64,
+    /// No further hash will come for the checkpoints up to this one.
+    finished: u64,
+}
+
+/// Ends all waits for hashes when it is dropped.
+struct Hashing<'a>(&'a watch::Sender<Progress>);
+
+impl Drop for Hashing<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|progress| progress.finished = u64::MAX);
+    }
 }
 
 impl StateHashes {
     /// Takes the state at the checkpoint `index`.
     pub fn add(&self, index: u64, state: SnapshotWriter) {
         *self.frozen.lock() = Some((index, state));
+        self.progress
+            .send_modify(|progress| progress.reached = index);
         self.has_frozen.notify_one();
     }
 
     /// Runs for the life of the node.
     pub async fn hash_states(self: Arc<Self>) {
+        let _hashing = Hashing(&self.progress);
         loop {
             self.has_frozen.notified().await;
             let Some((index, state)) = self.frozen.lock().take() else {
                 continue;
             };
-            match blocking(move || hash(state)).await {
-                Ok(hash) => self.hashes.send_modify(|hashes| {
-                    hashes.insert(index, hash);
-                    if hashes.len() > KEPT_HASHES {
-                        hashes.pop_first();
-                    }
-                }),
-                Err(error) => tracing::warn!(%error, index, "cannot hash the state"),
-            }
+            let hashed = hash(state).await;
+            let hashed =
+                hashed.inspect_err(|error| tracing::warn!(%error, index, "cannot hash the state"));
+            self.progress.send_modify(|progress| {
+                progress.finished = index;
+                progress.hashes.extend(hashed.map(|hash| (index, hash)));
+                if progress.hashes.len() > KEPT_HASHES {
+                    progress.hashes.pop_first();
+                }
+            });
         }
     }
 
-    /// Returns the hash at the checkpoint `index`. `None` if it was skipped or forgotten, or is not ready within `limit`.
-    pub async fn wait_for(&self, index: u64, limit: Duration) -> Option<StateHash> {
-        let reached = self.newest_after(index.saturating_sub(1));
-        timeout(limit, reached).await.ok()?;
-        self.hashes.borrow().get(&index).copied()
+    pub fn is_hashing(&self) -> bool {
+        let progress = self.progress.borrow();
+        progress.finished < progress.reached
     }
 
-    /// Waits until a checkpoint after `index` is hashed. Returns the newest checkpoint's index and hash.
-    pub async fn newest_after(&self, index: u64) -> (u64, StateHash) {
-        let mut hashes = self.hashes.subscribe();
+    /// Returns the hash at the checkpoint `index`. `None` if it has failed, was skipped or forgotten, or if this node does
+    /// not apply the checkpoint within `limit`. Hashing has no limit, because its time grows with the state.
+    pub async fn wait_for(&self, index: u64, limit: Duration) -> Option<StateHash> {
+        let mut progress = self.progress.subscribe();
+        let reached = progress.wait_for(|it| it.reached >= index);
+        drop(timeout(limit, reached).await.ok()?);
+        let finished = progress.wait_for(|it| it.finished >= index).await.ok()?;
+        finished.hashes.get(&index).copied()
+    }
+
+    /// The newest checkpoint's index and hash, if it comes after `index`.
+    pub fn newest_after(&self, index: u64) -> Option<(u64, StateHash)> {
+        let progress = self.progress.borrow();
+        let (newest, hash) = progress.hashes.last_key_value()?;
+        (*newest > index).then_some((*newest, *hash))
+    }
+
+    /// Waits until [`newest_after`](Self::newest_after) has a result.
+    pub async fn wait_for_newest_after(&self, index: u64) -> (u64, StateHash) {
+        let mut progress = self.progress.subscribe();
         loop {
-            if let Some((newest, hash)) = hashes.borrow_and_update().last_key_value()
-                && *newest > index
-            {
-                return (*newest, *hash);
+            if let Some(newest) = self.newest_after(index) {
+                return newest;
             }
             // The sender belongs to `self`, so waiting cannot fail.
-            let _ = hashes.changed().await;
+            let _ = progress.changed().await;
         }
     }
 }
 
-fn hash(state: SnapshotWriter) -> io::Result<StateHash> {
-    let mut hasher = Hasher::default();
-    state(&mut hasher)?;
+async fn hash(state: SnapshotWriter) -> io::Result<StateHash> {
+    let hasher = write_until_dropped(Hasher::default(), state).await?;
     let digest = hasher.0.finalize();
     Ok(StateHash(std::array::from_fn(|index| digest[index])))
 }
@@ -96,5 +130,49 @@ impl Write for Hasher {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::node::tests::LONG;
+
+    #[tokio::test]
+    async fn limit_is_for_reaching_the_checkpoint_and_not_for_hashing() {
+        let (hashes, limit) = (Arc::<StateHashes>::default(), Duration::from_millis(1));
+        tokio::spawn(hashes.clone().hash_states());
+        assert_eq!(hashes.wait_for(7, limit).await, None);
+        let (finish, is_finished) = mpsc::channel();
+        hashes.add(
+            7,
+            Box::new(move |_| is_finished.recv().map_err(io::Error::other)),
+        );
+        let (hash, ()) = tokio::join!(hashes.wait_for(7, limit), async {
+            tokio::time::sleep(20 * limit).await;
+            assert!(hashes.is_hashing());
+            finish.send(()).unwrap();
+        });
+        assert!(hash.is_some() && !hashes.is_hashing());
+        hashes.add(8, Box::new(|_| Err(io::Error::other("it is corrupt"))));
+        assert_eq!(hashes.wait_for(8, Duration::MAX).await, None);
+    }
+
+    #[tokio::test]
+    async fn stop_interrupts_the_hashing_and_its_waiters() {
+        let hashes = Arc::<StateHashes>::default();
+        let task = tokio::spawn(hashes.clone().hash_states());
+        let (events, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let endless: SnapshotWriter = Box::new(move |out| {
+            events.send("begun").unwrap();
+            io::copy(&mut io::repeat(0), out).map(drop)
+        });
+        hashes.add(7, endless);
+        assert_eq!(received.recv().await, Some("begun"));
+        task.abort();
+        assert_eq!(timeout(LONG, hashes.wait_for(7, LONG)).await, Ok(None));
+        assert_eq!(timeout(LONG, received.recv()).await, Ok(None));
     }
 }

@@ -39,6 +39,8 @@ use crate::types::{ClusterId, NodeId};
 const WRITE_QUEUE: usize = 1024;
 /// How long this node tries to open its own connection before it also tries the peer's spare connection.
 const SPARE_DELAY: Duration = Duration::from_millis(200);
+/// So a peer that stops responding to a long call is noticed a tenth later than with a fixed timeout.
+const STATUS_REQUESTS_PER_SILENCE: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
@@ -527,6 +529,28 @@ impl Connection {
         };
         let called = timeout(limit, called).await;
         called.unwrap_or(Err(CallError::TimedOut(limit)))
+    }
+
+    /// Like [`call`](Self::call), for work whose time grows with the state. Waits as long as the peer responds to status
+    /// requests on this connection, each within `silence`.
+    pub async fn call_while_responsive(
+        &self,
+        request: &Request,
+        silence: Duration,
+    ) -> Result<Reply, CallError> {
+        let unresponsive = async {
+            loop {
+                sleep(silence / STATUS_REQUESTS_PER_SILENCE).await;
+                if let Err(error) = self.call(&Request::Status, silence).await {
+                    return error;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = self.call(request, Duration::MAX) => reply,
+            error = unresponsive => Err(error),
+        }
     }
 }
 

@@ -172,9 +172,24 @@ impl PeerLinks {
         request: &Request,
         limit: Duration,
     ) -> Result<Reply, CallError> {
+        self.link_apart(member)?.call(request, limit).await
+    }
+
+    /// Like [`call_apart`](Self::call_apart), with [`Connection::call_while_responsive`].
+    pub async fn call_apart_while_responsive(
+        &self,
+        member: NodeId,
+        request: &Request,
+        silence: Duration,
+    ) -> Result<Reply, CallError> {
+        let connection = self.link_apart(member)?.connection().await?;
+        connection.call_while_responsive(request, silence).await
+    }
+
+    fn link_apart(&self, member: NodeId) -> Result<PeerLink, CallError> {
         let no_member = || CallError::NotSent(io::Error::other("the node is not a member"));
         let address = self.addresses.address_of(member).ok_or_else(no_member)?;
-        self.new_link(member, &address).call(request, limit).await
+        Ok(self.new_link(member, &address))
     }
 
     /// Returns the shared link to a node. `address` is used if the membership does not include the node.

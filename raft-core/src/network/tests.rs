@@ -316,3 +316,38 @@ async fn connect_uses_the_spare_connection_of_the_right_host() {
     assert!(call_through_spare(&ca, HOST).await.is_ok());
     assert!(call_through_spare(&ca, "db2.example").await.is_err());
 }
+
+#[tokio::test]
+async fn long_call_lasts_as_long_as_the_peer_responds() {
+    const SILENCE: Duration = Duration::from_secs(3);
+    const RESPONSES: u32 = 3;
+    let server = Server::new(Channel::Plaintext).await;
+    // A connection closes with the dialer of either side.
+    let own = Dialer::new(HERE, Some(CLUSTER), Channel::Plaintext);
+    let (handshaker, caller) = (server.acceptor.handshaker(&own), dialer(Channel::Plaintext));
+    let (here, there) = tokio::join!(
+        async { handshaker.handshake(server.acceptor.accept().await).await },
+        async { caller.open(&server.address.to_string(), Some(HERE)).await }
+    );
+    let (mut requests, replies, writer) = here.unwrap().open();
+    let connection = there.unwrap();
+    let serve = async {
+        requests.next().await.unwrap();
+        for _ in 0..RESPONSES {
+            let status = requests.next().await.unwrap().0.number;
+            replies.send(status, &Reply::Noted).await.unwrap();
+        }
+        std::future::pending().await
+    };
+    let began = Instant::now();
+    let reply = tokio::select! {
+        reply = connection.call_while_responsive(&Request::Checkpoint, SILENCE) => reply,
+        ended = writer => panic!("{ended:?}"),
+        never = serve => never,
+    };
+    assert!(
+        matches!(reply, Err(CallError::TimedOut(SILENCE))),
+        "{reply:?}"
+    );
+    assert!(began.elapsed() >= SILENCE + RESPONSES * SILENCE / 10);
+}

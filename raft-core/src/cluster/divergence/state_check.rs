@@ -3,10 +3,12 @@
 //! The leader appends a checkpoint, regularly and on request. At each one, every node asks the other members for their
 //! hashes, and decides for itself whether it must stop.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join;
 use itertools::Itertools;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -20,6 +22,7 @@ use crate::types::{NodeId, StateHash};
 
 /// A checkpoint comes this long after an election, and after a member has connected again.
 const EARLY_CHECKPOINT: Duration = Duration::from_secs(10);
+/// The time that the leader spends on hashing does not count, or a large state would be hashed all the time.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a start waits for a leader that lets it compare a state which has differed before.
@@ -89,7 +92,9 @@ impl Divergence {
             if led_term.replace(leader.term()) != Some(leader.term()) {
                 *self.checkpoint_due.lock() = Instant::now() + EARLY_CHECKPOINT;
             }
-            if Instant::now() >= *self.checkpoint_due.lock() {
+            if self.checkpoints().hashes.is_hashing() {
+                *self.checkpoint_due.lock() += LEADER_CHECK_INTERVAL;
+            } else if Instant::now() >= *self.checkpoint_due.lock() {
                 *self.checkpoint_due.lock() = Instant::now() + CHECKPOINT_INTERVAL;
                 if let Err(error) = self.checkpoints().append().await {
                     tracing::debug!(%error, "no checkpoint was appended");
@@ -125,11 +130,10 @@ impl Divergence {
         let Ok(index) = timeout_at(Instant::now() + RECHECK_TIMEOUT, checkpoint).await else {
             return Ok(false);
         };
-        let hashed = self
-            .checkpoints()
-            .hashes
-            .newest_after(index.saturating_sub(1));
-        if let Ok((index, own)) = tokio::time::timeout(HASH_TIMEOUT, hashed).await
+        let hashes = &self.checkpoints().hashes;
+        // A later checkpoint may replace this one.
+        hashes.wait_for(index, HASH_TIMEOUT).await;
+        if let Some((index, own)) = hashes.newest_after(index.saturating_sub(1))
             && self.check_hash(index, own).await
         {
             let path = self.data_directory.clone();
@@ -142,7 +146,11 @@ impl Divergence {
     pub async fn check_hashes(self: Arc<Self>) {
         let mut checked = 0;
         loop {
-            let (index, own) = self.checkpoints().hashes.newest_after(checked).await;
+            let (index, own) = self
+                .checkpoints()
+                .hashes
+                .wait_for_newest_after(checked)
+                .await;
             checked = index;
             self.check_hash(index, own).await;
         }
@@ -154,7 +162,10 @@ impl Divergence {
         let hashes = [(self.coordinator.identity.node, Some(own))].into();
         let mut comparison = StateComparison { index, hashes };
         let membership = self.coordinator.status().membership;
-        let mut answers = self.checkpoints().ask_for_hashes(index, HASH_TIMEOUT);
+        // A member whose hashing hangs must not keep this node from its next comparison.
+        let next = self.checkpoints().hashes.wait_for_newest_after(index);
+        let answers = self.checkpoints().ask_for_hashes(index, Duration::MAX);
+        let mut answers = pin!(answers.take_until(join(next, sleep(HASH_TIMEOUT))));
         let mut of_same_build = Vec::new();
         while let Some(Answer {
             member,
