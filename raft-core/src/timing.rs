@@ -5,7 +5,7 @@
 //! needs delays nobody, and nobody has to tune it. Only a limit for the answer of one member follows that member too.
 //!
 //! Limits that follow neither are constants beside their code: those of a node's start, of sockets and unknown callers,
-//! and the long ones for transferring and comparing whole states.
+//! and the long ones for the silence of a peer that receives or hashes a whole state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 //!   `duplicate_node` looks for a second process with the same identity, and `clone_marker` persists that one was found.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `free_space` watches the disk. `peer_requests` serves the other members, and `questions` the program on top.
-//!   `moved_members` finds members that have new addresses while there is no leader.
+//!   `snapshot_receiver` takes the leader's snapshots. `moved_members` finds members that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
 //!   `divergence` stops a node whose data contradicts the data of the others. `checkpoints` gets the hashes of their states.
 //!
@@ -33,4 +33,5 @@ pub(crate) mod peer_requests;
 pub(crate) mod questions;
 pub(crate) mod rolled_back_follower;
 pub(crate) mod self_membership;
+mod snapshot_receiver;
 pub(crate) mod survivor;

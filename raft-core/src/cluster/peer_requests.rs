@@ -16,13 +16,14 @@ use super::divergence::Divergence;
 use super::divergence::log_check::{Refusal, log_ids};
 use super::membership_coordinator::MembershipCoordinator;
 use super::questions::Questions;
+use super::snapshot_receiver::{QueuedPart, receive_snapshots};
 use crate::consensus::reads::confirm_read_index;
 use crate::error::ProposeError;
 use crate::liveness::votes::{answer_pre_vote, answer_vote, take_over};
 use crate::network::{Caller, Received, Replies, Reply, Request};
-use crate::runtime::blocking;
+use crate::storage::erased_store::ErasedStore;
 use crate::storage::log::LogStore;
-use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotStore};
+use crate::storage::snapshots::SnapshotStore;
 use crate::trace::{LeaderStep, Trace, Tracer};
 use crate::types::{LogId, NodeId, TypeConfig, Vote};
 
@@ -32,6 +33,8 @@ const APPEND_QUEUE: usize = 64;
 pub(crate) struct PeerRequests {
     pub coordinator: Arc<MembershipCoordinator>,
     pub snapshots: SnapshotStore,
+    /// The machine, if it is on disk.
+    pub store: Option<Arc<dyn ErasedStore>>,
     pub tracer: Option<Arc<dyn Tracer>>,
     pub log: LogStore,
     pub divergence: Arc<Divergence>,
@@ -46,7 +49,8 @@ struct Connection {
     tasks: JoinSet<()>,
     /// The newest pipeline of appends, if the member has sent any.
     appends: Option<Pipeline>,
-    snapshot: Option<PartialSnapshot>,
+    /// The queue of the task that receives snapshots, if the member has sent any.
+    snapshot_parts: Option<mpsc::Sender<QueuedPart>>,
     /// The member's vote when this node last began to compare its log with the member's.
     checked_vote: Option<Vote>,
 }
@@ -69,7 +73,7 @@ impl PeerRequests {
             replies,
             tasks: JoinSet::new(),
             appends: None,
-            snapshot: None,
+            snapshot_parts: None,
             checked_vote: None,
         };
         let reader = async {
@@ -176,12 +180,14 @@ impl Connection {
             Request::SnapshotBegin { .. }
             | Request::SnapshotChunk { .. }
             | Request::SnapshotEnd { .. } => {
-                // No task is spawned, so that chunks keep their order and a slow disk slows the sender.
-                let reply = self
-                    .receive_snapshot(received.body)
-                    .await
-                    .unwrap_or_else(|error| Reply::Failed(error.to_string()));
-                self.replies.send(number, &reply).await?;
+                let parts = self.snapshot_parts.get_or_insert_with(|| {
+                    let (parts, queue) = mpsc::channel(1);
+                    let (node, replies) = (self.node.clone(), self.replies.clone());
+                    self.tasks.spawn(receive_snapshots(node, queue, replies));
+                    parts
+                });
+                let queued = parts.send((number, received.body, memory)).await;
+                queued.map_err(|_| io::ErrorKind::BrokenPipe)?;
             }
             Request::Propose(proposal) => {
                 let step = LeaderStep::queue(Trace {
@@ -246,41 +252,6 @@ impl Connection {
             Pipeline { session, requests }
         });
         &self.appends.insert(pipeline).requests
-    }
-
-    /// Stores the next part of a snapshot. After an error, the sender must begin the snapshot again.
-    async fn receive_snapshot(&mut self, part: Request) -> io::Result<Reply> {
-        let partial = match (part, self.snapshot.take()) {
-            (Request::SnapshotBegin { bytes }, _) => {
-                tracing::info!(bytes, "receiving a snapshot");
-                let store = self.node.snapshots.clone();
-                blocking(move || store.receive(bytes)).await?
-            }
-            (Request::SnapshotChunk { bytes }, Some(mut partial)) => {
-                let append = move || partial.append(&bytes).map(|()| partial);
-                blocking(append).await?
-            }
-            (Request::SnapshotEnd { vote }, Some(partial)) => {
-                let verify = move || Ok((partial.verify()?, partial));
-                let (meta, partial) = blocking(verify).await?;
-                self.check_leader(vote, meta.last_log_id.into_iter())
-                    .map_err(io::Error::other)?;
-                let snapshot = openraft::Snapshot {
-                    meta,
-                    snapshot: SnapshotData::Received(partial),
-                };
-                let raft = &self.node.coordinator.raft;
-                let installed = raft.install_full_snapshot(vote, snapshot).await;
-                let vote = installed.map_err(io::Error::other)?.vote;
-                return Ok(Reply::SnapshotInstalled { vote });
-            }
-            _ => {
-                let why = "a snapshot chunk arrived without the first chunk";
-                return Err(io::Error::other(why));
-            }
-        };
-        self.snapshot = Some(partial);
-        Ok(Reply::SnapshotContinue)
     }
 }
 

@@ -33,7 +33,7 @@ use crate::runtime::blocking;
 use crate::storage::erased_store::ErasedStore;
 use crate::storage::log::LogStore;
 use crate::storage::position::{Position, Work};
-use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotFile, SnapshotStore};
+use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotStore};
 use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::timing::SharedTiming;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -156,8 +156,12 @@ impl Applier {
         }
     }
 
-    pub fn is_on_disk(&self) -> bool {
-        matches!(self.machine, Machine::OnDisk(_))
+    /// The machine, if it is on disk.
+    pub fn store(&self) -> Option<Arc<dyn ErasedStore>> {
+        match &self.machine {
+            Machine::InMemory(_) => None,
+            Machine::OnDisk(store) => Some(store.clone()),
+        }
     }
 
     /// Captures the current state and its position. Call this while `apply` does not run.
@@ -278,34 +282,29 @@ impl Applier {
     }
 
     async fn install(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        let snapshots = self.snapshots.clone();
-        let received = match snapshot {
-            SnapshotData::Received(received) => received,
+        let command_version = match (self.machine.clone(), snapshot) {
+            (Machine::InMemory(machine), SnapshotData::Received(received)) => {
+                self.install_file(machine, *received, meta).await?
+            }
             // Only tests pass a complete file of another node.
-            SnapshotData::Whole(file) => blocking(move || snapshots.copy(&file)).await?,
-            _ => return Err(io::Error::other("this snapshot has no file")),
+            (Machine::InMemory(machine), SnapshotData::Whole(file)) => {
+                let snapshots = self.snapshots.clone();
+                let received = blocking(move || snapshots.copy(&file)).await?;
+                self.install_file(machine, received, meta).await?
+            }
+            (Machine::OnDisk(store), SnapshotData::Restored(copy)) => {
+                let command_version = copy.position.command_version;
+                // Otherwise a crash could leave a state that contradicts the log.
+                self.log.sync().await?;
+                blocking(move || store.install(*copy)).await?;
+                command_version
+            }
+            _ => {
+                return Err(io::Error::other(
+                    "this snapshot has no state for this machine",
+                ));
+            }
         };
-        let source = received.file()?;
-        let command_version = blocking(move || source.position()).await?.command_version;
-        MachineFailure::check_version(command_version, self.understood)?;
-        match self.machine.clone() {
-            Machine::InMemory(machine) => {
-                let source = received.file()?;
-                let replace = blocking(move || machine.restore(&mut source.body()?)).await?;
-                self.adopt(received, meta).await?;
-                let replaced = replace();
-                // Dropping a large state takes time.
-                blocking(move || {
-                    drop(replaced);
-                    Ok(())
-                })
-                .await?;
-            }
-            Machine::OnDisk(store) => {
-                let file = self.adopt(received, meta).await?;
-                blocking(move || store.install(&file)).await?;
-            }
-        }
         self.applied_bytes.store(0, Ordering::Relaxed);
         self.position = Position {
             meta: meta.clone(),
@@ -321,14 +320,28 @@ impl Applier {
         Ok(())
     }
 
-    async fn adopt(
+    /// Returns the snapshot's version of commands.
+    async fn install_file(
         &self,
+        machine: Arc<dyn ErasedMachine>,
         received: PartialSnapshot,
         meta: &SnapshotMeta,
-    ) -> io::Result<SnapshotFile> {
+    ) -> io::Result<u32> {
+        let source = received.file()?;
+        let command_version = blocking(move || source.position()).await?.command_version;
+        MachineFailure::check_version(command_version, self.understood)?;
+        let source = received.file()?;
+        let replace = blocking(move || machine.restore(&mut source.body()?)).await?;
         self.log.sync().await?;
         let (snapshots, meta) = (self.snapshots.clone(), meta.clone());
-        blocking(move || snapshots.adopt(received, &meta)).await
+        blocking(move || snapshots.adopt(received, &meta)).await?;
+        let replaced = replace();
+        // Dropping a large state takes time.
+        blocking(move || {
+            drop(replaced);
+            Ok(command_version)
+        })
+        .await
     }
 }
 

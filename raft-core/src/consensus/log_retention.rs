@@ -11,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::apply::Applier;
 use crate::network::SnapshotTransfers;
+use crate::status::stored_index;
 use crate::storage::log::LogStore;
 use crate::types::TypeConfig;
 
@@ -38,12 +39,11 @@ pub(crate) async fn limit_log(
         {
             return;
         }
+        let metrics = raft.metrics();
         let (snapshot, purged) = {
-            let receiver = raft.metrics();
-            let metrics = receiver.borrow_watched();
-            (metrics.snapshot, metrics.purged)
+            let metrics = metrics.borrow_watched();
+            (metrics.snapshot.map(|last| last.index), metrics.purged)
         };
-        let snapshot = snapshot.map(|last| last.index);
         if let Some(last) = snapshot.filter(|_| snapshot != counted_at) {
             let counted = log.count_within(last, keep_entries, keep_bytes).await;
             kept = counted.unwrap_or_else(|error| {
@@ -53,7 +53,9 @@ pub(crate) async fn limit_log(
             counted_at = snapshot;
         }
         let purged = purged.map(|last| last.index).max(requested_purge);
-        let upto = purge_upto(snapshot, purged, kept, transfers.oldest_index());
+        let stored_by = |follower| stored_index(&metrics.borrow_watched(), follower);
+        let oldest_sent = transfers.oldest_index(snapshot, stored_by);
+        let upto = purge_upto(snapshot, purged, kept, oldest_sent);
         if let Some(upto) = upto {
             if raft.trigger().purge_log(upto).await.is_err() {
                 return;

@@ -2,56 +2,90 @@
 //!
 //! The subdirectory is named after the index of the snapshot that it was restored from, or 0. So new files never have
 //! the paths of old ones, which the writer of a backup may still have open.
+//!
+//! A snapshot from the leader is restored into `NAME.partial`, and installed by a rename. So a crash can leave further
+//! subdirectories, and the one with the highest index counts.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
 
 use crate::error::corrupt_data;
 use crate::storage::durable_fs;
 
 pub(super) const STATE: &str = "state";
+const PARTIAL: &str = "partial";
 
-fn subdirectories(state: &Path) -> io::Result<Vec<PathBuf>> {
-    let all = fs::read_dir(state)?.map(|entry| Ok(entry?.path()));
-    let mut paths = all.collect::<io::Result<Vec<_>>>()?;
-    let is_index = |name: &str| name.parse::<u64>().is_ok();
-    paths.retain(|path| {
-        path.file_name()
-            .and_then(OsStr::to_str)
-            .is_some_and(is_index)
-    });
-    Ok(paths)
+/// The complete subdirectories, by their index.
+fn subdirectories(state: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(state)? {
+        let entry = entry?;
+        let index = entry.file_name().to_string_lossy().parse::<u64>().ok();
+        found.extend(index.map(|index| (index, entry.path())));
+    }
+    Ok(found)
 }
 
 /// Returns the directory with the machine's files. Blocking.
 pub(super) fn current(state: &Path) -> io::Result<PathBuf> {
-    match <[PathBuf; 1]>::try_from(subdirectories(state)?) {
-        Ok([path]) => Ok(path),
-        Err(found) => Err(corrupt_data(format!(
-            "{} must have one directory with the state machine's files, but has {}",
-            state.display(),
-            found.len()
-        ))),
-    }
+    let newest = subdirectories(state)?.into_values().next_back();
+    newest.ok_or_else(|| {
+        corrupt_data(format!(
+            "{} must have one directory with the state machine's files, but has 0",
+            state.display()
+        ))
+    })
 }
 
 /// Whether a snapshot was restored here. Blocking.
 pub(super) fn is_restored(state: &Path) -> io::Result<bool> {
-    Ok(subdirectories(state)?
-        .iter()
-        .any(|path| !path.ends_with("0")))
+    Ok(subdirectories(state)?.keys().any(|index| *index > 0))
 }
 
 /// Deletes the machine's files, and returns an empty directory for the state at `index`. Blocking.
 pub(super) fn renew(state: &Path, index: u64) -> io::Result<PathBuf> {
-    for path in subdirectories(state)? {
-        fs::remove_dir_all(path)?;
-    }
+    let mut old = subdirectories(state)?.into_values();
+    old.try_for_each(fs::remove_dir_all)?;
     let path = state.join(index.to_string());
     durable_fs::create_durable(&path)?;
     Ok(path)
+}
+
+/// Creates a directory in which a snapshot is restored. Blocking.
+pub(super) fn create_partial(state: &Path) -> io::Result<TempDir> {
+    tempfile::Builder::new()
+        .prefix("copy-")
+        .suffix(&format!(".{PARTIAL}"))
+        // As for the other directories, the umask decides who may read it.
+        .permissions(Permissions::from_mode(0o777))
+        .tempdir_in(state)
+}
+
+/// Deletes the snapshots that a crash has left half restored. Blocking.
+pub(super) fn remove_partial(state: &Path) -> io::Result<()> {
+    let mut partial = durable_fs::files(state, PARTIAL)?.into_iter();
+    partial.try_for_each(fs::remove_dir_all)
+}
+
+/// Makes the durable `files` of the state at `index` the current ones, and returns their new path. Blocking.
+pub(super) fn replace(state: &Path, files: TempDir, index: u64) -> io::Result<PathBuf> {
+    let path = state.join(index.to_string());
+    fs::rename(files.keep(), &path)?;
+    remove_replaced(state)?;
+    Ok(path)
+}
+
+/// Deletes the files that the current ones have replaced. Blocking.
+pub(super) fn remove_replaced(state: &Path) -> io::Result<()> {
+    // The name of the current files must be durable first.
+    durable_fs::sync(state)?;
+    let mut replaced = subdirectories(state)?.into_values().rev().skip(1);
+    replaced.try_for_each(fs::remove_dir_all)
 }
 
 /// Calls `visit` for `path` and everything in it, and for each directory before its contents. Leaves out what is deleted

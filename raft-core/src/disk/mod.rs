@@ -12,6 +12,7 @@ mod directory;
 mod node;
 mod offline;
 mod opened;
+mod received;
 mod store;
 
 use std::io::Read;
@@ -35,8 +36,8 @@ pub type DiskError = Box<dyn std::error::Error + Send + Sync>;
 /// A replicated state machine whose state is in a directory that the node gives it.
 ///
 /// The methods may block, because they never run on an async worker. The node calls one at a time, but
-/// [reads](DiskNode::read) and the writers of frozen states run beside them. An error or a panic stops the node with a
-/// [`MachineFailure`](crate::MachineFailure), except in `freeze`, where it only fails that copy.
+/// [reads](DiskNode::read), the writers of frozen states and [`restore`](Self::restore) run beside them. An error or a panic
+/// stops the node with a [`MachineFailure`](crate::MachineFailure), except in `freeze`, where it only fails that copy.
 pub trait DiskStateMachine: Send + Sync + Sized + 'static {
     /// The replicated command. The rules of [`StateMachine::Command`](crate::StateMachine::Command) apply.
     type Command: Serialize + DeserializeOwned + Send + 'static;
@@ -72,7 +73,11 @@ pub trait DiskStateMachine: Send + Sync + Sized + 'static {
     fn freeze(&self) -> Result<SnapshotWriter, DiskError>;
 
     /// Creates the machine's files in the empty `directory`, from what a writer of [`freeze`](Self::freeze) has written.
-    /// This need not be atomic or durable: the node syncs the files, opens them, and starts again after a crash.
+    /// This need not be atomic or durable: the node syncs the files, moves the directory, and only then deletes the old
+    /// files. Close the new files before you return.
+    ///
+    /// `snapshot` may still be arriving from the leader. If it is interrupted or corrupt, a read fails before its end, and
+    /// the node discards the directory.
     ///
     /// It must read the snapshots of all earlier builds that may have written one, or a backup.
     fn restore(snapshot: &mut dyn Read, directory: &Path) -> Result<(), DiskError>;

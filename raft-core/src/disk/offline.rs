@@ -46,7 +46,8 @@ pub fn verify_backup<M: DiskStateMachine>(
 ) -> Result<BackupInfo, StartError> {
     let (info, mut state) = backup::open(path)?;
     let scratch = TempDir::new()?;
-    opened::restore(&open_machine, scratch.path(), &mut state)?;
+    opened::restore_files::<M>(scratch.path(), &mut state)?;
+    opened::open_files(&open_machine, scratch.path())?;
     Ok(info)
 }
 

@@ -64,8 +64,8 @@ impl<M: DiskStateMachine> Opened<M> {
 
     /// Creates a machine in an empty directory, with a durable checkpoint.
     pub fn create(open: Open<'_, M>, directory: PathBuf, node: NodeId) -> io::Result<Self> {
-        let machine = call("open", || open(&directory))?;
-        if read_ledger(&machine)?.is_some() {
+        let (machine, ledger) = open_files(open, &directory)?;
+        if ledger.is_some() {
             let why = "it has a checkpoint in an empty directory; keep its files in the directory that it is given";
             return Err(failure("open", why));
         }
@@ -104,12 +104,23 @@ impl<M: DiskStateMachine> Opened<M> {
     ) -> io::Result<Self> {
         let position = snapshot.position()?;
         MachineFailure::check_version(position.command_version, M::COMMAND_VERSION)?;
-        let (machine, ledger) = restore(open, &directory, &mut snapshot.body()?)?;
+        restore_files::<M>(&directory, &mut snapshot.body()?)?;
+        Self::adopt(open, directory, node, (position, origin))
+    }
+
+    /// Opens the files that were restored from a snapshot at `position`, and makes them those of `node`, durably.
+    pub fn adopt(
+        open: Open<'_, M>,
+        directory: PathBuf,
+        node: NodeId,
+        (position, origin): (Position, Origin),
+    ) -> io::Result<Self> {
+        let (machine, ledger) = open_files(open, &directory)?;
         let found = ledger.as_ref().map(|ledger| &ledger.position);
         if origin == Origin::Leader && found != Some(&position) {
             let why = format!(
                 "the snapshot was taken at {}, but the restored files have {}. `freeze` must capture the state and the \
-                 checkpoint at the time of its call. Correct the sender's build, and then replace this node",
+                 checkpoint at the time of its call. Correct the sender's build",
                 describe(Some(&position)),
                 describe(found)
             );
@@ -174,14 +185,19 @@ impl<M: DiskStateMachine> Opened<M> {
     }
 }
 
-/// Lets the machine create its files from a snapshot, and opens them.
-pub(super) fn restore<M: DiskStateMachine>(
-    open: Open<'_, M>,
+/// Lets the machine create its files from a snapshot, and syncs them.
+pub(super) fn restore_files<M: DiskStateMachine>(
     directory: &Path,
     snapshot: &mut dyn Read,
-) -> io::Result<(M, Option<Ledger>)> {
+) -> io::Result<()> {
     call("restore", || M::restore(snapshot, directory))?;
-    directory::sync_all(directory)?;
+    directory::sync_all(directory)
+}
+
+pub(super) fn open_files<M: DiskStateMachine>(
+    open: Open<'_, M>,
+    directory: &Path,
+) -> io::Result<(M, Option<Ledger>)> {
     let machine = call("open", || open(directory))?;
     let ledger = read_ledger(&machine)?;
     Ok((machine, ledger))

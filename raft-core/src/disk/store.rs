@@ -7,21 +7,22 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use openraft::{EntryPayload, LogIdOptionExt};
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
 use super::directory::{self, STATE};
 use super::opened::{Opened, Origin};
-use super::{DiskError, DiskStateMachine};
+use super::{DiskError, DiskStateMachine, received};
 use crate::error::corrupt_data;
 use crate::failure::StartError;
 use crate::machine::{AnyMachine, Build, SnapshotWriter};
 use crate::storage::data_directory::open_locked;
-use crate::storage::erased_store::{ErasedStore, Responses};
+use crate::storage::erased_store::{ErasedStore, Responses, RestoredCopy};
 use crate::storage::log::LogStore;
 use crate::storage::position::Position;
-use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
+use crate::storage::snapshots::SnapshotStore;
 use crate::types::{Entry, NodeId, SnapshotMeta};
 
 type BoxedOpen<M> = Box<dyn Fn(&Path) -> Result<M, DiskError> + Send + Sync>;
@@ -63,13 +64,17 @@ impl<M: DiskStateMachine> Store<M> {
         snapshots: &SnapshotStore,
     ) -> io::Result<Opened<M>> {
         if let Some((_, snapshot)) = snapshots.current() {
-            // A node stores the leader's vote before its snapshot.
+            // 0.7.0 stored the leader's snapshot as a file, after the leader's vote.
             let origin = if log.is_blank() {
                 Origin::Backup
             } else {
                 Origin::Leader
             };
-            return self.replace_files(node, (&snapshot, origin), snapshots);
+            let index = snapshot.position()?.index().unwrap_or(0);
+            let directory = directory::renew(&self.state, index)?;
+            let opened = Opened::install(&self.open, directory, node, (&snapshot, origin))?;
+            snapshots.clear()?;
+            return Ok(opened);
         }
         // Nothing was applied yet. A crash may have left some files half created.
         if log.is_blank() && !directory::is_restored(&self.state)? {
@@ -80,19 +85,7 @@ impl<M: DiskStateMachine> Store<M> {
         check_matches_log(&opened.ledger.position, log, &directory)?;
         // After a crash of the process, the newest batches may be only in the page cache.
         opened.sync()?;
-        Ok(opened)
-    }
-
-    fn replace_files(
-        &self,
-        node: NodeId,
-        snapshot: (&SnapshotFile, Origin),
-        snapshots: &SnapshotStore,
-    ) -> io::Result<Opened<M>> {
-        let index = snapshot.0.position()?.index().unwrap_or(0);
-        let directory = directory::renew(&self.state, index)?;
-        let opened = Opened::install(&self.open, directory, node, snapshot)?;
-        snapshots.clear()?;
+        directory::remove_replaced(&self.state)?;
         Ok(opened)
     }
 
@@ -165,6 +158,7 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         let lock = open_locked(&self.state)?;
         self.lock.get_or_init(|| lock);
         self.snapshots.get_or_init(|| snapshots.clone());
+        directory::remove_partial(&self.state)?;
         let opened = self.open_files(node, log, snapshots)?;
         let is_comparable = opened.freeze_for_comparison().is_some();
         self.is_comparable.store(is_comparable, Ordering::Relaxed);
@@ -213,13 +207,26 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         Ok((write, opened.ledger.position.clone()))
     }
 
-    fn install(&self, snapshot: &SnapshotFile) -> io::Result<()> {
+    fn restore(&self, chunks: &mut dyn Iterator<Item = Bytes>) -> io::Result<RestoredCopy> {
         let snapshots = self.snapshots.get().ok_or_else(has_failed)?;
-        let _in_progress = snapshots.in_progress.begin();
+        received::restore::<M>(&self.state, snapshots, chunks)
+    }
+
+    fn install(&self, copy: RestoredCopy) -> io::Result<()> {
+        let (files, index) = (copy.files?, copy.position.index().unwrap_or(0));
         let (mut slot, mut readable) = (self.opened.lock(), self.readable.blocking_write());
         let node = slot.take().ok_or_else(has_failed)?.ledger.node;
         *readable = None;
-        let opened = self.replace_files(node, (snapshot, Origin::Leader), snapshots)?;
+        // The files must have this node's checkpoint before the rename, and be closed during it.
+        let copy = (copy.position, Origin::Leader);
+        drop(Opened::adopt(
+            &self.open,
+            files.path().to_owned(),
+            node,
+            copy,
+        )?);
+        let directory = directory::replace(&self.state, files, index)?;
+        let opened = Opened::resume(&self.open, directory.clone(), &directory, node)?;
         *self.synced.lock() = opened.ledger.position.meta.clone();
         *readable = Some(opened.machine.clone());
         *slot = Some(opened);

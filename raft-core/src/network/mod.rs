@@ -2,7 +2,7 @@
 //!
 //! A connection starts with a handshake that checks the magic bytes, the protocol version, the cluster id and both node
 //! ids. After the handshake, each frame is a numbered request or a reply. Appends and snapshot chunks are handled in
-//! order, other requests concurrently. Every call has a deadline. The memory of a connection is limited: before the
+//! order, other requests concurrently. Every call ends if the peer stops responding. The memory of a connection is limited: before the
 //! handshake, the limit is a few kilobytes.
 //!
 //! Two members can talk as long as one of them can open connections to the other: see `spare_connections`.
@@ -26,6 +26,7 @@ mod raft_network;
 mod server;
 mod silence;
 mod snapshot_chunks;
+mod snapshot_sender;
 mod snapshot_transfers;
 mod spare_connections;
 mod spare_keeper;

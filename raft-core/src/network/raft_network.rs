@@ -21,18 +21,15 @@ use super::lost_entries::LostEntries;
 use super::messages::{Reply, Request};
 use super::peer_links::{PeerLink, PeerLinks};
 use super::silence::Silence;
-use super::snapshot_chunks::Chunks;
+use super::snapshot_sender::{SendError, send_snapshot};
 use super::snapshot_transfers::SnapshotTransfers;
-use crate::metrics::SnapshotProgress;
-use crate::runtime::blocking;
 use crate::storage::snapshots::SnapshotData;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
 
-/// Time limit for a follower to install a received snapshot.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time until the next attempt to connect. openraft itself would try again at once.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest and the longest pause after a snapshot has failed for a reason that lasts, such as a follower's full disk.
+const SNAPSHOT_PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
 type C = TypeConfig;
 type RpcResult<T> = Result<T, RPCError<C>>;
@@ -64,6 +61,7 @@ impl RaftNetworkFactory<C> for NetworkFactory {
             replication: self.links.new_link(target, &node.peer_address),
             factory: self.clone(),
             session: 0,
+            snapshot_pause: SNAPSHOT_PAUSE.0,
         }
     }
 }
@@ -78,6 +76,7 @@ pub(crate) struct Network {
     factory: NetworkFactory,
     /// Numbers the streams of appends on this connection.
     session: u64,
+    snapshot_pause: Duration,
 }
 
 fn unreachable_error(error: impl std::fmt::Display) -> Unreachable<C> {
@@ -212,20 +211,33 @@ impl RaftNetworkV2<C> for Network {
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        let _sending = self.factory.transfers.begin_transfer(last);
         let (peer, transfers) = (self.target, self.factory.transfers.clone());
+        let _sending = transfers.begin_transfer(peer, last);
         let connection = self.connection().await?;
         tracing::info!(%peer, index = last, "sending a snapshot");
-        let sent = tokio::select! {
+        let send = async {
+            let sent = send_snapshot(&connection, peer, vote, snapshot.snapshot, &transfers).await;
+            match &sent {
+                Ok(_) => tracing::info!(%peer, index = last, "snapshot sent"),
+                Err(error) => {
+                    tracing::warn!(%peer, index = last, %error, "a snapshot was not sent")
+                }
+            }
+            match sent {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(SendError::Call(error)) => Err(rpc_error(error)),
+                Err(error) => {
+                    sleep(self.snapshot_pause).await;
+                    self.snapshot_pause = (2 * self.snapshot_pause).min(SNAPSHOT_PAUSE.1);
+                    Err(network_error(error).into())
+                }
+            }
+        };
+        let response = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            sent = send_snapshot(&connection, peer, vote, snapshot.snapshot, &transfers) => sent,
+            sent = send => sent?,
         };
-        match &sent {
-            Ok(_) => tracing::info!(%peer, index = last, "snapshot sent"),
-            Err(error) => tracing::warn!(%peer, index = last, %error, "a snapshot was not sent"),
-        }
-        let response = sent?;
         if response.vote == vote {
             let (term, installed) = (vote.leader_id().term, Ok(snapshot.meta.last_log_id));
             self.factory.lost_entries.observe(peer, term, &installed);
@@ -257,60 +269,5 @@ async fn append_reply(
         Ok(Some(other)) => Err(unexpected_reply(other)),
         Ok(None) => Err(rpc_error(CallError::Lost)),
         Err(_) => Err(rpc_error(CallError::TimedOut(limit))),
-    }
-}
-
-/// Sends a snapshot in chunks and waits until it is installed.
-async fn send_snapshot(
-    connection: &Connection,
-    to: NodeId,
-    vote: Vote,
-    snapshot: SnapshotData,
-    transfers: &SnapshotTransfers,
-) -> RpcResult<SnapshotResponse<C>> {
-    let (chunks, file) = match snapshot {
-        SnapshotData::Whole(file) => (Chunks::of_file(file.clone()), Some(file)),
-        SnapshotData::OnDemand(store) => (Chunks::of_machine(store).await, None),
-        SnapshotData::Received(_) | SnapshotData::Absent => {
-            return Err(network_error("only this node's own snapshot can be sent").into());
-        }
-    };
-    let mut chunks = chunks.map_err(network_error)?;
-    let mut progress = SnapshotProgress::begin("send", Some(to), chunks.total_bytes);
-    let begin = Request::SnapshotBegin {
-        bytes: chunks.total_bytes,
-    };
-    expect_continue(connection.call(&begin, CHUNK_TIMEOUT).await)?;
-    while let Some(bytes) = chunks.stream.next().await {
-        let bytes = bytes.map_err(network_error)?;
-        progress.add(bytes.len());
-        let chunk = Request::SnapshotChunk { bytes };
-        expect_continue(connection.call(&chunk, CHUNK_TIMEOUT).await)?;
-    }
-    let end = Request::SnapshotEnd { vote };
-    match connection.call(&end, INSTALL_TIMEOUT).await {
-        Ok(Reply::SnapshotInstalled { vote }) => {
-            progress.finish();
-            Ok(SnapshotResponse::new(vote))
-        }
-        Ok(other) => {
-            // Check the file. Without this check, a damaged file would be sent and rejected forever.
-            if let Some(file) = file
-                && let Err(error) = blocking(move || file.verify()).await
-            {
-                tracing::error!("{error}; taking a new snapshot. Check this node's disk");
-                transfers.report_damage();
-            }
-            Err(unexpected_reply(other))
-        }
-        Err(error) => Err(rpc_error(error)),
-    }
-}
-
-fn expect_continue(reply: Result<Reply, CallError>) -> RpcResult<()> {
-    match reply {
-        Ok(Reply::SnapshotContinue) => Ok(()),
-        Ok(other) => Err(unexpected_reply(other)),
-        Err(error) => Err(rpc_error(error)),
     }
 }

@@ -4,14 +4,16 @@
 //! need after it has installed a snapshot. Without these, the follower would need a new snapshot, under load again and
 //! again.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long the log is kept after a transfer. After this time, either openraft is sending entries to the follower and
-/// keeps them itself, or a failed transfer has been restarted.
+use crate::types::NodeId;
+
+/// How long the log is kept after a transfer, or after the follower's last step in catching up. By then, a failed transfer
+/// has been restarted, and a follower is either gone or needs no purged entries.
 const KEEP_LOG_FOR: Duration = Duration::from_secs(10);
 
 /// The snapshots that this node is sending or has just sent.
@@ -22,42 +24,56 @@ pub(crate) struct SnapshotTransfers {
 
 #[derive(Debug, Default)]
 struct State {
-    transfers: Vec<Arc<Transfer>>,
+    transfers: Vec<Transfer>,
     damaged: bool,
 }
 
 #[derive(Debug)]
 struct Transfer {
+    follower: NodeId,
+    /// The follower needs the entries after this one.
     index: u64,
-    ended: OnceLock<Instant>,
+    is_sending: Arc<()>,
+    last_active: Instant,
 }
 
 /// A transfer in progress. The transfer ends when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Sending(Arc<Transfer>);
-
-impl Drop for Sending {
-    fn drop(&mut self) {
-        self.0.ended.get_or_init(Instant::now);
-    }
+pub(crate) struct Sending {
+    _token: Arc<()>,
 }
 
 impl SnapshotTransfers {
     /// Begins the transfer of a snapshot that covers entries up to `index`.
-    pub fn begin_transfer(&self, index: u64) -> Sending {
-        let transfer = Arc::new(Transfer {
+    pub fn begin_transfer(&self, follower: NodeId, index: u64) -> Sending {
+        let token = Arc::new(());
+        self.state.lock().transfers.push(Transfer {
+            follower,
             index,
-            ended: OnceLock::new(),
+            is_sending: token.clone(),
+            last_active: Instant::now(),
         });
-        self.state.lock().transfers.push(transfer.clone());
-        Sending(transfer)
+        Sending { _token: token }
     }
 
-    /// The last index of the oldest snapshot that is being sent or was just sent. Later entries must not be purged.
-    pub fn oldest_index(&self) -> Option<u64> {
+    /// The entries after this index must not be purged. Call this regularly. `snapshot` is the last index that could be
+    /// purged, and `stored_by` returns the last index that a follower has stored.
+    pub fn oldest_index(
+        &self,
+        snapshot: Option<u64>,
+        stored_by: impl Fn(NodeId) -> Option<u64>,
+    ) -> Option<u64> {
         let transfers = &mut self.state.lock().transfers;
-        let is_recent = |ended: &Instant| ended.elapsed() < KEEP_LOG_FOR;
-        transfers.retain(|transfer| transfer.ended.get().is_none_or(is_recent));
+        transfers.retain_mut(|transfer| {
+            // After a large snapshot, the follower has many entries to catch up with.
+            let is_step = |stored: &u64| transfer.index < *stored && Some(*stored) < snapshot;
+            let step = stored_by(transfer.follower).filter(is_step);
+            if step.is_some() || Arc::strong_count(&transfer.is_sending) > 1 {
+                transfer.index = step.unwrap_or(transfer.index);
+                transfer.last_active = Instant::now();
+            }
+            transfer.last_active.elapsed() < KEEP_LOG_FOR
+        });
         transfers.iter().map(|transfer| transfer.index).min()
     }
 
@@ -76,18 +92,27 @@ impl SnapshotTransfers {
 mod tests {
     use super::*;
 
-    #[test]
-    fn oldest_index_includes_recently_ended_transfers() {
-        let transfers = SnapshotTransfers::default();
-        assert_eq!(transfers.oldest_index(), None);
-        let old = transfers.begin_transfer(20);
-        let _new = transfers.begin_transfer(30);
-        assert_eq!(transfers.oldest_index(), Some(20));
-        drop(old);
-        assert_eq!(transfers.oldest_index(), Some(20));
-        let long_ago = Instant::now().checked_sub(KEEP_LOG_FOR).unwrap();
-        let older = transfers.begin_transfer(10);
-        older.0.ended.set(long_ago).unwrap();
-        assert_eq!(transfers.oldest_index(), Some(20));
+    #[tokio::test(start_paused = true)]
+    async fn log_is_kept_during_a_transfer_and_while_the_follower_catches_up() {
+        // The follower's index every 6 s after the transfer, and what is kept. The leader's snapshot is at 100.
+        type Steps = &'static [(u64, Option<u64>)];
+        let cases: [Steps; 3] = [
+            &[(5, Some(20)), (5, None)],
+            &[(30, Some(30)), (40, Some(40)), (40, Some(40)), (40, None)],
+            &[(90, Some(90)), (110, Some(90)), (120, None)],
+        ];
+        for steps in cases {
+            let transfers = SnapshotTransfers::default();
+            let oldest = |stored| transfers.oldest_index(Some(100), |_| Some(stored));
+            assert_eq!(oldest(5), None);
+            let sending = transfers.begin_transfer(NodeId(1), 20);
+            tokio::time::sleep(100 * KEEP_LOG_FOR).await;
+            assert_eq!(oldest(5), Some(20));
+            drop(sending);
+            for (stored, kept) in steps {
+                tokio::time::sleep(Duration::from_secs(6)).await;
+                assert_eq!(oldest(*stored), *kept, "{steps:?}");
+            }
+        }
     }
 }

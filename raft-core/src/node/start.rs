@@ -128,6 +128,7 @@ async fn start_parts(
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
     let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
     let (snapshot_estimate, batches) = (applier.snapshot_estimate(), applier.batches.clone());
+    let store = applier.store();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
     let stops = CancellationToken::new().drop_guard();
@@ -167,7 +168,7 @@ async fn start_parts(
         raft.metrics(),
         links.clone(),
         log.backlog(),
-        opened.snapshots.writes.clone(),
+        opened.snapshots.clone(),
         batches,
     ));
     let checkpoints = Checkpoints {
@@ -227,6 +228,7 @@ async fn start_parts(
         read_queue,
         applied_bytes,
         snapshots: opened.snapshots,
+        store,
         snapshot_estimate,
         acceptor: opened.acceptor,
         addresses,
@@ -251,7 +253,7 @@ async fn start_raft(
     let mut config = config.to_openraft(&identity.cluster.to_string())?;
     turn_off_timer(&mut config, applier.timing.get());
     let mut log = log.clone();
-    if applier.is_on_disk() {
+    if applier.store().is_some() {
         log.omits_commands_to_apply = true;
         config.state_machine_channel_size = Some(COMMITS_DURING_A_SLOW_BATCH);
     }

@@ -26,6 +26,7 @@ use crate::machine::Stamper;
 use crate::network::{
     Acceptor, AddressResolver, NetworkFactory, Silence, SpareKeeper, serve_peers,
 };
+use crate::storage::erased_store::ErasedStore;
 use crate::storage::snapshots::SnapshotStore;
 
 /// What only the tasks need. They share the rest with the node.
@@ -35,6 +36,8 @@ pub(super) struct Tasks {
     pub read_queue: mpsc::Receiver<Ask>,
     pub applied_bytes: Arc<AtomicU64>,
     pub snapshots: SnapshotStore,
+    /// The machine, if it is on disk.
+    pub store: Option<Arc<dyn ErasedStore>>,
     pub snapshot_estimate: SnapshotEstimate,
     pub acceptor: Acceptor,
     pub addresses: AddressResolver,
@@ -50,7 +53,7 @@ impl Tasks {
         let (divergence, bootstrap) = (|| node.divergence.clone(), || node.bootstrap.clone());
         let (dialer, network) = (node.coordinator.dialer.clone(), self.network);
         let (keeper, spares) = SpareKeeper::new(&self.acceptor, dialer.clone(), self.addresses);
-        let requests = peer_requests(node, self.snapshots);
+        let requests = peer_requests(node, self.snapshots, self.store);
         let serve = move |member| requests.clone().serve(member);
         let viewer = coordinator();
 
@@ -147,10 +150,15 @@ fn proposer(
     }
 }
 
-fn peer_requests(node: &RaftNode, snapshots: SnapshotStore) -> Arc<PeerRequests> {
+fn peer_requests(
+    node: &RaftNode,
+    snapshots: SnapshotStore,
+    store: Option<Arc<dyn ErasedStore>>,
+) -> Arc<PeerRequests> {
     Arc::new(PeerRequests {
         coordinator: node.coordinator.clone(),
         snapshots,
+        store,
         tracer: node.tracer.clone(),
         log: node.log.clone(),
         divergence: node.divergence.clone(),

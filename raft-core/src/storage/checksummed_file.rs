@@ -6,8 +6,9 @@
 //! Layout: magic (8 bytes), header length (u32 LE), header (versioned postcard), body, and at the end
 //! the body's length (u64 LE) and the CRC-32 of everything before it.
 
+use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
@@ -47,9 +48,9 @@ pub(crate) fn write(
 }
 
 /// Returns the header and the offset of the body, without verifying the checksum. Blocking.
-fn read_header(file: &File, magic: &Magic) -> io::Result<(Vec<u8>, u64)> {
+fn read_header(mut input: impl Read, magic: &Magic) -> io::Result<(Vec<u8>, u64)> {
     let mut start = [0; START_BYTES as usize];
-    read_exact(file, &mut start, 0)?;
+    read_exact(&mut input, &mut start)?;
     let (found, length) = start.split_at(magic.len());
     if found != magic {
         return Err(corrupt_data("wrong file type"));
@@ -59,12 +60,12 @@ fn read_header(file: &File, magic: &Magic) -> io::Result<(Vec<u8>, u64)> {
         return Err(corrupt_data("its header is too long"));
     }
     let mut header = vec![0; header_bytes as usize];
-    read_exact(file, &mut header, START_BYTES)?;
+    read_exact(input, &mut header)?;
     Ok((header, START_BYTES + u64::from(header_bytes)))
 }
 
-fn read_exact(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    match file.read_exact_at(buffer, offset) {
+fn read_exact(mut input: impl Read, buffer: &mut [u8]) -> io::Result<()> {
+    match input.read_exact(buffer) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(corrupt_data("it is truncated"))
         }
@@ -80,23 +81,23 @@ fn body_bytes(file: &File, body_start: u64) -> io::Result<u64> {
 }
 
 /// Returns the header. The file must have been verified. Blocking.
-pub(crate) fn header<H: DeserializeOwned>(file: &File, magic: &Magic, what: &str) -> io::Result<H> {
-    codec::decode(what, &read_header(file, magic)?.0)
+pub(crate) fn header<H: DeserializeOwned>(
+    file: &Arc<File>,
+    magic: &Magic,
+    what: &str,
+) -> io::Result<H> {
+    codec::decode(what, &read_header(ReadAt::new(file, 0), magic)?.0)
 }
 
 /// Returns a reader for the body. The file must have been verified. Blocking.
 pub(crate) fn body(file: &Arc<File>, magic: &Magic) -> io::Result<impl Read + use<>> {
-    let (_, body_start) = read_header(file, magic)?;
+    let (_, body_start) = read_header(ReadAt::new(file, 0), magic)?;
     Ok(read_from(file, body_start).take(body_bytes(file, body_start)?))
 }
 
 /// Reads the file from `offset`, independently of other readers. Blocking.
 pub(crate) fn read_from(file: &Arc<File>, offset: u64) -> impl Read + use<> {
-    let read_at = ReadAt {
-        file: file.clone(),
-        offset,
-    };
-    BufReader::with_capacity(1 << 20, read_at)
+    BufReader::with_capacity(1 << 20, ReadAt::new(file, offset))
 }
 
 /// Verifies length and checksum, and returns the header. Blocking. Fails with `InvalidData` if the file is damaged, and
@@ -106,10 +107,10 @@ pub(crate) fn verify<H: DeserializeOwned>(
     magic: &Magic,
     what: &str,
 ) -> io::Result<H> {
-    let (header, body_start) = read_header(file, magic)?;
+    let (header, body_start) = read_header(ReadAt::new(file, 0), magic)?;
     let body_bytes = body_bytes(file, body_start)?;
     let mut trailer = [0; TRAILER_BYTES as usize];
-    read_exact(file, &mut trailer, body_start + body_bytes)?;
+    read_exact(ReadAt::new(file, body_start + body_bytes), &mut trailer)?;
     let (length, checksum) = trailer.split_at(8);
     if length != body_bytes.to_le_bytes() {
         return Err(corrupt_data("it is truncated or corrupt"));
@@ -124,9 +125,74 @@ pub(crate) fn verify<H: DeserializeOwned>(
     codec::decode(what, &header)
 }
 
+/// Returns the header and the body of a file that is still arriving. Neither is verified before the body has been read to
+/// its end: there, the reader of a corrupt or incomplete file fails instead of returning 0. Blocking.
+pub(crate) fn stream<H: DeserializeOwned, R: BufRead>(
+    mut input: R,
+    magic: &Magic,
+    what: &str,
+) -> io::Result<(H, impl Read + use<H, R>)> {
+    let (header, _) = read_header(&mut input, magic)?;
+    let mut checksum = crc32fast::Hasher::new();
+    for part in [&magic[..], &(header.len() as u32).to_le_bytes(), &header] {
+        checksum.update(part);
+    }
+    let body = StreamedBody {
+        input,
+        ahead: VecDeque::new(),
+        checksum,
+        bytes: 0,
+    };
+    Ok((codec::decode(what, &header)?, BufReader::new(body)))
+}
+
+struct StreamedBody<R> {
+    input: R,
+    /// What was read from `input` and not returned yet. Its end may be the trailer.
+    ahead: VecDeque<u8>,
+    checksum: crc32fast::Hasher,
+    bytes: u64,
+}
+
+impl<R> StreamedBody<R> {
+    fn check_trailer(&self) -> io::Result<()> {
+        let (length, mut checksum) = (self.bytes.to_le_bytes(), self.checksum.clone());
+        checksum.update(&length);
+        if self.ahead != [&length[..], &checksum.finalize().to_le_bytes()].concat() {
+            return Err(corrupt_data("it is truncated or corrupt"));
+        }
+        Ok(())
+    }
+}
+
+impl<R: BufRead> Read for StreamedBody<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.ahead.len() <= TRAILER_BYTES as usize {
+            let arrived = self.input.fill_buf()?;
+            if arrived.is_empty() {
+                return self.check_trailer().map(|()| 0);
+            }
+            let bytes = self.ahead.write(arrived)?;
+            self.input.consume(bytes);
+        }
+        let most = buffer.len().min(self.ahead.len() - TRAILER_BYTES as usize);
+        let read = self.ahead.read(&mut buffer[..most])?;
+        self.checksum.update(&buffer[..read]);
+        self.bytes += read as u64;
+        Ok(read)
+    }
+}
+
 struct ReadAt {
     file: Arc<File>,
     offset: u64,
+}
+
+impl ReadAt {
+    fn new(file: &Arc<File>, offset: u64) -> Self {
+        let file = file.clone();
+        Self { file, offset }
+    }
 }
 
 impl Read for ReadAt {
@@ -193,6 +259,25 @@ mod tests {
             let error = verify_bytes(&bytes).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {at}");
             assert!(verify_bytes(&whole[..at]).is_err(), "cut to {at}");
+        }
+    }
+
+    #[test]
+    fn stream_reaches_its_end_only_if_the_file_is_intact() {
+        let read = |bytes: &[u8], piece_bytes| {
+            let pieces = BufReader::with_capacity(piece_bytes, bytes);
+            let (header, body) = stream::<u32, _>(pieces, &KIND, "test header")?;
+            io::Result::Ok((header, io::read_to_string(body)?))
+        };
+        for body in ["", "a state that is longer than the trailer"] {
+            let whole = add_checksum(body.as_bytes());
+            for piece_bytes in [1, 5, 12, 13, 100] {
+                assert_eq!(read(&whole, piece_bytes).unwrap(), (7, body.to_owned()));
+                for (at, bytes) in flip_bits(&whole, 1) {
+                    assert!(read(&bytes, piece_bytes).is_err(), "byte {at}");
+                    assert!(read(&whole[..at], piece_bytes).is_err(), "cut to {at}");
+                }
+            }
         }
     }
 

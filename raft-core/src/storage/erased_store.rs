@@ -2,15 +2,27 @@
 
 use std::io;
 
+use bytes::Bytes;
+use tempfile::TempDir;
+
 use super::log::LogStore;
 use super::position::Position;
-use super::snapshots::{SnapshotFile, SnapshotStore};
+use super::snapshots::SnapshotStore;
+use super::unfinished_writes::UnfinishedWrite;
 use crate::failure::StartError;
 use crate::machine::{AnyMachine, ErasedResponse, SnapshotWriter};
 use crate::types::{Entry, NodeId, SnapshotMeta};
 
 /// One response for each command. `None` if the machine has skipped the command.
 pub(crate) type Responses = Vec<Option<ErasedResponse>>;
+
+/// An intact snapshot from the leader, after the machine's `restore`. Dropping it deletes the files.
+pub(crate) struct RestoredCopy {
+    pub position: Position,
+    /// The synced files. Or the machine's failure, which stops the node if the snapshot is installed.
+    pub files: io::Result<TempDir>,
+    pub _in_progress: [UnfinishedWrite; 2],
+}
 
 /// All functions block, except `synced`.
 pub(crate) trait ErasedStore: AnyMachine {
@@ -28,8 +40,10 @@ pub(crate) trait ErasedStore: AnyMachine {
     /// The position of the last sync.
     fn synced(&self) -> SnapshotMeta;
     fn freeze(&self) -> io::Result<(SnapshotWriter, Position)>;
-    /// Replaces the state by the leader's `snapshot`, which must be durable. Then deletes the snapshot.
-    fn install(&self, snapshot: &SnapshotFile) -> io::Result<()>;
+    /// Lets the machine restore the chunks of a snapshot while they arrive, beside its current files.
+    fn restore(&self, chunks: &mut dyn Iterator<Item = Bytes>) -> io::Result<RestoredCopy>;
+    /// Replaces the state by `copy`, atomically and durably.
+    fn install(&self, copy: RestoredCopy) -> io::Result<()>;
     /// The size of the machine's files.
     fn bytes(&self) -> io::Result<u64>;
 }

@@ -8,7 +8,7 @@
 //! cluster's version of commands if that has been raised. Its body is the state of the state machine.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
-use crate::storage::erased_store::ErasedStore;
+use crate::storage::erased_store::{ErasedStore, RestoredCopy};
 use crate::storage::position::Position;
 use crate::storage::unfinished_writes::{UnfinishedWrite, UnfinishedWrites};
 use crate::types::format::default_if_absent;
@@ -46,6 +46,15 @@ struct Header {
     command_version: Option<u32>,
 }
 
+impl From<Header> for Position {
+    fn from(header: Header) -> Self {
+        Self {
+            meta: header.meta,
+            command_version: header.command_version.unwrap_or(FIRST_COMMAND_VERSION),
+        }
+    }
+}
+
 /// A complete snapshot file. It remains readable after a newer snapshot has replaced it.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
@@ -53,12 +62,14 @@ pub(crate) struct SnapshotFile {
     file: Arc<File>,
 }
 
-/// A snapshot, as openraft passes it around.
+/// A snapshot, as openraft passes it around. The boxes keep it small, because each commit in openraft's queue has room for one.
 pub(crate) enum SnapshotData {
     /// A file in the snapshot folder.
     Whole(SnapshotFile),
     /// A file that was received and verified, but does not have its final name yet.
-    Received(PartialSnapshot),
+    Received(Box<PartialSnapshot>),
+    /// The files that a machine on disk has made of a received snapshot.
+    Restored(Box<RestoredCopy>),
     /// A machine on disk, which is copied when a follower is ready. The copy may be newer than the metadata.
     OnDemand(Arc<dyn ErasedStore>),
     /// No data. openraft uses only the metadata of a snapshot that it has asked to build.
@@ -74,6 +85,8 @@ pub(crate) struct SnapshotStore {
     pub expected_bytes: Arc<AtomicU64>,
     /// The snapshots that are being built, received, installed, or copied from a machine on disk.
     pub in_progress: UnfinishedWrites,
+    /// The snapshots that a machine on disk is restoring while they arrive.
+    pub restoring: UnfinishedWrites,
     /// Free space that a large snapshot must leave to the log. With 0, nothing is checked.
     pub reserve_bytes: u64,
 }
@@ -102,6 +115,12 @@ pub(crate) fn write_snapshot(
     checksummed_file::write(out, MAGIC, &header, state)
 }
 
+/// Reads a snapshot while it arrives: see [`checksummed_file::stream`]. Blocking.
+pub(crate) fn stream_snapshot(input: impl BufRead) -> io::Result<(Position, impl Read)> {
+    let (header, body) = checksummed_file::stream::<Header, _>(input, MAGIC, "its header")?;
+    Ok((header.into(), body))
+}
+
 impl SnapshotStore {
     /// Opens or creates the folder and removes incomplete files.
     pub fn open(folder: &Path) -> io::Result<Self> {
@@ -120,6 +139,7 @@ impl SnapshotStore {
             writes: UnfinishedWrites::default(),
             expected_bytes: Arc::default(),
             in_progress: UnfinishedWrites::default(),
+            restoring: UnfinishedWrites::default(),
             reserve_bytes: 0,
         }
     }
@@ -157,27 +177,41 @@ impl SnapshotStore {
         durable_fs::files(&self.folder, SUFFIX)
     }
 
-    /// Fails with `StorageFull` unless `bytes` can be written without using the reserve. Blocking.
-    fn check_space(&self, bytes: u64) -> io::Result<()> {
+    /// Fails with `StorageFull` unless `missing_bytes` can be written without using the reserve. `used_bytes` measures what
+    /// the snapshot has taken already. Blocking.
+    pub fn check_space(
+        &self,
+        missing_bytes: u64,
+        used_bytes: impl FnOnce() -> io::Result<u64>,
+    ) -> io::Result<()> {
         if self.reserve_bytes == 0 {
             return Ok(());
         }
         let free = durable_fs::free_bytes(&self.folder)?;
-        if free < bytes.saturating_add(self.reserve_bytes) {
+        let needed = missing_bytes.saturating_add(self.reserve_bytes);
+        if free < needed {
+            let used = used_bytes()?;
             let why = format!(
-                "the disk has too little space for a snapshot: {} MiB are free",
-                free >> 20
+                "the disk has too little space for a snapshot: it needs at least {} MiB, and {} MiB are free",
+                needed.saturating_add(used).div_ceil(1 << 20),
+                (free + used) >> 20
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         Ok(())
     }
 
+    /// Like [`check_space`](Self::check_space), for a snapshot of about `bytes` that is about to arrive. Blocking.
+    pub fn check_space_to_receive(&self, bytes: u64) -> io::Result<()> {
+        if bytes < SYNC_BYTES {
+            return Ok(());
+        }
+        self.check_space(bytes, || Ok(0))
+    }
+
     /// Creates a file for a snapshot of about `bytes` that is about to arrive. Blocking.
     pub fn receive(&self, bytes: u64) -> io::Result<PartialSnapshot> {
-        if bytes >= SYNC_BYTES {
-            self.check_space(bytes)?;
-        }
+        self.check_space_to_receive(bytes)?;
         self.begin(SnapshotProgress::begin("receive", None, bytes))
     }
 
@@ -259,7 +293,8 @@ impl PartialSnapshot {
         if self.unsynced >= SYNC_BYTES {
             self.file.as_file().sync_data()?;
             self.unsynced = 0;
-            self.store.check_space(0)?;
+            let used_bytes = || Ok(self.file.as_file().metadata()?.len());
+            self.store.check_space(0, used_bytes)?;
         }
         self.progress.add(bytes.len());
         Ok(())
@@ -318,12 +353,8 @@ impl SnapshotFile {
 
     /// The position at which the snapshot was taken. The file must have been verified. Blocking.
     pub fn position(&self) -> io::Result<Position> {
-        let header: Header = checksummed_file::header(&self.file, MAGIC, "its header")
-            .map_err(|error| self.with_path(error))?;
-        Ok(Position {
-            meta: header.meta,
-            command_version: header.command_version.unwrap_or(FIRST_COMMAND_VERSION),
-        })
+        let header = checksummed_file::header::<Header>(&self.file, MAGIC, "its header");
+        Ok(header.map_err(|error| self.with_path(error))?.into())
     }
 
     /// Verifies length and checksum and returns the metadata. Blocking.
@@ -368,6 +399,16 @@ mod tests {
             .unwrap();
         assert_eq!(partial.verify().unwrap(), meta(index));
         store.adopt(partial, &meta(index)).unwrap()
+    }
+
+    #[test]
+    fn receive_says_how_much_space_it_needs() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut store = SnapshotStore::open(folder.path()).unwrap();
+        store.reserve_bytes = 1 << 20;
+        store.receive(SYNC_BYTES).unwrap();
+        let error = store.receive(1 << 50).unwrap_err().to_string();
+        assert!(error.contains("at least 1073741825 MiB"), "{error}");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::consensus::gauges::set;
 use crate::membership::CAUGHT_UP_ENTRIES;
 use crate::metrics as names;
 use crate::status::{ClusterView, Health, MemberHealth, Metrics, Role, Status, stored_index};
+use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{Delay, Timing};
 use crate::types::{LogId, NodeId};
 
@@ -64,7 +65,7 @@ impl<'a> Checks<'a> {
             needed_election_timeout_ms: self.check_delay(status),
             members: self.check_members(&metrics, &before),
         };
-        log_changes(&status.progress.health, &health, status);
+        log_changes(&health, status, &self.watch.snapshots);
         self.watch.findings.lock().health = health;
         let view = self.watch.view(self.watch.status());
         set_voter_gauges(&view);
@@ -101,7 +102,7 @@ impl<'a> Checks<'a> {
 
     /// Returns whether the log hangs, and whether a snapshot hangs.
     fn check_disk(&mut self) -> (bool, bool) {
-        let (log, snapshot) = (&self.watch.log.writes, &self.watch.snapshot_writes);
+        let (log, snapshot) = (&self.watch.log.writes, &self.watch.snapshots.writes);
         let (log_age, snapshot_age) = (log.oldest_age(), snapshot.oldest_age());
         gauge!(names::OLDEST_WRITE_SECONDS).set(log_age.max(snapshot_age));
         let log_stall = self.log.check(!log_age.is_zero(), log.finished(), INTERVAL);
@@ -122,8 +123,8 @@ impl<'a> Checks<'a> {
         let batch_age = self.watch.batches.oldest_age();
         let is_busy = !batch_age.is_zero() && batch_age < LONGEST_BATCH;
         let has_work = expected.max(metrics.local_committed) > metrics.last_applied && !is_busy;
-        // A node that receives a snapshot applies nothing, but makes progress.
-        let progress = (metrics.last_applied, self.watch.snapshot_writes.finished());
+        // A node that writes a received snapshot applies nothing, but makes progress.
+        let progress = (metrics.last_applied, self.watch.snapshots.writes.finished());
         let stall = self.apply.check(has_work, progress, INTERVAL);
         gauge!(names::APPLY_STALL_SECONDS).set(stall);
         stall >= self.timing.replication_timeout
@@ -176,7 +177,8 @@ impl<'a> Checks<'a> {
 }
 
 /// Writes one line when a sickness begins, and one when the last has ended.
-fn log_changes(before: &Health, now: &Health, status: &Status) {
+fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore) {
+    let before = &status.progress.health;
     if now.log_hangs && !before.log_hangs {
         tracing::error!(
             "the disk is stalled: a write to the log does not complete. This node rejects requests until it does; \
@@ -195,7 +197,11 @@ fn log_changes(before: &Health, now: &Health, status: &Status) {
         );
     }
     if now.is_stuck && !before.is_stuck && !now.log_hangs {
-        if status.progress.committed_index > status.progress.applied_index {
+        if !snapshots.restoring.is_empty() {
+            tracing::info!(
+                "this node rejects requests until it has restored the leader's snapshot"
+            );
+        } else if status.progress.committed_index > status.progress.applied_index {
             tracing::warn!(
                 "this node does not apply the committed entries that it has, and rejects requests until it does. \
                  Unless it is loading a large snapshot, check its disk and restart it"

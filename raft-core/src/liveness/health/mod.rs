@@ -30,6 +30,7 @@ use super::Liveness;
 use crate::network::{PeerLinks, Reply, Request};
 use crate::status::{ClusterView, Health, MetricsReceiver, Status, other_members};
 use crate::storage::log::Backlog;
+use crate::storage::snapshots::SnapshotStore;
 use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::timing::{Delay, SharedTiming};
 use crate::types::NodeId;
@@ -38,7 +39,7 @@ pub(crate) struct HealthWatch {
     metrics: MetricsReceiver,
     links: Arc<PeerLinks>,
     log: Arc<Backlog>,
-    snapshot_writes: UnfinishedWrites,
+    snapshots: SnapshotStore,
     /// The batch that a machine on disk is applying.
     batches: UnfinishedWrites,
     timing: SharedTiming,
@@ -61,14 +62,14 @@ impl HealthWatch {
         metrics: MetricsReceiver,
         links: Arc<PeerLinks>,
         log: Arc<Backlog>,
-        snapshot_writes: UnfinishedWrites,
+        snapshots: SnapshotStore,
         batches: UnfinishedWrites,
     ) -> Self {
         Self {
             metrics,
             links,
             log,
-            snapshot_writes,
+            snapshots,
             batches,
             timing: liveness.timing.clone(),
             liveness,
@@ -95,7 +96,7 @@ impl HealthWatch {
 
     /// Whether this node waits for its disk, or for a machine on disk.
     pub fn is_writing(&self) -> bool {
-        let writes = [&self.log.writes, &self.snapshot_writes, &self.batches];
+        let writes = [&self.log.writes, &self.snapshots.writes, &self.batches];
         writes.iter().any(|it| !it.oldest_age().is_zero())
     }
 
