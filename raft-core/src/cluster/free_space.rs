@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::apply::SnapshotEstimate;
@@ -17,7 +17,6 @@ use crate::consensus::gauges::set;
 use crate::metrics::{FREE_SPACE_BYTES, FREE_SPACE_FLOOR_BYTES};
 use crate::runtime::blocking;
 use crate::storage::durable_fs::free_bytes;
-use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Enough for RocksDB to write a full memtable, and the write-ahead log of the next.
@@ -70,7 +69,8 @@ pub(crate) async fn watch_free_space(
             return;
         }
         if low && coordinator.raft.is_leader() {
-            transfer_to_voter_with_space(&coordinator).await;
+            let why = "this disk is nearly full";
+            coordinator.transfer_to_working_voter(why).await;
         }
         match (was_low, low) {
             (false, true) => tracing::error!(
@@ -82,25 +82,6 @@ pub(crate) async fn watch_free_space(
             ),
             (true, false) => tracing::info!(free_bytes, "above the free-space floor again"),
             _ => {}
-        }
-    }
-}
-
-async fn transfer_to_voter_with_space(coordinator: &MembershipCoordinator) {
-    let view = coordinator.view();
-    let can_lead = |node: &NodeId| {
-        view.status.membership.is_voter(*node) && !view.reports[node].progress.low_on_space
-    };
-    for voter in view.working().into_iter().filter(can_lead) {
-        let deadline = Instant::now() + coordinator.timing().handover_timeout;
-        match coordinator.transfer(Some(voter), deadline).await {
-            Ok(leader) => {
-                tracing::warn!(%leader, "transferred leadership, because this disk is nearly full");
-                return;
-            }
-            Err(error) => {
-                tracing::debug!(%voter, %error, "this voter cannot become the leader now")
-            }
         }
     }
 }

@@ -30,6 +30,28 @@ impl MembershipCoordinator {
         self.wait_for_leader_after(term, deadline).await
     }
 
+    /// Tries the other voters that are healthy and have space, until one takes over. `why` is for the log.
+    pub(super) async fn transfer_to_working_voter(&self, why: &str) {
+        let view = self.view();
+        let can_lead = |node: &NodeId| {
+            *node != self.identity.node
+                && view.status.membership.is_voter(*node)
+                && !view.reports[node].progress.low_on_space
+        };
+        for voter in view.working().into_iter().filter(can_lead) {
+            let deadline = Instant::now() + self.timing().handover_timeout;
+            match self.transfer(Some(voter), deadline).await {
+                Ok(leader) => {
+                    tracing::warn!(%leader, "transferred leadership, because {why}");
+                    return;
+                }
+                Err(error) => {
+                    tracing::debug!(%voter, %error, "this voter cannot become the leader now")
+                }
+            }
+        }
+    }
+
     /// Tells the successor to run for election. Returns the term that ends. The caller must have locked `changing`.
     async fn begin_transfer(
         &self,

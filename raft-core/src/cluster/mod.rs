@@ -5,8 +5,9 @@
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
 //!   `duplicate_node` looks for a second process with the same identity, and `clone_marker` persists that one was found.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
-//!   `free_space` watches the disk. `peer_requests` serves the other members, and `questions` the program on top.
-//!   `snapshot_receiver` takes the leader's snapshots. `moved_members` finds members that have new addresses while there is no leader.
+//!   `free_space` watches the disk, and `failed_copies` a machine on disk. `peer_requests` serves the other members,
+//!   `snapshot_receiver` takes their snapshots, and `questions` serves the program on top. `moved_members` finds members
+//!   that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
 //!   `divergence` stops a node whose data contradicts the data of the others. `checkpoints` gets the hashes of their states.
 //!
@@ -24,6 +25,7 @@ pub(crate) mod clone_marker;
 mod command_version;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
+pub(crate) mod failed_copies;
 pub(crate) mod free_space;
 mod leadership_transfer;
 pub(crate) mod membership_coordinator;

@@ -37,7 +37,8 @@ pub type DiskError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// The methods may block, because they never run on an async worker. The node calls one at a time, but
 /// [reads](DiskNode::read), the writers of frozen states and [`restore`](Self::restore) run beside them. An error or a panic
-/// stops the node with a [`MachineFailure`](crate::MachineFailure), except in `freeze`, where it only fails that copy.
+/// stops the node with a [`MachineFailure`](crate::MachineFailure), except in `freeze` and its writer. There it makes the node
+/// [unhealthy](crate::Health::snapshot_hangs) until a later copy succeeds.
 pub trait DiskStateMachine: Send + Sync + Sized + 'static {
     /// The replicated command. The rules of [`StateMachine::Command`](crate::StateMachine::Command) apply.
     type Command: Serialize + DeserializeOwned + Send + 'static;

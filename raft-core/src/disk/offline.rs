@@ -51,13 +51,17 @@ pub fn verify_backup<M: DiskStateMachine>(
     Ok(info)
 }
 
-/// Like [`crate::verify`]. Applies the rest of the log to a copy of the machine's files in `TMPDIR`. Blocking.
+/// Like [`crate::verify`]. Applies the rest of the log to a copy of the machine's files in `TMPDIR`, and reads the whole
+/// state with [`freeze`](DiskStateMachine::freeze). Blocking.
 pub fn verify<M: DiskStateMachine>(
     directory: &Path,
     open_machine: impl Fn(&Path) -> Result<M, DiskError>,
 ) -> Result<Inspection, StartError> {
     let scratch = TempDir::new()?;
-    let (mut seen, _) = replay_on_copy(directory, &open_machine, scratch.path())?;
+    let (mut seen, opened) = replay_on_copy(directory, &open_machine, scratch.path())?;
+    if let Some(Err(error)) = opened.map(|opened| opened.freeze()?(&mut io::sink())) {
+        seen.problems.push(error.to_string());
+    }
     list_divergence(directory, Some(build_of::<M>()), &mut seen)?;
     Ok(seen)
 }

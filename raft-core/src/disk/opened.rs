@@ -170,7 +170,11 @@ impl<M: DiskStateMachine> Opened<M> {
     }
 
     pub fn freeze(&self) -> io::Result<SnapshotWriter> {
-        call("freeze", || self.machine.freeze()).map(guard_writer)
+        let write = call("freeze", || self.machine.freeze())?;
+        Ok(guard_writer(write, |message| MachineFailure::Disk {
+            method: "freeze",
+            message,
+        }))
     }
 
     /// If the machine fails, so does the writer.

@@ -199,12 +199,22 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         let opened = slot.as_ref().ok_or_else(has_failed)?;
         let snapshots = self.snapshots.get().ok_or_else(has_failed)?;
         // The machine may need temporary files for the copy.
-        let (in_progress, write) = (snapshots.in_progress.begin(), opened.freeze()?);
+        let (in_progress, snapshots) = (snapshots.in_progress.begin(), snapshots.clone());
+        let write = opened.freeze();
+        let write = write.inspect_err(|error| snapshots.note_copy(Err(error)))?;
         let write: SnapshotWriter = Box::new(move |out| {
             let _in_progress = in_progress;
-            write(out)
+            let written = write(out);
+            snapshots.note_copy(written.as_ref().copied());
+            written
         });
         Ok((write, opened.ledger.position.clone()))
+    }
+
+    fn has_failed_to_copy(&self) -> bool {
+        self.snapshots
+            .get()
+            .is_some_and(SnapshotStore::has_failed_copy)
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = Bytes>) -> io::Result<RestoredCopy> {

@@ -19,14 +19,18 @@ pub(crate) fn restore_machine<M: StateMachine>(
 /// Calls [`StateMachine::freeze`]. If that panics, the writer fails.
 pub(crate) fn freeze_machine<M: StateMachine>(machine: &M) -> SnapshotWriter {
     let frozen = catch_panic(|| machine.freeze());
-    guard_writer(frozen.unwrap_or_else(|message| {
+    let write = frozen.unwrap_or_else(|message| {
         Box::new(move |_| Err(io::Error::other(panicked("freeze", &message))))
-    }))
+    });
+    guard_writer(write, MachineFailure::Freeze)
 }
 
 /// Turns the errors and panics of a machine's writer into a [`MachineFailure`].
-pub(crate) fn guard_writer(write: SnapshotWriter) -> SnapshotWriter {
-    Box::new(|out| blame(out, "freeze", MachineFailure::Freeze, |file| write(file)))
+pub(crate) fn guard_writer(
+    write: SnapshotWriter,
+    failure: fn(String) -> MachineFailure,
+) -> SnapshotWriter {
+    Box::new(move |out| blame(out, "freeze", failure, |file| write(file)))
 }
 
 /// Lets `work` use `file`. If it fails although the file has worked, the error is a [`MachineFailure`].

@@ -210,6 +210,10 @@ impl RaftNetworkV2<C> for Network {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        if matches!(&snapshot.snapshot, SnapshotData::OnDemand(store) if store.has_failed_to_copy())
+        {
+            return Err(unreachable_error("this node cannot copy its state").into());
+        }
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let (peer, transfers) = (self.target, self.factory.transfers.clone());
         let _sending = transfers.begin_transfer(peer, last);

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::RaftNode;
 use super::watchdog::watch_main_loop;
+use crate::cluster::failed_copies::watch_copies;
 use crate::cluster::free_space::watch_free_space;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
@@ -53,7 +54,7 @@ impl Tasks {
         let (divergence, bootstrap) = (|| node.divergence.clone(), || node.bootstrap.clone());
         let (dialer, network) = (node.coordinator.dialer.clone(), self.network);
         let (keeper, spares) = SpareKeeper::new(&self.acceptor, dialer.clone(), self.addresses);
-        let requests = peer_requests(node, self.snapshots, self.store);
+        let requests = peer_requests(node, self.snapshots, self.store.clone());
         let serve = move |member| requests.clone().serve(member);
         let viewer = coordinator();
 
@@ -119,6 +120,10 @@ impl Tasks {
                 .run()
                 .boxed(),
         ];
+        if let Some(store) = self.store {
+            // Hands over the leadership while the machine cannot copy its state.
+            tasks.push(watch_copies(coordinator(), store).boxed());
+        }
         if self.is_empty && node.bootstrap.identity().joined.is_none() {
             // Lets a new cluster begin with the command version of its members, and then ends.
             tasks.push(coordinator().raise_version_of_new_cluster().boxed());

@@ -18,7 +18,7 @@ use crate::types::NodeId;
 pub struct Health {
     /// Whether a write or sync of the log has stalled.
     pub log_hangs: bool,
-    /// Whether a write or sync of a snapshot has stalled.
+    /// Whether a write or sync of a snapshot has stalled, or a machine on disk has failed to copy its state.
     pub snapshot_hangs: bool,
     /// Whether the node knows of committed entries, and has stalled in receiving or applying them.
     pub is_stuck: bool,

@@ -24,7 +24,7 @@ pub(crate) struct RestoredCopy {
     pub _in_progress: [UnfinishedWrite; 2],
 }
 
-/// All functions block, except `synced`.
+/// All functions block, except `synced` and `has_failed_to_copy`.
 pub(crate) trait ErasedStore: AnyMachine {
     /// Opens or creates the machine's files, syncs them, and returns their position. Finishes the installation of the
     /// current snapshot, if there is one.
@@ -40,6 +40,8 @@ pub(crate) trait ErasedStore: AnyMachine {
     /// The position of the last sync.
     fn synced(&self) -> SnapshotMeta;
     fn freeze(&self) -> io::Result<(SnapshotWriter, Position)>;
+    /// Whether the machine has failed in the last `freeze` or its writer.
+    fn has_failed_to_copy(&self) -> bool;
     /// Lets the machine restore the chunks of a snapshot while they arrive, beside its current files.
     fn restore(&self, chunks: &mut dyn Iterator<Item = Bytes>) -> io::Result<RestoredCopy>;
     /// Replaces the state by `copy`, atomically and durably.

@@ -12,13 +12,14 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use crate::error::with_context;
+use crate::machine::MachineFailure;
 use crate::metrics::SnapshotProgress;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
@@ -87,6 +88,7 @@ pub(crate) struct SnapshotStore {
     pub in_progress: UnfinishedWrites,
     /// The snapshots that a machine on disk is restoring while they arrive.
     pub restoring: UnfinishedWrites,
+    has_failed_copy: Arc<AtomicBool>,
     /// Free space that a large snapshot must leave to the log. With 0, nothing is checked.
     pub reserve_bytes: u64,
 }
@@ -140,6 +142,7 @@ impl SnapshotStore {
             expected_bytes: Arc::default(),
             in_progress: UnfinishedWrites::default(),
             restoring: UnfinishedWrites::default(),
+            has_failed_copy: Arc::default(),
             reserve_bytes: 0,
         }
     }
@@ -161,6 +164,28 @@ impl SnapshotStore {
     /// The newest snapshot, without verifying it again.
     pub fn current(&self) -> Option<(SnapshotMeta, SnapshotFile)> {
         self.current.lock().clone()
+    }
+
+    /// Whether the last copy of a machine on disk has failed.
+    pub fn has_failed_copy(&self) -> bool {
+        self.has_failed_copy.load(Ordering::Relaxed)
+    }
+
+    /// Records how a copy of a machine on disk has ended. An error of its destination, such as a lost connection, says nothing
+    /// about the machine.
+    pub fn note_copy(&self, result: Result<(), &io::Error>) {
+        match result {
+            Ok(()) => self.has_failed_copy.store(false, Ordering::Relaxed),
+            Err(error) if MachineFailure::of(error).is_some() => {
+                self.has_failed_copy.store(true, Ordering::Relaxed);
+                tracing::error!(
+                    %error,
+                    "this node cannot copy its state for a follower or a backup, and is unhealthy until it can. If its \
+                     files are corrupt, replace the node"
+                );
+            }
+            Err(_) => {}
+        }
     }
 
     /// Deletes all snapshots, durably. Blocking.

@@ -58,7 +58,7 @@ impl<'a> Checks<'a> {
         let (log_hangs, snapshot_hangs) = self.check_disk();
         let health = Health {
             log_hangs,
-            snapshot_hangs,
+            snapshot_hangs: snapshot_hangs || self.watch.snapshots.has_failed_copy(),
             is_stuck: self.check_apply(&metrics),
             commits_nothing: self.check_commits(status, leads),
             sync_ms: status.progress.health.sync_ms,
@@ -185,7 +185,8 @@ fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore) {
              check the disk"
         );
     }
-    if now.snapshot_hangs && !before.snapshot_hangs {
+    // A failed copy is logged where it happens.
+    if now.snapshot_hangs && !before.snapshot_hangs && !snapshots.has_failed_copy() {
         tracing::error!(
             "the disk is stalled: a write of a snapshot does not complete; check the disk"
         );
