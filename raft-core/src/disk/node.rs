@@ -15,10 +15,10 @@ use super::{DiskError, DiskStateMachine};
 use crate::config::Config;
 use crate::consensus::apply::Machine;
 use crate::consensus::pending::Applied;
-use crate::error::{ProposeError, ReadError};
+use crate::error::{ProposeError, ReadError, WaitError};
 use crate::failure::StartError;
 use crate::machine::Stamper;
-use crate::node::RaftNode;
+use crate::node::{RaftNode, StateChanges};
 use crate::sessions::{CommandId, SessionError, SessionId, SessionProposer};
 
 /// Far below tokio's 512 threads for blocking work, which the node needs too.
@@ -131,6 +131,26 @@ impl<M: DiskStateMachine> DiskNode<M> {
         match reading.await {
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
             result => result.ok().flatten().ok_or(ReadError::Behind),
+        }
+    }
+
+    /// Like [`Node::wait_for_state`](crate::Node::wait_for_state). Each call of `find` is a [`read`](Self::read), and no
+    /// thread is used between two calls.
+    pub async fn wait_for_state<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        mut find: impl FnMut(&M) -> Option<T> + Send + 'static,
+    ) -> Result<T, WaitError> {
+        let mut changes = StateChanges::new(self, deadline);
+        loop {
+            changes.next().await?;
+            match self.read(deadline, |machine| (find(machine), find)).await {
+                Ok((Some(found), _)) => return Ok(found),
+                Ok((None, returned)) => find = returned,
+                // The machine of a failed installation is gone before the node knows why.
+                Err(_) if Instant::now() < deadline => return Err(WaitError::Stopped),
+                Err(_) => return Err(changes.timeout_error()),
+            }
         }
     }
 }

@@ -153,8 +153,9 @@ impl<C> SessionCommand<C> {
         }
     }
 
+    /// A client must be able to open a session while the disk is full, for the commands that free space.
     pub(super) fn priority(&self, of_command: fn(&C) -> Priority) -> Priority {
-        self.command().map_or(Priority::Normal, of_command)
+        self.command().map_or(Priority::High, of_command)
     }
 
     pub(super) fn version(&self, of_command: fn(&C) -> u32) -> u32 {

@@ -120,7 +120,7 @@ where
     M: StateMachine<Response: Serialize + DeserializeOwned>,
 {
     /// Opens a session, which is valid on all nodes. After an error, simply call this again: a session that nobody uses
-    /// expires.
+    /// expires. Opening and closing have [`Priority::High`](crate::Priority::High), so they work while the disk is full.
     pub async fn open_session(&self, deadline: Instant) -> Result<SessionId, ProposeError> {
         let limit = self.read(Sessions::limit);
         self.sessions().open(limit, deadline).await
