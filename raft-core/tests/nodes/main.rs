@@ -12,6 +12,7 @@ mod leadership;
 mod place;
 mod rollback;
 mod sessions;
+mod small_disk;
 mod space;
 mod stamps;
 mod support;

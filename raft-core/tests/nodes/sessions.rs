@@ -127,3 +127,19 @@ async fn retry_of_a_skipped_command_is_refused() {
     let next = node.propose_in_session(id(2), 14, deadline()).await;
     assert_eq!(next.unwrap().response, 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sessions_open_and_close_while_the_disk_is_full() {
+    let mut place = Place::new("n0", Start::Alone);
+    place.config.free_space_floor_bytes = u64::MAX;
+    let node = place.start::<Machine>().await;
+    wait_for("the warning", || node.status().progress.low_on_space).await;
+    let session = node.open_session(deadline()).await.unwrap();
+    let id = CommandId {
+        session,
+        sequence: 1,
+    };
+    let ordinary = node.propose_in_session(id, 7, deadline()).await;
+    assert_eq!(ordinary, Err(raft_core::ProposeError::DiskFull.into()));
+    node.close_session(session, deadline()).await.unwrap();
+}

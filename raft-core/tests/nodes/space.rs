@@ -22,7 +22,6 @@ async fn entries_that_a_snapshot_covers_are_kept_up_to_a_size() {
 
 mod real_time {
     use std::io::{self, Read};
-    use std::process::Command;
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Duration;
 
@@ -31,9 +30,9 @@ mod real_time {
     };
 
     use super::*;
+    use crate::small_disk::is_on_small_disk;
 
     const MIB: u64 = 1 << 20;
-    const SMALL_DISK: &str = "PALISADE_ON_SMALL_DISK";
 
     static LARGEST_FROZEN: AtomicU64 = AtomicU64::new(0);
 
@@ -69,24 +68,11 @@ mod real_time {
         }
     }
 
-    /// Runs a test again, with 300 MiB for its temporary files.
-    fn run_on_small_disk(test: &str) {
-        let disk = tempfile::tempdir().unwrap();
-        let script = r#"mount -t tmpfs -o size=300m tmpfs "$TMPDIR" && exec "$@""#;
-        let status = Command::new("unshare")
-            .args(["--map-root-user", "--mount", "sh", "-c", script, "sh"])
-            .arg(std::env::current_exe().unwrap())
-            .args([test, "--exact", "--ignored"])
-            .envs([("TMPDIR", disk.path()), (SMALL_DISK, disk.path())])
-            .status();
-        assert!(status.unwrap().success());
-    }
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "it mounts a file system: `make campaigns` runs it"]
     async fn node_warns_of_a_snapshot_that_will_not_fit_and_survives_it() {
-        if std::env::var_os(SMALL_DISK).is_none() {
-            return run_on_small_disk(std::thread::current().name().unwrap());
+        if !is_on_small_disk() {
+            return;
         }
         let mut place = Place::new("n0", Start::Alone);
         place.config.free_space_floor_bytes = 64 * MIB;

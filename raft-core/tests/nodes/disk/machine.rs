@@ -1,6 +1,6 @@
 //! The store of the example `sqlite`, with switches for faults and mistakes.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -22,6 +22,8 @@ pub const NEW: &str = "new";
 pub const COUNTER: &str = "counter";
 /// Only the value of this key is compared between the nodes.
 pub const COMPARED: &str = "compared";
+/// `restore` waits while a file with this name is beside the data directory.
+pub const SLOW_RESTORE: &str = "slow-restore";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mistake {
@@ -41,6 +43,7 @@ pub struct Switches {
     pub skipped_index: Option<u64>,
     pub is_slow: AtomicBool,
     pub is_waiting: AtomicBool,
+    pub is_unreadable: AtomicBool,
     pub commands: AtomicUsize,
     pub batches: AtomicUsize,
     pub copies: AtomicUsize,
@@ -133,6 +136,9 @@ impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
     fn freeze(&self) -> Result<SnapshotWriter, DiskError> {
         let (store, switches) = (self.store.clone(), self.switches.clone());
         switches.copies.fetch_add(1, Ordering::SeqCst);
+        if switches.is_unreadable.load(Ordering::SeqCst) {
+            return Ok(Box::new(|_| Err(io::Error::other("a block is corrupt"))));
+        }
         if switches.mistake != Mistake::FreezesLate {
             return store.freeze();
         }
@@ -148,6 +154,11 @@ impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
 
     fn restore(snapshot: &mut dyn Read, directory: &Path) -> Result<(), DiskError> {
         tracing::info!("restoring");
+        wait_while(|| {
+            directory
+                .ancestors()
+                .any(|it| it.join(SLOW_RESTORE).exists())
+        });
         Store::restore(snapshot, directory)
     }
 

@@ -3,6 +3,7 @@
 mod backups;
 #[path = "../../../examples/sqlite/commands.rs"]
 mod commands;
+mod copies;
 mod machine;
 mod power_cuts;
 mod real_time;
@@ -14,6 +15,7 @@ mod rocksdb_store;
 #[path = "../../../examples/sqlite/store.rs"]
 mod store;
 mod victim;
+mod waiting;
 
 use std::path::Path;
 use std::sync::Arc;
