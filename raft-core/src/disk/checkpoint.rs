@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::panic::resume_unwind;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,14 +21,20 @@ use crate::types::NodeId;
 /// There is one part for the position in the log, and one for each session.
 #[derive(Debug)]
 #[must_use = "store it in the same transaction as the batch"]
-pub struct Checkpoint(Vec<(u32, Vec<u8>)>);
+pub struct Checkpoint {
+    parts: Vec<(u32, Vec<u8>)>,
+    crashes: bool,
+}
 
 impl IntoIterator for Checkpoint {
     type Item = (u32, Vec<u8>);
     type IntoIter = std::vec::IntoIter<Self::Item>;
 
     fn into_iter(self) -> Self::IntoIter {
-        self.0.into_iter()
+        if self.crashes {
+            resume_unwind(Box::new("a simulated crash"));
+        }
+        self.parts.into_iter()
     }
 }
 
@@ -71,6 +78,8 @@ pub(super) struct Ledger {
     pub node: NodeId,
     pub position: Position,
     pub sessions: SessionTable,
+    /// Set by `check_machine`: `apply` panics when it takes the parts, which is before it can have stored one.
+    pub crashes: bool,
     slots: BTreeMap<SessionId, u32>,
     empty_slots: Vec<u32>,
     /// By the number of the slot.
@@ -84,6 +93,7 @@ impl Ledger {
             node,
             position: Position::default(),
             sessions: SessionTable::tracking_changes([]),
+            crashes: false,
             slots: BTreeMap::new(),
             empty_slots: Vec::new(),
             checksums: BTreeMap::new(),
@@ -153,7 +163,10 @@ impl Ledger {
             sum_of_slots: self.sum_of_slots,
         };
         parts.insert(0, head.encode()?.0);
-        Ok(Checkpoint(parts.into_iter().collect()))
+        Ok(Checkpoint {
+            parts: parts.into_iter().collect(),
+            crashes: self.crashes,
+        })
     }
 
     /// Returns the slot to write for a session. `None` if the session has ended before it had one.

@@ -1,12 +1,15 @@
 //! State machines that keep their state in files of their own, such as a database.
 //!
 //! Implement [`DiskStateMachine`], and start a [`DiskNode`]. The state can be larger than the memory, a restart does not
-//! read it, and a full copy is made only for a follower or a backup. `examples/sqlite` is a complete program.
+//! read it, and a full copy is made only for a follower or a backup. `examples/sqlite` and `examples/rocksdb` are
+//! complete programs. With the feature `simulation`, `check_machine` tests a machine.
 //!
 //! The machine stores a [`Checkpoint`] atomically with each batch of commands. After a crash, the node continues with the
 //! first command after the checkpoint that has survived. So each command takes effect exactly once.
 
 mod batch;
+#[cfg(feature = "simulation")]
+mod check;
 mod checkpoint;
 mod directory;
 mod node;
@@ -23,6 +26,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::batch::Batch;
+#[cfg(feature = "simulation")]
+pub use self::check::check_machine;
 pub use self::checkpoint::Checkpoint;
 pub use self::node::DiskNode;
 pub use self::offline::{back_up_directory, restore, verify, verify_backup};

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 pub struct Random(SmallRng);
 
 impl Random {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         // The faults use the seed itself. So they do not depend on how many numbers a generator takes.
         Self(SmallRng::seed_from_u64(!seed))
     }

@@ -1,6 +1,7 @@
 //! State machines on disk, with the stores of the examples `sqlite` and `rocksdb`.
 
 mod backups;
+mod check;
 #[path = "../../../examples/sqlite/commands.rs"]
 mod commands;
 mod copies;
