@@ -1,13 +1,16 @@
-//! Measures the library with the store of the example `kv` or `sqlite`: the speed of writes, or the cost of a large state.
+//! Measures the library with the stores of the examples: the speed of writes, the cost of a large state, or a new member.
 //!
 //! The nodes run in this process and talk over loopback, without TLS. They sync their logs, all to the same disk.
 #![expect(clippy::print_stdout, reason = "the figures are its output")]
 
 #[path = "../sqlite/commands.rs"]
 mod commands;
+mod join;
 #[path = "../kv/store.rs"]
 mod kv;
 mod nodes;
+#[path = "../rocksdb/store.rs"]
+mod rocksdb;
 #[path = "../sqlite/store.rs"]
 mod sqlite;
 mod state;
@@ -23,7 +26,7 @@ use futures::future::try_join_all;
 
 use crate::nodes::AnyNode;
 
-/// Measures writes per second and latency on three nodes, or what a large state costs one node
+/// Measures writes per second and latency on three nodes, what a large state costs one node, or how a fourth node joins
 #[derive(Parser)]
 struct Settings {
     /// Where to make a temporary directory for the nodes. It should be on a disk, which /tmp may not be
@@ -41,6 +44,12 @@ struct Settings {
     /// Keep the state in SQLite instead of in memory
     #[arg(long)]
     on_disk: bool,
+    /// Measure instead how a new member joins this many megabytes of values in SQLite, such as 500
+    #[arg(long, conflicts_with_all = ["rounds", "state_mb"])]
+    join_mb: Option<NonZeroUsize>,
+    /// Let the new member join a state in RocksDB
+    #[arg(long, requires = "join_mb", conflicts_with = "on_disk")]
+    rocksdb: bool,
 }
 
 #[tokio::main]
@@ -50,7 +59,16 @@ async fn main() -> Result<()> {
     if let Some(megabytes) = settings.state_mb {
         return state::measure(folder.path(), megabytes.get(), settings.on_disk).await;
     }
-    let nodes = Arc::new(AnyNode::start_three(folder.path(), settings.on_disk).await?);
+    if let Some(megabytes) = settings.join_mb.map(NonZeroUsize::get) {
+        let (folder, time) = (folder.path(), *settings.time);
+        return if settings.rocksdb {
+            join::measure(folder, megabytes, time, rocksdb::Store::open).await
+        } else {
+            join::measure(folder, megabytes, time, sqlite::Store::open).await
+        };
+    }
+    let open = async |config, listener| AnyNode::open(config, listener, settings.on_disk).await;
+    let nodes = Arc::new(nodes::start_three(folder.path(), open).await?);
     let shared = nodes.clone();
     let put = move |key, value| {
         let nodes = shared.clone();

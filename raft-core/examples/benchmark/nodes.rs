@@ -13,11 +13,40 @@ use tokio::time::sleep;
 
 use crate::{commands, kv, sqlite};
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const PATIENCE: Duration = Duration::from_secs(1_800);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub fn deadline() -> Instant {
     Instant::now() + PATIENCE
+}
+
+pub async fn configure_one(folder: &Path, start: Start) -> Result<(Config, TcpListener)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let member = Member::new("one", listener.local_addr()?.to_string());
+    Ok((Config::new(folder.join("one"), member, start), listener))
+}
+
+/// Returns the leader first.
+pub async fn start_three<N: Deref<Target = RaftNode>>(
+    folder: &Path,
+    open: impl AsyncFn(Config, TcpListener) -> Result<N>,
+) -> Result<Vec<N>> {
+    let (mut listeners, mut peers) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        peers.push(listener.local_addr()?.to_string());
+        listeners.push(listener);
+    }
+    let starting = listeners.into_iter().zip(&peers).map(|(listener, own)| {
+        let start = Start::InitialPeers(peers.clone());
+        let config = Config::new(folder.join(own), Member::new(own, own), start);
+        open(config, listener)
+    });
+    let mut nodes = try_join_all(starting).await?;
+    nodes[0].read_barrier(deadline()).await?;
+    let leader = nodes.iter().position(|node| node.is_leader());
+    nodes.swap(0, leader.context("the leader has changed")?);
+    Ok(nodes)
 }
 
 pub enum AnyNode {
@@ -37,7 +66,7 @@ impl Deref for AnyNode {
 }
 
 impl AnyNode {
-    async fn open(config: Config, listener: TcpListener, is_on_disk: bool) -> Result<Self> {
+    pub async fn open(config: Config, listener: TcpListener, is_on_disk: bool) -> Result<Self> {
         Ok(if is_on_disk {
             Self::OnDisk(DiskNode::open(config, listener, sqlite::Store::open, ()).await?)
         } else {
@@ -46,30 +75,8 @@ impl AnyNode {
     }
 
     pub async fn start_alone(folder: &Path, is_on_disk: bool) -> Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let member = Member::new("alone", listener.local_addr()?.to_string());
-        let config = Config::new(folder.join("alone"), member, Start::Alone);
+        let (config, listener) = configure_one(folder, Start::Alone).await?;
         Self::open(config, listener, is_on_disk).await
-    }
-
-    /// Returns the leader first.
-    pub async fn start_three(folder: &Path, is_on_disk: bool) -> Result<Vec<Self>> {
-        let (mut listeners, mut peers) = (Vec::new(), Vec::new());
-        for _ in 0..3 {
-            let listener = TcpListener::bind("127.0.0.1:0").await?;
-            peers.push(listener.local_addr()?.to_string());
-            listeners.push(listener);
-        }
-        let starting = listeners.into_iter().zip(&peers).map(|(listener, own)| {
-            let start = Start::InitialPeers(peers.clone());
-            let config = Config::new(folder.join(own), Member::new(own, own), start);
-            Self::open(config, listener, is_on_disk)
-        });
-        let mut nodes = try_join_all(starting).await?;
-        nodes[0].read_barrier(deadline()).await?;
-        let leader = nodes.iter().position(|node| node.is_leader());
-        nodes.swap(0, leader.context("the leader has changed")?);
-        Ok(nodes)
     }
 
     /// Returns the log index of the write.

@@ -35,10 +35,7 @@ pub async fn measure(folder: &Path, megabytes: usize, is_on_disk: bool) -> Resul
         "written for each overwrite: {} bytes",
         written / overwrites as u64
     );
-    println!(
-        "memory at most: {} MB",
-        own_figure("status", "VmHWM:")? * 1024 / 1_000_000
-    );
+    println!("memory at most: {} MB", peak_megabytes()?);
     // The node purges its log within a second.
     tokio::time::sleep(Duration::from_secs(2)).await;
     node.stop().await?;
@@ -73,6 +70,10 @@ async fn write(node: &AnyNode, keys: impl Iterator<Item = usize>) -> Result<()> 
         .await
 }
 
+pub fn peak_megabytes() -> Result<u64> {
+    Ok(own_figure("status", "VmHWM:")? * 1024 / 1_000_000)
+}
+
 /// Reads a line of a file in `/proc/self`.
 fn own_figure(file: &str, field: &str) -> Result<u64> {
     Ok(fs::read_to_string(format!("/proc/self/{file}"))?
@@ -82,7 +83,7 @@ fn own_figure(file: &str, field: &str) -> Result<u64> {
         .parse()?)
 }
 
-fn disk_bytes(path: &Path) -> Result<u64> {
+pub fn disk_bytes(path: &Path) -> Result<u64> {
     let metadata = fs::metadata(path)?;
     if metadata.is_dir() {
         fs::read_dir(path)?

@@ -332,7 +332,7 @@ async fn long_call_lasts_as_long_as_the_peer_responds() {
     let (mut requests, replies, writer) = here.unwrap().open();
     let connection = there.unwrap();
     let serve = async {
-        requests.next().await.unwrap();
+        drop(requests.next().await.unwrap());
         for _ in 0..RESPONSES {
             let status = requests.next().await.unwrap().0.number;
             replies.send(status, &Reply::Noted).await.unwrap();

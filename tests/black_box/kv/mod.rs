@@ -1,4 +1,4 @@
-//! Tests the examples `kv`, `sqlite` and `benchmark` of raft-core as their users see them: as processes.
+//! Tests the examples `kv`, `sqlite`, `rocksdb` and `benchmark` of raft-core as their users see them: as processes.
 
 mod nodes;
 mod real_time;
@@ -62,9 +62,18 @@ async fn wait_answers_when_the_value_changes() {
 
 #[tokio::test]
 async fn sqlite_keeps_its_writes_over_a_kill_and_exports_metrics() {
+    check_store_on_disk("sqlite").await;
+}
+
+#[tokio::test]
+async fn rocksdb_keeps_its_writes_over_a_kill_and_exports_metrics() {
+    check_store_on_disk("rocksdb").await;
+}
+
+async fn check_store_on_disk(program: &'static str) {
     let authority = Authority::create();
     let mut node = Node::new("a", &authority);
-    node.program = "sqlite";
+    node.program = program;
     node.start("--alone");
     node.put("color", "red").await;
     for (old, status) in [("red", 200), ("red", 409)] {
@@ -360,6 +369,7 @@ async fn benchmark_prints_its_figures() {
         ("--state-mb 1", "a restart"),
         ("--on-disk --rounds 1 --time 200ms", "median         64"),
         ("--on-disk --state-mb 1", "a restart"),
+        ("--rocksdb --join-mb 1 --time 200ms", "64 writing"),
     ] {
         let mut command = tokio::process::Command::new(example("benchmark"));
         command.args(flags.split(' ')).current_dir(folder.path());
