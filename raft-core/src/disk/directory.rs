@@ -3,30 +3,29 @@
 //! The subdirectory is named after the index of the snapshot that it was restored from, or 0. So new files never have
 //! the paths of old ones, which the writer of a backup may still have open.
 //!
-//! A snapshot from the leader is restored into `NAME.partial`, and installed by a rename. So a crash can leave further
-//! subdirectories, and the one with the highest index counts.
+//! A snapshot from the leader is restored beside the current files. So there can be further subdirectories, and of those that
+//! are not [partial](partial_directory), the one with the highest index counts.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
-
 use crate::error::corrupt_data;
-use crate::storage::durable_fs;
+use crate::storage::{durable_fs, partial_directory};
 
 pub(super) const STATE: &str = "state";
-const PARTIAL: &str = "partial";
 
 /// The complete subdirectories, by their index.
 fn subdirectories(state: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(state)? {
         let entry = entry?;
-        let index = entry.file_name().to_string_lossy().parse::<u64>().ok();
-        found.extend(index.map(|index| (index, entry.path())));
+        if let Ok(index) = entry.file_name().to_string_lossy().parse()
+            && !partial_directory::is_partial(&entry.path())?
+        {
+            found.insert(index, entry.path());
+        }
     }
     Ok(found)
 }
@@ -56,33 +55,9 @@ pub(super) fn renew(state: &Path, index: u64) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Creates a directory in which a snapshot is restored. Blocking.
-pub(super) fn create_partial(state: &Path) -> io::Result<TempDir> {
-    tempfile::Builder::new()
-        .prefix("copy-")
-        .suffix(&format!(".{PARTIAL}"))
-        // As for the other directories, the umask decides who may read it.
-        .permissions(Permissions::from_mode(0o777))
-        .tempdir_in(state)
-}
-
-/// Deletes the snapshots that a crash has left half restored. Blocking.
-pub(super) fn remove_partial(state: &Path) -> io::Result<()> {
-    let mut partial = durable_fs::files(state, PARTIAL)?.into_iter();
-    partial.try_for_each(fs::remove_dir_all)
-}
-
-/// Makes the durable `files` of the state at `index` the current ones, and returns their new path. Blocking.
-pub(super) fn replace(state: &Path, files: TempDir, index: u64) -> io::Result<PathBuf> {
-    let path = state.join(index.to_string());
-    fs::rename(files.keep(), &path)?;
-    remove_replaced(state)?;
-    Ok(path)
-}
-
 /// Deletes the files that the current ones have replaced. Blocking.
 pub(super) fn remove_replaced(state: &Path) -> io::Result<()> {
-    // The name of the current files must be durable first.
+    // That the current files are complete must be durable first.
     durable_fs::sync(state)?;
     let mut replaced = subdirectories(state)?.into_values().rev().skip(1);
     replaced.try_for_each(fs::remove_dir_all)

@@ -79,8 +79,7 @@ pub trait DiskStateMachine: Send + Sync + Sized + 'static {
     fn freeze(&self) -> Result<SnapshotWriter, DiskError>;
 
     /// Creates the machine's files in the empty `directory`, from what a writer of [`freeze`](Self::freeze) has written.
-    /// This need not be atomic or durable: the node syncs the files, moves the directory, and only then deletes the old
-    /// files. Close the new files before you return.
+    /// This need not be atomic or durable: the node syncs the files and opens them, and only then deletes the old ones.
     ///
     /// `snapshot` may still be arriving from the leader. If it is interrupted or corrupt, a read fails before its end, and
     /// the node discards the directory.

@@ -3,61 +3,60 @@
 //! The snapshot is never stored. It can be many times as large as the files of a database that compresses, and nobody knows
 //! its size before it is complete.
 
+use std::cell::{Cell, OnceCell};
 use std::io::{self, BufReader, Read};
-use std::path::Path;
+use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
 
 use super::{DiskStateMachine, directory, opened};
 use crate::machine::MachineFailure;
 use crate::storage::erased_store::RestoredCopy;
+use crate::storage::partial_directory::PartialDirectory;
 use crate::storage::position::Position;
 use crate::storage::snapshots::{SnapshotStore, stream_snapshot};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Restores `chunks` into a temporary directory in `state`. Fails if they are corrupt or incomplete, or if the disk has too
-/// little space. Blocking.
+/// Fails if the chunks are corrupt or incomplete, or if the disk has too little space. `create_directory` returns `None` if
+/// the node does not need the snapshot. Blocking.
 pub(super) fn restore<M: DiskStateMachine>(
-    state: &Path,
     snapshots: &SnapshotStore,
     chunks: impl Iterator<Item = Bytes>,
+    create_directory: impl FnOnce(&Position) -> io::Result<Option<PartialDirectory>>,
 ) -> io::Result<RestoredCopy> {
     let _in_progress = [snapshots.in_progress.begin(), snapshots.restoring.begin()];
-    let files = directory::create_partial(state)?;
-    let check_space = || snapshots.check_space(0, || directory::bytes(files.path()));
-    let mut space = Ok(());
-    let chunks = chunks.take_while(|_| {
-        space = check_space();
-        space.is_ok()
+    let (path, shortage) = (OnceCell::<PathBuf>::new(), Cell::new(None));
+    let check_space = || match path.get() {
+        Some(path) => snapshots.check_space(0, || directory::bytes(path)),
+        None => Ok(()),
+    };
+    let has_space = |_: &Bytes| check_space().map_err(|it| shortage.set(Some(it))).is_ok();
+    let reader = ChunkReader {
+        chunks: chunks.take_while(has_space),
+        current: Bytes::new(),
+    };
+    let (position, mut body) = stream_snapshot(BufReader::with_capacity(BUFFER_BYTES, reader))?;
+    let directory = create_directory(&position)?;
+    let restored = directory.as_ref().map(|directory| {
+        let path = path.get_or_init(|| directory.path().to_owned());
+        MachineFailure::check_version(position.command_version, M::COMMAND_VERSION)?;
+        opened::restore_files::<M>(path, &mut body)
     });
-    let current = Bytes::new();
-    let received = restore_files::<M>(files.path(), ChunkReader { chunks, current });
-    space?;
-    let (position, restored) = received?;
-    if restored.is_err() {
+    // Only the end shows whether the snapshot is intact, and the machine may not have read that far.
+    let verified = io::copy(&mut body, &mut io::sink());
+    verified.map_err(|error| shortage.take().unwrap_or(error))?;
+    let files = match directory.zip(restored) {
+        Some((directory, Ok(()))) => Ok(directory),
         // A full disk is not the machine's mistake.
-        check_space()?;
-    }
+        Some((_directory, Err(failure))) => check_space().map(|()| Err(failure))?,
+        None => Err(io::Error::other("the state is ahead of this snapshot")),
+    };
     Ok(RestoredCopy {
         position,
-        files: restored.map(|()| files),
+        files,
         _in_progress,
     })
-}
-
-/// The outer error is that of the snapshot, and the inner one that of the machine.
-fn restore_files<M: DiskStateMachine>(
-    directory: &Path,
-    snapshot: impl Read,
-) -> io::Result<(Position, io::Result<()>)> {
-    let (position, mut body) = stream_snapshot(BufReader::with_capacity(BUFFER_BYTES, snapshot))?;
-    let restored = MachineFailure::check_version(position.command_version, M::COMMAND_VERSION)
-        .map_err(io::Error::from)
-        .and_then(|()| opened::restore_files::<M>(directory, &mut body));
-    // Only the end shows whether the snapshot is intact, and the machine may not have read that far.
-    io::copy(&mut body, &mut io::sink())?;
-    Ok((position, restored))
 }
 
 struct ChunkReader<I> {

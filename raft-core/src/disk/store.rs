@@ -21,6 +21,7 @@ use crate::machine::{AnyMachine, Build, SnapshotWriter};
 use crate::storage::data_directory::open_locked;
 use crate::storage::erased_store::{ErasedStore, Responses, RestoredCopy};
 use crate::storage::log::LogStore;
+use crate::storage::partial_directory::{self, PartialDirectory};
 use crate::storage::position::Position;
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{Entry, NodeId, SnapshotMeta};
@@ -158,7 +159,7 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         let lock = open_locked(&self.state)?;
         self.lock.get_or_init(|| lock);
         self.snapshots.get_or_init(|| snapshots.clone());
-        directory::remove_partial(&self.state)?;
+        partial_directory::remove_all(&self.state)?;
         let opened = self.open_files(node, log, snapshots)?;
         let is_comparable = opened.freeze_for_comparison().is_some();
         self.is_comparable.store(is_comparable, Ordering::Relaxed);
@@ -219,24 +220,30 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = Bytes>) -> io::Result<RestoredCopy> {
         let snapshots = self.snapshots.get().ok_or_else(has_failed)?;
-        received::restore::<M>(&self.state, snapshots, chunks)
+        received::restore::<M>(snapshots, chunks, |position| {
+            // Under this lock, no installation can make the directory for this index the current one.
+            let slot = self.opened.lock();
+            let applied = slot
+                .as_ref()
+                .ok_or_else(has_failed)?
+                .ledger
+                .position
+                .index();
+            let index = position.index().filter(|index| Some(*index) > applied);
+            let create = |index: u64| PartialDirectory::create(self.state.join(index.to_string()));
+            index.map(create).transpose()
+        })
     }
 
     fn install(&self, copy: RestoredCopy) -> io::Result<()> {
-        let (files, index) = (copy.files?, copy.position.index().unwrap_or(0));
+        let files = copy.files?;
         let (mut slot, mut readable) = (self.opened.lock(), self.readable.blocking_write());
         let node = slot.take().ok_or_else(has_failed)?.ledger.node;
         *readable = None;
-        // The files must have this node's checkpoint before the rename, and be closed during it.
         let copy = (copy.position, Origin::Leader);
-        drop(Opened::adopt(
-            &self.open,
-            files.path().to_owned(),
-            node,
-            copy,
-        )?);
-        let directory = directory::replace(&self.state, files, index)?;
-        let opened = Opened::resume(&self.open, directory.clone(), &directory, node)?;
+        let opened = Opened::adopt(&self.open, files.path().to_owned(), node, copy)?;
+        files.complete()?;
+        directory::remove_replaced(&self.state)?;
         *self.synced.lock() = opened.ledger.position.meta.clone();
         *readable = Some(opened.machine.clone());
         *slot = Some(opened);

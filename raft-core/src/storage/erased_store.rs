@@ -3,9 +3,9 @@
 use std::io;
 
 use bytes::Bytes;
-use tempfile::TempDir;
 
 use super::log::LogStore;
+use super::partial_directory::PartialDirectory;
 use super::position::Position;
 use super::snapshots::SnapshotStore;
 use super::unfinished_writes::UnfinishedWrite;
@@ -19,8 +19,8 @@ pub(crate) type Responses = Vec<Option<ErasedResponse>>;
 /// An intact snapshot from the leader, after the machine's `restore`. Dropping it deletes the files.
 pub(crate) struct RestoredCopy {
     pub position: Position,
-    /// The synced files. Or the machine's failure, which stops the node if the snapshot is installed.
-    pub files: io::Result<TempDir>,
+    /// The synced files, or why there are none. That stops the node if the snapshot is installed.
+    pub files: io::Result<PartialDirectory>,
     pub _in_progress: [UnfinishedWrite; 2],
 }
 

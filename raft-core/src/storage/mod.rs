@@ -11,6 +11,7 @@ pub(crate) mod durable_fs;
 pub(crate) mod erased_store;
 pub(crate) mod file_check;
 pub(crate) mod log;
+pub(crate) mod partial_directory;
 pub(crate) mod position;
 pub(crate) mod snapshots;
 pub(crate) mod unfinished_writes;

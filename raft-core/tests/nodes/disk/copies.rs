@@ -94,10 +94,11 @@ async fn start_deletes_what_a_crash_has_left_of_an_installation() {
     assert_eq!(list(&node).await, "ab");
     close(node, learner).await;
     let installed = state_directories(learner);
-    for left in ["0", "copy.partial"] {
+    for left in ["0", "9999"] {
         fs::create_dir(state.join(left)).unwrap();
         fs::write(state.join(left).join("store.db"), &replaced).unwrap();
     }
+    fs::write(state.join("9999.partial"), "").unwrap();
     leader.stop().await.unwrap();
     assert_eq!(problems(learner).await, "");
     assert_eq!(local_list(&start(learner).await).await, "ab");

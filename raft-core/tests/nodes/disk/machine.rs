@@ -1,5 +1,6 @@
 //! The store of the example `sqlite`, with switches for faults and mistakes.
 
+use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -24,6 +25,8 @@ pub const COUNTER: &str = "counter";
 pub const COMPARED: &str = "compared";
 /// `restore` waits while a file with this name is beside the data directory.
 pub const SLOW_RESTORE: &str = "slow-restore";
+/// Like some databases, the machine stores the path of its files, in a file with this name.
+const RESTORED_AT: &str = "restored-at";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mistake {
@@ -62,6 +65,12 @@ fn wait_while(is_waiting: impl Fn() -> bool) {
 
 impl<const VERSION: u32> Machine<VERSION> {
     pub fn open(directory: &Path, switches: Arc<Switches>) -> Result<Self, DiskError> {
+        if let Ok(restored_at) = fs::read_to_string(directory.join(RESTORED_AT))
+            && directory.parent().is_some_and(|it| it.ends_with("state"))
+            && directory.file_name() != Path::new(&restored_at).file_name()
+        {
+            return Err("the directory was renamed".into());
+        }
         let store = Arc::new(Store::open(directory)?);
         Ok(Self { store, switches })
     }
@@ -159,6 +168,7 @@ impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
                 .ancestors()
                 .any(|it| it.join(SLOW_RESTORE).exists())
         });
+        fs::write(directory.join(RESTORED_AT), directory.to_str().unwrap())?;
         Store::restore(snapshot, directory)
     }
 
