@@ -53,6 +53,7 @@ async fn receive_part(
         (Request::SnapshotChunk { bytes }, Some(begun)) => begun.append(bytes).await?,
         (Request::SnapshotEnd { vote }, Some(begun)) => {
             let (meta, snapshot) = begun.finish().await?;
+            // The heartbeats of this leader have begun the comparison of the logs.
             let checked = node
                 .divergence
                 .check_message(vote, meta.last_log_id.into_iter());

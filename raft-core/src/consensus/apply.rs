@@ -19,6 +19,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::pending::{Applied, Pending};
 use super::snapshot_builder::{Builder, Snapshot, Source};
@@ -107,6 +108,8 @@ pub(crate) struct Applier {
     pub batches: UnfinishedWrites,
     pub hashes: Arc<StateHashes>,
     pub timing: SharedTiming,
+    /// openraft would apply its whole backlog after the node has stopped, and keep the directory locked meanwhile.
+    pub node_stops: CancellationToken,
 }
 
 /// Loads the current snapshot, if any, into `machine`. Blocking.
@@ -148,6 +151,7 @@ impl Applier {
             position,
             failure: Arc::default(),
             timing: SharedTiming::default(),
+            node_stops: CancellationToken::new(),
             snapshots,
             log,
             applied_bytes: Arc::default(),
@@ -204,6 +208,9 @@ impl Applier {
             Machine::OnDisk(store) => {
                 let mut entries = read_commands(&self.log, entries.try_collect().await?).fuse();
                 while let Some(batch) = next_batch(&mut entries).await? {
+                    if self.node_stops.is_cancelled() {
+                        return Err(io::Error::other("the node has stopped"));
+                    }
                     self.apply_batch(store.clone(), batch).await?;
                 }
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use super::admission::Admission;
 use super::apply::Applier;
 use crate::network::SnapshotTransfers;
 use crate::status::stored_index;
@@ -25,6 +26,7 @@ pub(crate) async fn limit_log(
     log: LogStore,
     applied_bytes: Arc<AtomicU64>,
     transfers: SnapshotTransfers,
+    admission: Arc<Admission>,
     snapshot_after_bytes: u64,
     keep_entries: u64,
 ) {
@@ -55,6 +57,8 @@ pub(crate) async fn limit_log(
         let purged = purged.map(|last| last.index).max(requested_purge);
         let stored_by = |follower| stored_index(&metrics.borrow_watched(), follower);
         let oldest_sent = transfers.oldest_index(snapshot, stored_by);
+        // A follower that hangs, or never catches up, must not fill this disk.
+        let oldest_sent = oldest_sent.filter(|_| admission.has_space());
         let upto = purge_upto(snapshot, purged, kept, oldest_sent);
         if let Some(upto) = upto {
             if raft.trigger().purge_log(upto).await.is_err() {

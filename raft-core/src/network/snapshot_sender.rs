@@ -1,6 +1,7 @@
 //! Sends a snapshot to a follower, one chunk at a time.
 //!
-//! The follower's time for a chunk, and for the installation, grows with the state. So only its silence is limited.
+//! The follower's time for the installation grows with the state, as does that for a chunk if it restores a machine on disk.
+//! So only its silence is limited there.
 
 use std::io;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::runtime::blocking;
 use crate::storage::snapshots::SnapshotData;
 use crate::types::{NodeId, Vote};
 
-const SILENCE_DURING_CHUNK: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Followers of 0.7.0 and older respond to nothing while they install a snapshot.
 const SILENCE_DURING_INSTALLATION: Duration = Duration::from_secs(600);
 
@@ -55,7 +56,7 @@ pub(super) async fn send_snapshot(
         }
     };
     let mut progress = SnapshotProgress::begin("send", Some(to), chunks.total_bytes);
-    let sent = send_chunks(connection, chunks, &mut progress).await;
+    let sent = send_chunks(connection, chunks, file.is_none(), &mut progress).await;
     let failure = match sent {
         Ok(()) => {
             let end = Request::SnapshotEnd { vote };
@@ -84,22 +85,26 @@ pub(super) async fn send_snapshot(
 async fn send_chunks(
     connection: &Connection,
     mut chunks: Chunks,
+    is_on_disk: bool,
     progress: &mut SnapshotProgress,
 ) -> Result<(), SendError> {
+    let send_part = async |part: Request| {
+        let reply = if is_on_disk {
+            connection.call_while_responsive(&part, CHUNK_TIMEOUT).await
+        } else {
+            connection.call(&part, CHUNK_TIMEOUT).await
+        };
+        match reply? {
+            Reply::SnapshotContinue => Ok(()),
+            other => Err(SendError::from(other)),
+        }
+    };
     let bytes = chunks.total_bytes;
-    send_part(connection, Request::SnapshotBegin { bytes }).await?;
+    send_part(Request::SnapshotBegin { bytes }).await?;
     while let Some(bytes) = chunks.stream.next().await {
         let bytes = bytes?;
         progress.add(bytes.len());
-        send_part(connection, Request::SnapshotChunk { bytes }).await?;
+        send_part(Request::SnapshotChunk { bytes }).await?;
     }
     Ok(())
-}
-
-async fn send_part(connection: &Connection, part: Request) -> Result<(), SendError> {
-    let reply = connection.call_while_responsive(&part, SILENCE_DURING_CHUNK);
-    match reply.await? {
-        Reply::SnapshotContinue => Ok(()),
-        other => Err(other.into()),
-    }
 }

@@ -10,7 +10,6 @@ use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
 use openraft::{ConfigError, Raft};
 use tokio::sync::{Mutex, mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
 use super::RaftNode;
 use super::open::open;
@@ -131,7 +130,7 @@ async fn start_parts(
     let store = applier.store();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
-    let stops = CancellationToken::new().drop_guard();
+    let stops = applier.node_stops.clone().drop_guard();
     let liveness = Arc::new(Liveness::new(applier.timing.clone()));
     let contact = liveness.clone();
     let network = NetworkFactory {

@@ -69,6 +69,7 @@ impl Tasks {
                 node.log.clone(),
                 self.applied_bytes,
                 network.transfers,
+                node.router.admission.clone(),
                 config.snapshot_after_bytes,
                 config.keep_entries,
             )

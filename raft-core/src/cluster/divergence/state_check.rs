@@ -22,9 +22,10 @@ use crate::types::{NodeId, StateHash};
 
 /// A checkpoint comes this long after an election, and after a member has connected again.
 const EARLY_CHECKPOINT: Duration = Duration::from_secs(10);
-/// The time that the leader spends on hashing does not count, or a large state would be hashed all the time.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While the leader hashes, only a tenth of the time counts. Otherwise a large state would be hashed all the time.
+const POSTPONEMENT_PER_CHECK: Duration = Duration::from_millis(900);
 /// How long a start waits for a leader that lets it compare a state which has differed before.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const RECHECK_PAUSE: Duration = Duration::from_millis(100);
@@ -93,8 +94,9 @@ impl Divergence {
                 *self.checkpoint_due.lock() = Instant::now() + EARLY_CHECKPOINT;
             }
             if self.checkpoints().hashes.is_hashing() {
-                *self.checkpoint_due.lock() += LEADER_CHECK_INTERVAL;
-            } else if Instant::now() >= *self.checkpoint_due.lock() {
+                *self.checkpoint_due.lock() += POSTPONEMENT_PER_CHECK;
+            }
+            if Instant::now() >= *self.checkpoint_due.lock() {
                 *self.checkpoint_due.lock() = Instant::now() + CHECKPOINT_INTERVAL;
                 if let Err(error) = self.checkpoints().append().await {
                     tracing::debug!(%error, "no checkpoint was appended");
@@ -134,7 +136,7 @@ impl Divergence {
         // A later checkpoint may replace this one.
         hashes.wait_for(index, HASH_TIMEOUT).await;
         if let Some((index, own)) = hashes.newest_after(index.saturating_sub(1))
-            && self.check_hash(index, own).await
+            && self.check_hash(index, own, true).await
         {
             let path = self.data_directory.clone();
             run_blocking(move || Ok(diverged_builds::clear(&path)?)).await?;
@@ -152,13 +154,13 @@ impl Divergence {
                 .wait_for_newest_after(checked)
                 .await;
             checked = index;
-            self.check_hash(index, own).await;
+            self.check_hash(index, own, false).await;
         }
     }
 
     /// Stops this node if `own`, its hash at the checkpoint `index`, is wrong or may be. Returns whether a majority has
-    /// confirmed it.
-    async fn check_hash(&self, index: u64, own: StateHash) -> bool {
+    /// confirmed it. A node that `is_starting` waits for no further members then.
+    async fn check_hash(&self, index: u64, own: StateHash, is_starting: bool) -> bool {
         let hashes = [(self.coordinator.identity.node, Some(own))].into();
         let mut comparison = StateComparison { index, hashes };
         let membership = self.coordinator.status().membership;
@@ -179,7 +181,9 @@ impl Divergence {
                 self.peers.lock().remove(&member);
             }
             // A node that is outvoted must not serve while it waits for slow members.
-            if comparison.standing(own, &membership, None) != Standing::NotContradicted {
+            if comparison.standing(own, &membership, None) != Standing::NotContradicted
+                || (is_starting && comparison.hash_of_majority(&membership) == Some(own))
+            {
                 break;
             }
         }

@@ -21,7 +21,7 @@ pub struct Outdated {
     pub leader: TestNode,
     pub switches: Arc<Switches>,
     pub learner: Place,
-    _place: Place,
+    place: Place,
 }
 
 impl Outdated {
@@ -43,7 +43,7 @@ impl Outdated {
             leader,
             switches,
             learner,
-            _place: place,
+            place,
         }
     }
 
@@ -81,6 +81,17 @@ async fn slow_restore_delays_neither_the_leader_nor_local_reads_nor_a_stop() {
     assert_eq!(list(&start(&cluster.learner).await).await, "abc");
     let health = cluster.leader.status().progress.health;
     assert_eq!(health.sickness(), None, "the leader is not to blame");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_that_is_low_on_space_purges_during_a_copy() {
+    let mut cluster = Outdated::new().await;
+    stop(cluster.leader).await;
+    cluster.place.config.free_space_floor_bytes = u64::MAX;
+    cluster.leader = start(&cluster.place).await;
+    let _hanging = cluster.start_slow_restore().await;
+    cluster.leader.open_session(deadline()).await.unwrap();
+    purge(&cluster.leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -122,6 +122,23 @@ async fn slow_command_blocks_neither_reads_nor_commits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stop_leaves_the_backlog_to_the_next_start() {
+    let (of_leader, switches) = (Place::new("n0", Start::Alone), Arc::default());
+    let (leader, place) = (start(&of_leader).await, learner_of(&of_leader));
+    let learner = try_start(&place, &switches).await.unwrap();
+    let slow = Slowness::of_command(&learner, &switches).await;
+    add(&leader, "a").await;
+    let committed = leader.status().progress.committed_index;
+    let has_backlog = || learner.status().progress.committed_index >= committed;
+    wait_for("the backlog", has_backlog).await;
+    stop(learner).await;
+    drop(slow);
+    assert_eq!(problems(&place).await, "");
+    assert_eq!(switches.commands.load(Ordering::SeqCst), 1);
+    assert_eq!(list(&start(&place).await).await, "a");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_node_with_another_state_stops_at_a_comparison() {
     let (places, mut nodes) = start_three(&Arc::default()).await;
     nodes[0]
