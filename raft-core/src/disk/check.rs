@@ -3,15 +3,17 @@
 //! The *reference* gets one command in each batch, and nothing else happens to it. The *subject* gets the same commands in
 //! larger batches, and is crashed, restarted and replaced by its own copies. The two must not differ.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use itertools::Itertools;
 use openraft::EntryPayload;
 use tempfile::TempDir;
 
 use super::opened::{self, Open, Opened, Origin};
-use super::{DiskError, DiskStateMachine};
+use super::{DiskError, DiskStateMachine, directory};
 use crate::machine::SnapshotWriter;
 use crate::node::encode;
 use crate::sessions::{SessionCommand, SessionResponse};
@@ -22,6 +24,10 @@ use crate::types::{Entry, LogId, NodeId, Proposal, ProposalId};
 const ROUNDS: u64 = 12;
 const MAX_BATCH_COMMANDS: u64 = 16;
 const NODE: NodeId = NodeId(1);
+const ATOMIC: &str = "the changes of a batch must be stored in one transaction with its checkpoint, and `sync` must keep both";
+
+/// The contents of the files in a directory, by their relative paths.
+type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 /// Checks that a machine keeps the rules of [`DiskStateMachine`], with a few hundred commands in temporary directories. Needs
 /// the feature `simulation`. Blocking.
@@ -30,10 +36,10 @@ const NODE: NodeId = NodeId(1);
 /// - `command` makes the next command, and sees the current state. Use few keys, so that commands depend on each other.
 /// - `view` reads the whole state without the checkpoint. Do not use `freeze` for that, or a table that it forgets is missed.
 ///
-/// It finds a command that does not see those before it in its batch, changes that are stored before or without their
-/// checkpoint, a `freeze` that sees later batches, a `restore` that loses rows, and a state that depends on chance. It does
-/// not cut the power, so it cannot find a `sync` that does too little, or a commit that is not atomic after `apply` has
-/// taken the checkpoint's parts.
+/// It finds a command that does not see those before it in its batch, a checkpoint outside of the batch's transaction, a
+/// `freeze` that sees later batches, a `restore` that loses rows, and a state that depends on chance. It does not cut the
+/// power, so it cannot find a `sync` that does too little. In a store without a write-ahead log, it finds a second commit
+/// only if the first comes before `apply` takes the checkpoint's parts.
 ///
 /// # Errors
 /// The error says which rule the machine has broken. The same `seed` repeats the run.
@@ -96,6 +102,11 @@ where
             let copied_later = write(frozen)?;
             subject.sync()?;
 
+            self.extend_log(&mut reference)?;
+            let before = read_files(&directory)?;
+            self.catch_up(&mut subject)?;
+            self.tear_last_commit(&before, read_files(&directory)?)?;
+            subject.sync()?;
             self.extend_log(&mut reference)?;
             self.crash(subject, &directory)?;
 
@@ -180,16 +191,34 @@ where
 
     /// Interrupts a batch before its checkpoint is stored, and restarts the machine.
     fn crash(&self, mut subject: Opened<M>, directory: &Path) -> io::Result<()> {
-        const RULE: &str = "the changes of a batch must be stored in one transaction with its checkpoint, and `sync` must keep both";
         let (synced, (_, entries)) = (subject.ledger.position.clone(), self.rest_for(&subject));
         subject.ledger.crashes = true;
         let is_stored = subject.apply(&entries).is_ok();
         drop(subject);
         let restarted = Opened::resume(self.open, directory.to_owned(), directory, NODE)?;
         if is_stored || restarted.ledger.position != synced {
-            return Err(io::Error::other(RULE));
+            return Err(io::Error::other(ATOMIC));
         }
-        self.compare_state(&restarted, RULE)
+        self.compare_state(&restarted, ATOMIC)
+    }
+
+    /// If a batch has only appended to one file, such as a write-ahead log, a crash could have cut off its last byte. That
+    /// loses the last commit, which must be the whole batch.
+    fn tear_last_commit(&self, before: &Files, mut after: Files) -> io::Result<()> {
+        let has_same_names = before.keys().eq(after.keys());
+        let pairs = after.values_mut().zip(before.values());
+        match pairs.filter(|(new, old)| new != old).exactly_one() {
+            Ok((new, old)) if has_same_names && new.starts_with(old) => new.pop(),
+            _ => return Ok(()),
+        };
+        let directory = self.new_directory()?;
+        for (name, bytes) in after {
+            let path = directory.join(name);
+            fs::create_dir_all(path.parent().unwrap_or(&directory))?;
+            fs::write(path, bytes)?;
+        }
+        let restarted = Opened::resume(self.open, directory.clone(), &directory, NODE)?;
+        self.compare_state(&restarted, ATOMIC)
     }
 
     /// Compares a machine with what the reference was at the same position.
@@ -204,6 +233,19 @@ where
         }
         Ok(())
     }
+}
+
+/// Leaves out SQLite's shared memory, which changes with each commit, and which SQLite rebuilds after a crash.
+fn read_files(root: &Path) -> io::Result<Files> {
+    let mut files = Files::new();
+    directory::walk(root, &mut |path, metadata| {
+        if metadata.is_file() && !path.to_string_lossy().ends_with("-shm") {
+            let name = path.strip_prefix(root).map_err(io::Error::other)?;
+            files.insert(name.to_owned(), fs::read(path)?);
+        }
+        Ok(())
+    })?;
+    Ok(files)
 }
 
 fn typed<M: DiskStateMachine>(

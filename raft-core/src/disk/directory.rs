@@ -65,7 +65,7 @@ pub(super) fn remove_replaced(state: &Path) -> io::Result<()> {
 
 /// Calls `visit` for `path` and everything in it, and for each directory before its contents. Leaves out what is deleted
 /// meanwhile.
-fn walk(
+pub(super) fn walk(
     path: &Path,
     visit: &mut dyn FnMut(&Path, &fs::Metadata) -> io::Result<()>,
 ) -> io::Result<()> {

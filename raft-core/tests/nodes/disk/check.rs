@@ -48,6 +48,7 @@ fn sqlite_store_keeps_the_rules() {
 fn mistakes_with_sqlite_are_caught() {
     for (mistake, words) in [
         (Mistake::CommitsCheckpointSeparately, "in one transaction"),
+        (Mistake::CommitsCheckpointFirst, "in one transaction"),
         (Mistake::StoresOnlyFirstCheckpoint, "of every batch"),
         (Mistake::FreezesLate, "`freeze` must capture"),
     ] {

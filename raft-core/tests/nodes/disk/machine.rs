@@ -33,6 +33,7 @@ pub enum Mistake {
     #[default]
     None,
     CommitsCheckpointSeparately,
+    CommitsCheckpointFirst,
     StoresOnlyFirstCheckpoint,
     DoesNotSync,
     /// The frozen state includes the next batch, for which the writer waits while [`Switches::is_slow`].
@@ -119,8 +120,21 @@ impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
         if self.switches.mistake == Mistake::CommitsCheckpointSeparately {
             transaction.execute_batch("COMMIT; BEGIN")?;
         }
+        let mut changed_items = Vec::<(String, String)>::new();
+        if self.switches.mistake == Mistake::CommitsCheckpointFirst {
+            let mut items = transaction.prepare("SELECT * FROM items")?;
+            let items = items.query_map((), |row| row.try_into())?;
+            changed_items = items.collect::<Result<_, _>>()?;
+            transaction.execute_batch("ROLLBACK; BEGIN")?;
+        }
         for part in checkpoint {
             transaction.execute(store, part)?;
+        }
+        if !changed_items.is_empty() {
+            transaction.execute_batch("COMMIT; BEGIN")?;
+        }
+        for item in changed_items {
+            transaction.execute("REPLACE INTO items VALUES (?1, ?2)", item)?;
         }
         transaction.commit()?;
         self.switches.batches.fetch_add(1, Ordering::SeqCst);
