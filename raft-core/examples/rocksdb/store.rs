@@ -92,7 +92,7 @@ impl DiskStateMachine for Store {
 
     fn freeze(&self) -> Result<SnapshotWriter, DiskError> {
         let (mut rows, pipe) = io::pipe()?;
-        let (db, (frozen, is_frozen)) = (self.db.clone(), mpsc::channel());
+        let (db, (frozen, is_frozen)) = (self.db.clone(), mpsc::sync_channel(1));
         // A snapshot borrows its database, so it lives in a thread. That thread exits when `rows` is dropped.
         let reader = thread::spawn(move || {
             let snapshot = db.snapshot();

@@ -145,7 +145,7 @@ mod tests {
         let (hashes, limit) = (Arc::<StateHashes>::default(), Duration::from_millis(1));
         tokio::spawn(hashes.clone().hash_states());
         assert_eq!(hashes.wait_for(7, limit).await, None);
-        let (finish, is_finished) = mpsc::channel();
+        let (finish, is_finished) = mpsc::sync_channel(1);
         hashes.add(
             7,
             Box::new(move |_| is_finished.recv().map_err(io::Error::other)),
@@ -164,9 +164,9 @@ mod tests {
     async fn stop_interrupts_the_hashing_and_its_waiters() {
         let hashes = Arc::<StateHashes>::default();
         let task = tokio::spawn(hashes.clone().hash_states());
-        let (events, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let (events, mut received) = tokio::sync::mpsc::channel(2);
         let endless: SnapshotWriter = Box::new(move |out| {
-            events.send("begun").unwrap();
+            events.try_send("begun").unwrap();
             io::copy(&mut io::repeat(0), out).map(drop)
         });
         hashes.add(7, endless);
