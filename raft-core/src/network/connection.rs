@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::addresses::AddressResolver;
 use super::channel::{Channel, Stream, WriteHalf};
 use super::detours::Detours;
 use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES};
@@ -90,6 +91,7 @@ pub(crate) struct Dialer {
     pub(super) cluster: Option<ClusterId>,
     channel: Channel,
     refusals: Arc<LogThrottle>,
+    pub addresses: AddressResolver,
     pub names: Arc<HostNames>,
     pub spares: Arc<SpareConnections>,
     pub detours: Arc<Detours>,
@@ -115,6 +117,7 @@ impl Dialer {
             cluster,
             channel,
             refusals: Arc::default(),
+            addresses: AddressResolver::default(),
             names: Arc::default(),
             spares: Arc::default(),
             detours: Arc::default(),

@@ -8,6 +8,7 @@
 //! Two members can talk as long as one of them can open connections to the other: see `spare_connections`.
 //! A node uses only one process for each node id: see `processes`.
 
+mod addresses;
 mod append_stream;
 mod certificate_chain;
 mod certificate_files;
@@ -45,7 +46,7 @@ pub(crate) use lost_entries::LostEntries;
 pub(crate) use messages::{
     ForwardedProposal, LeadersEntry, Rejection, Reply, Request, VoteRequest,
 };
-pub(crate) use peer_links::{AddressResolver, PeerLink, PeerLinks};
+pub(crate) use peer_links::{PeerLink, PeerLinks};
 pub(crate) use processes::Processes;
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -13,10 +12,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connection::{CallError, Connection, Dialer};
 use super::messages::{ForwardedProposal, Reply, Request};
 use crate::error::ProposeError;
-use crate::status::{MetricsReceiver, NodeProgress};
+use crate::status::NodeProgress;
 use crate::timing::Timing;
 use crate::trace::TraceContext;
-use crate::types::{Member, NodeId};
+use crate::types::NodeId;
 
 /// More than fits into one packet, even on networks with jumbo frames.
 const LARGE_REQUEST_BYTES: usize = 10_000;
@@ -24,7 +23,6 @@ const LARGE_REQUEST_BYTES: usize = 10_000;
 /// A connection to one member. It is opened when it is first needed, and opened again after it is lost.
 pub(crate) struct PeerLink {
     dialer: Dialer,
-    addresses: AddressResolver,
     to: NodeId,
     /// The address to use if the newest known membership does not include the node.
     address: String,
@@ -56,7 +54,7 @@ impl PeerLink {
         state.open = None;
         let connecting = state.connecting.get_or_insert_with(|| {
             let (dialer, to) = (self.dialer.clone(), self.to);
-            let address = self
+            let address = dialer
                 .addresses
                 .address_of(to)
                 .unwrap_or_else(|| self.address.clone());
@@ -92,15 +90,13 @@ impl PeerLink {
 
 pub(crate) struct PeerLinks {
     dialer: Dialer,
-    addresses: AddressResolver,
     links: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
 }
 
 impl PeerLinks {
-    pub fn new(dialer: Dialer, addresses: AddressResolver) -> Self {
+    pub fn new(dialer: Dialer) -> Self {
         Self {
             dialer,
-            addresses,
             links: Mutex::default(),
         }
     }
@@ -119,10 +115,12 @@ impl PeerLinks {
 
     /// The link to a member or to the leader; `None` for other nodes.
     pub fn link_to(&self, node: NodeId) -> Option<Arc<PeerLink>> {
-        match self.addresses.address_of(node) {
+        match self.dialer.addresses.address_of(node) {
             Some(address) => Some(self.shared_link(node, &address)),
             // A leader that removes itself leads for two more commits.
-            None if self.addresses.leader() == Some(node) => self.links.lock().get(&node).cloned(),
+            None if self.dialer.addresses.leader() == Some(node) => {
+                self.links.lock().get(&node).cloned()
+            }
             None => None,
         }
     }
@@ -188,7 +186,11 @@ impl PeerLinks {
 
     fn link_apart(&self, member: NodeId) -> Result<PeerLink, CallError> {
         let no_member = || CallError::NotSent(io::Error::other("the node is not a member"));
-        let address = self.addresses.address_of(member).ok_or_else(no_member)?;
+        let address = self
+            .dialer
+            .addresses
+            .address_of(member)
+            .ok_or_else(no_member)?;
         Ok(self.new_link(member, &address))
     }
 
@@ -204,49 +206,9 @@ impl PeerLinks {
     pub fn new_link(&self, node: NodeId, address: &str) -> PeerLink {
         PeerLink {
             dialer: self.dialer.clone(),
-            addresses: self.addresses.clone(),
             to: node,
             address: address.to_owned(),
             state: tokio::sync::Mutex::default(),
         }
-    }
-}
-
-/// Looks up the current address of a member in the newest known membership.
-#[derive(Clone, Default)]
-pub(crate) struct AddressResolver {
-    /// Empty until openraft has started.
-    metrics: Arc<OnceLock<MetricsReceiver>>,
-}
-
-impl AddressResolver {
-    pub fn follow(&self, metrics: MetricsReceiver) {
-        // This cannot fail, because the node calls it only once, at its start.
-        let _ = self.metrics.set(metrics);
-    }
-
-    /// `None` if the node is not a member.
-    fn address_of(&self, node: NodeId) -> Option<String> {
-        self.member(node).map(|member| member.peer_address)
-    }
-
-    /// `None` if the node is not a member.
-    pub fn member(&self, node: NodeId) -> Option<Member> {
-        let metrics = self.metrics.get()?.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        membership.get_node(&node).cloned()
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        self.metrics.get()?.borrow_watched().current_leader
-    }
-
-    pub fn members(&self) -> Vec<NodeId> {
-        let Some(metrics) = self.metrics.get() else {
-            return Vec::new();
-        };
-        let metrics = metrics.borrow_watched();
-        let members = metrics.membership_config.membership().nodes();
-        members.map(|(node, _)| *node).collect()
     }
 }

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::channel::Stream;
 use super::connection::Dialer;
-use super::peer_links::AddressResolver;
 use super::server::{Acceptor, Caller, Handshaker};
 use crate::types::{Member, NodeId};
 
@@ -31,23 +30,17 @@ const USERS_QUEUE: usize = 16;
 #[derive(Clone)]
 pub(crate) struct SpareKeeper {
     dialer: Dialer,
-    addresses: AddressResolver,
     handshaker: Handshaker,
     users: mpsc::Sender<Caller>,
 }
 
 impl SpareKeeper {
     /// Creates the keeper, and a channel that delivers each member that begins to use a spare connection.
-    pub fn new(
-        acceptor: &Acceptor,
-        dialer: Dialer,
-        addresses: AddressResolver,
-    ) -> (Self, mpsc::Receiver<Caller>) {
+    pub fn new(acceptor: &Acceptor, dialer: Dialer) -> (Self, mpsc::Receiver<Caller>) {
         let (users, receiver) = mpsc::channel(USERS_QUEUE);
         let keeper = Self {
             handshaker: acceptor.handshaker(&dialer),
             dialer,
-            addresses,
             users,
         };
         (keeper, receiver)
@@ -57,7 +50,7 @@ impl SpareKeeper {
         let mut keepers = JoinSet::new();
         let mut members = BTreeSet::new();
         loop {
-            for member in self.addresses.members() {
+            for member in self.dialer.addresses.members() {
                 if member != self.dialer.me && members.insert(member) {
                     keepers.spawn(self.clone().keep_connection(member));
                 }
@@ -74,8 +67,8 @@ impl SpareKeeper {
         let mut reach = LoggedReach::default();
         let mut spare = None;
         while let (Some(me), Some(member)) = (
-            self.addresses.member(self.dialer.me),
-            self.addresses.member(to),
+            self.dialer.addresses.member(self.dialer.me),
+            self.dialer.addresses.member(to),
         ) {
             let address = &member.peer_address;
             let opened = self.dialer.open_spare(address, to).await;

@@ -29,9 +29,7 @@ use crate::liveness::task::News;
 use crate::liveness::{Liveness, turn_off_timer};
 use crate::machine::Stamper;
 use crate::metrics::{describe, register_outcomes};
-use crate::network::{
-    AddressResolver, Listener, NetworkFactory, PeerLinks, Silence, SnapshotTransfers,
-};
+use crate::network::{Listener, NetworkFactory, PeerLinks, Silence, SnapshotTransfers};
 use crate::storage::log::LogStore;
 use crate::storage::snapshots::SnapshotData;
 use crate::types::{Member, NodeId, NodeIdentity, TypeConfig};
@@ -128,8 +126,7 @@ async fn start_parts(
     let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
     let (snapshot_estimate, batches) = (applier.snapshot_estimate(), applier.batches.clone());
     let store = applier.store();
-    let addresses = AddressResolver::default();
-    let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
+    let links = Arc::new(PeerLinks::new(dialer.clone()));
     let stops = applier.node_stops.clone().drop_guard();
     let liveness = Arc::new(Liveness::new(applier.timing.clone()));
     let contact = liveness.clone();
@@ -143,7 +140,7 @@ async fn start_parts(
         leader_silent_for: Arc::new(move || contact.leader_silent_for()),
     };
     let raft = start_raft(&config, opened.identity, network.clone(), &log, applier).await?;
-    addresses.follow(raft.metrics());
+    dialer.addresses.follow(raft.metrics());
     let (contact, metrics) = (liveness.clone(), raft.metrics());
     let leads_without = move |node| {
         contact
@@ -230,7 +227,6 @@ async fn start_parts(
         store,
         snapshot_estimate,
         acceptor: opened.acceptor,
-        addresses,
         network,
         member,
         leading_term,

@@ -24,9 +24,7 @@ use crate::consensus::log_retention::limit_log;
 use crate::consensus::reads::{Ask, answer_reads};
 use crate::liveness::task::LivenessTask;
 use crate::machine::Stamper;
-use crate::network::{
-    Acceptor, AddressResolver, NetworkFactory, Silence, SpareKeeper, serve_peers,
-};
+use crate::network::{Acceptor, NetworkFactory, Silence, SpareKeeper, serve_peers};
 use crate::storage::erased_store::ErasedStore;
 use crate::storage::snapshots::SnapshotStore;
 
@@ -41,7 +39,6 @@ pub(super) struct Tasks {
     pub store: Option<Arc<dyn ErasedStore>>,
     pub snapshot_estimate: SnapshotEstimate,
     pub acceptor: Acceptor,
-    pub addresses: AddressResolver,
     pub network: NetworkFactory,
     pub member: SelfMembership,
     pub leading_term: watch::Sender<Option<u64>>,
@@ -53,7 +50,7 @@ impl Tasks {
         let (raft, coordinator) = (|| node.raft.clone(), || node.coordinator.clone());
         let (divergence, bootstrap) = (|| node.divergence.clone(), || node.bootstrap.clone());
         let (dialer, network) = (node.coordinator.dialer.clone(), self.network);
-        let (keeper, spares) = SpareKeeper::new(&self.acceptor, dialer.clone(), self.addresses);
+        let (keeper, spares) = SpareKeeper::new(&self.acceptor, dialer.clone());
         let requests = peer_requests(node, self.snapshots, self.store.clone());
         let serve = move |member| requests.clone().serve(member);
         let viewer = coordinator();
