@@ -10,7 +10,7 @@ use itertools::iproduct;
 use raft_core::testbed::clock::note;
 use raft_core::testbed::faults::both_ways;
 use raft_core::testbed::hosts::{Wanted, peer_address};
-use raft_core::testbed::network::{DisturbedLink, Host};
+use raft_core::testbed::network::{Disturbance, DisturbedLink, Host};
 use raft_core::testbed::random::{self, chance};
 use tokio::time::sleep;
 
@@ -60,11 +60,47 @@ impl ClonedMachine {
 
     /// Moves a node to a new address by copying its disk. The result is its old machine, which is still down.
     pub async fn left_behind_by(world: Arc<World>, moved: usize) -> Self {
+        let old = Self::old_machine_of(world, moved).await;
+        old.move_original().await;
+        old
+    }
+
+    /// Like [`Self::left_behind_by`], but the old machine runs without a network, and returns just after the move. Its
+    /// peers are still dialling it, and their connections take `connect_delay` longer than its own. Returns when it has
+    /// been rejected.
+    pub async fn returning_after_move(
+        world: Arc<World>,
+        moved: usize,
+        connect_delay: Duration,
+    ) -> Self {
+        let old = Self::old_machine_of(world.clone(), moved).await;
+        let links = NODES.map(|node| (Host::Node(node), Host::Node(CLONE)));
+        let network = &world.testbed.network;
+        let slow = network.disturb_all(&links, Disturbance::HoldsBackRequests);
+        let outage = old.disconnect();
+        world.host(CLONE).wanted = Wanted::Running;
+        sleep(DETECTION_TIME + random::millis(0..3_000)).await;
+        old.move_original().await;
+        drop(outage);
+        let connect = async move {
+            sleep(connect_delay).await;
+            drop(slow);
+        };
+        tokio::join!(connect, old.until_marked());
+        old
+    }
+
+    async fn old_machine_of(world: Arc<World>, moved: usize) -> Self {
         shut_down(&world, moved).await;
         let old = Self::of(world.clone(), moved);
         // The old machine keeps its address, and exits if it reaches the new one at start-up.
         world.host(CLONE).is_clone = false;
         world.node(CLONE).may_fail = true;
+        old
+    }
+
+    async fn move_original(&self) {
+        let (world, moved) = (&self.world, self.original);
         let mut settings = world.node(moved).settings.clone();
         (settings.listen_peer, settings.initial_peers) = (Some(peer_address(10 + moved)), None);
         world.node(moved).log.clear();
@@ -72,13 +108,22 @@ impl ClonedMachine {
         while !world.node(moved).log.contains("this node's new addresses") {
             sleep(POLL_INTERVAL).await;
         }
-        old
+    }
+
+    async fn until_marked(&self) {
+        while !Path::new("clone/cloned").exists() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn disconnect(&self) -> Vec<DisturbedLink> {
+        let links = NODES.map(|node| (Host::Node(CLONE), Host::Node(node)));
+        self.world.testbed.hold_back(&both_ways(links.into()))
     }
 
     /// Boots the clone without a network, so that it finds nobody at start-up. Then its network returns.
     pub async fn boot_offline(&self) {
-        let links = NODES.map(|node| (Host::Node(CLONE), Host::Node(node)));
-        let _outage = self.world.testbed.hold_back(&both_ways(links.into()));
+        let _outage = self.disconnect();
         self.world.host(CLONE).wanted = Wanted::Running;
         sleep(DETECTION_TIME).await;
     }
@@ -87,6 +132,11 @@ impl ClonedMachine {
     /// After a shutdown, either machine boots first.
     pub async fn boot_randomly(world: Arc<World>) -> Self {
         let original = random::one_of(&NODES);
+        if chance(0.25) {
+            let old = Self::returning_after_move(world, original, random::millis(0..3_000)).await;
+            sleep(random::millis(0..1_000)).await;
+            return old;
+        }
         if chance(0.4) {
             let old = Self::left_behind_by(world, original).await;
             if chance(0.5) {

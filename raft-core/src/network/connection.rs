@@ -60,7 +60,7 @@ pub(crate) enum CallError {
 enum Route {
     /// Through the member's address.
     Address(NodeId),
-    /// Through an address from the settings, at which a process of the member was found. It may be an old copy.
+    /// Through another address at which a process of the member was found, or through its former one. It may be an old copy.
     Detour(NodeId),
     /// Through a spare connection that the member has opened.
     Spare(NodeId),
@@ -254,6 +254,19 @@ impl Dialer {
         Ok(Connection::start(established))
     }
 
+    /// A member can move while a connection opens. The process at its former address is then checked like any other.
+    fn current_route(&self, route: Route, address: &str) -> Route {
+        let has_moved = |to| {
+            self.addresses
+                .address_of(to)
+                .is_some_and(|it| it != address)
+        };
+        match route {
+            Route::Address(to) if has_moved(to) => Route::Detour(to),
+            route => route,
+        }
+    }
+
     /// Sends the [`Hello`] and checks the reply. `is_spare` tells the peer that
     /// this node will answer requests on the connection, and will send none.
     async fn handshake(
@@ -263,6 +276,7 @@ impl Dialer {
         route: Route,
         is_spare: bool,
     ) -> io::Result<Established> {
+        let route = self.current_route(route, address);
         let (to, sent_at, source) = (route.node(), Instant::now(), stream.source);
         let hello = Hello {
             magic: MAGIC,
@@ -279,7 +293,7 @@ impl Dialer {
         stream.write.flush().await?;
         let welcome = frame::read(&mut stream.read, &mut Vec::new(), MAX_HANDSHAKE_BYTES).await?;
         let admit = |process: Process| -> Result<Arc<Permit>, Rejection> {
-            match route {
+            match self.current_route(route, address) {
                 Route::Address(to) if !self.is_starting => {
                     self.processes.admit_at_address(to, process, sent_at)
                 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Command};
 use lock_service::simulated::{Soundness, back_up, restore, verify};
@@ -32,6 +33,11 @@ impl Cluster {
     /// Deletes the data of a node that is down.
     pub fn wipe(&self, node: usize) {
         assert!(!self.running().contains(&node), "n{node} still runs");
+        self.delete_data(node);
+    }
+
+    /// Deletes the data of a node, which may be running.
+    pub fn delete_data(&self, node: usize) {
         fs::remove_dir_all(self.data_dir(node)).unwrap();
     }
 
@@ -56,6 +62,11 @@ impl Cluster {
     /// See [`ClonedMachine::left_behind_by`].
     pub async fn move_by_copying(&self, node: usize) -> ClonedMachine {
         ClonedMachine::left_behind_by(self.world.clone(), node).await
+    }
+
+    /// See [`ClonedMachine::returning_after_move`].
+    pub async fn move_during_outage(&self, node: usize, connect_delay: Duration) -> ClonedMachine {
+        ClonedMachine::returning_after_move(self.world.clone(), node, connect_delay).await
     }
 
     /// The snapshot's node must be down.

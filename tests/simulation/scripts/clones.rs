@@ -1,6 +1,7 @@
 //! Two processes with one node id, and the legitimate situations that look similar.
 
 use lock_api::path;
+use test_support::properties::seeds;
 
 use crate::clones::{CLONE, ClonedMachine, DETECTION_TIME};
 use crate::scripted::*;
@@ -226,6 +227,17 @@ fn rejected_clone_with_the_address_does_not_complete_a_quorum() {
 fn old_machine_of_a_moved_node_stays_rejected() {
     script(3, async |cluster| {
         let old = return_old_machine(cluster).await;
+        assert_only_original_votes(cluster, &old, 2, &[]).await;
+    });
+}
+
+#[test]
+fn dial_from_before_a_move_does_not_readmit_the_old_machine() {
+    // The leader's last dial must still be in progress, which depends on the seed.
+    script_with_seeds(seeds(6), 3, async |cluster| {
+        let old = cluster.move_during_outage(2, millis(1_200)).await;
+        sleep(millis(500)).await;
+        assert!(!cluster.log(CLONE).contains("can vote again"));
         assert_only_original_votes(cluster, &old, 2, &[]).await;
     });
 }
