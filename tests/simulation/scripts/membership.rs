@@ -465,3 +465,18 @@ fn membership_change_that_endangers_the_quorum_is_rejected() {
         until_voters(&client, &NODES, false).await;
     });
 }
+
+#[test]
+fn intact_voter_is_not_removed_just_after_another_has_lost_its_data() {
+    script(3, async |cluster| {
+        let client = cluster.at(0);
+        let [intact, lost] = [cluster.node_id(1).await, cluster.node_id(2).await];
+        let [intact, lost] = [intact, lost].map(|id| json!({"node_id": id}));
+        cluster.delete_data(2);
+        let rejected = client.post(path::REMOVE, &intact).await;
+        rejected.expect_problem(409, "change_refused");
+        let removal = change(&client, path::REMOVE, lost);
+        cluster.assert_fails(2, &[], removal).await;
+        until_voters(&client, &[0, 1], false).await;
+    });
+}

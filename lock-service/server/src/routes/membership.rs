@@ -1,5 +1,7 @@
 //! The routes that change the membership, transfer the leadership and trigger snapshots.
 
+use std::time::Duration;
+
 use futures::TryFutureExt;
 use lock_api::{
     AddressRequest, ErrorCode, FinishChangeRequest, InvalidRequest, LeaderView, MemberEntry,
@@ -15,6 +17,9 @@ use crate::http::bodies::membership_version;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid, invalid_field, unavailable};
 use crate::settings::setting_values::host_port;
+
+/// How long a removal waits for the members to report. Slow machines get longer.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn node(id: NodeId) -> raft_core::NodeId {
     raft_core::NodeId(id.0)
@@ -160,7 +165,11 @@ async fn check_no_voter_has_lost_data<T>(
     removed: raft_core::NodeId,
 ) -> Result<(), Failure> {
     let service = call.service()?;
-    let facts = call.app.verdicts.members.gather_all(service).await;
+    let (members, deadline) = (&call.app.verdicts.members, call.options.deadline());
+    // Only reachable members are asked for their facts, and one of them may have just returned.
+    service.node().fresh_view(REPORT_TIMEOUT, deadline).await;
+    members.ask_others_until(service.node(), deadline).await;
+    let facts = members.gather_all(service).await;
     let view = service.node().view();
     let (lost, intact): (Vec<_>, Vec<_>) = view
         .reports

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use lock_api::{MemberFacts, NodeId};
 use parking_lot::Mutex;
 use raft_core::RaftNode;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
 use super::node_details::NodeDetails;
 use super::questions::Question;
@@ -105,8 +105,12 @@ impl Members {
         others.chain([own]).collect()
     }
 
-    /// Asks the members that are reachable.
-    pub async fn ask_others(&self, node: &RaftNode) {
+    /// Asks the members that are reachable. One that does not respond in time keeps its last facts.
+    pub async fn ask_others_until(&self, node: &RaftNode, deadline: Instant) {
+        let _ = timeout_at(deadline.into(), self.ask_others(node)).await;
+    }
+
+    async fn ask_others(&self, node: &RaftNode) {
         let limit = node.time_limit_for_all(ANSWER_TIMEOUT);
         let mut others = Vec::from_iter(node.view().reports.into_keys());
         others.retain(|id| *id != node.id());

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use lock_api::{ClusterResponse, NodeId};
 use raft_core::{ClusterView, RaftNode};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::commit_check::{Checked, CommitCheck};
 use super::description::describe_cluster;
@@ -93,9 +93,8 @@ impl Verdicts {
         service: &Service,
         deadline: Instant,
     ) -> Result<ClusterResponse, Failure> {
-        // A member that does not answer in time is assessed by its last facts.
-        let asked = timeout_at(deadline.into(), self.members.ask_others(service.node()));
-        let (checked, _) = tokio::join!(self.commit_check.run(service, deadline), asked);
+        let asked = self.members.ask_others_until(service.node(), deadline);
+        let (checked, ()) = tokio::join!(self.commit_check.run(service, deadline), asked);
         self.assess(service, &checked, Some(checked.index.is_some()))
             .await
     }

@@ -86,7 +86,6 @@ def test_running_nodes_with_deleted_data_are_reported_and_replaced(cluster: Inci
     cluster.wait_for_alert("NodeSick c data_lost")
     cluster.wait_for_one_verdict(a, b, c)
     for node in (b, c):
-        # `status` has made the leader ask both nodes. A follower may learn of the other's loss a second later.
         cluster.run(f"palisade members remove {node.name} --yes --endpoints {a.url}")
         node.process.wait(PATIENCE)
         node.start()
