@@ -1,5 +1,5 @@
-//! Enforces one process for each node id. A cloned machine has the id of its original, and if peers used both, each
-//! could complete a quorum on its side of a partition.
+//! Uses only one process for each node id. A cloned machine has the id of its original, and if peers used both, each
+//! could complete a quorum on its side of a partition. This is a safety net: not every clone can be detected.
 //!
 //! Every process sends a random id in its handshakes, and `rules` decides which process of a member this node uses. A
 //! rejected clone is told so, and declares that in its later handshakes. So peers that have never seen the original, or
