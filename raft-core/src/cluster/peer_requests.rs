@@ -119,7 +119,10 @@ impl PeerRequests {
                 let progress = self.coordinator.status().progress;
                 Ok(Reply::HasSpace(!progress.low_on_space))
             }
-            Request::Status => Ok(Reply::Status(self.coordinator.status().progress)),
+            Request::Status => Ok(Reply::Status {
+                progress: self.coordinator.status().progress,
+                distance: self.coordinator.health.distance(),
+            }),
             Request::Membership(call) => {
                 Ok(Reply::MembershipReply(self.coordinator.serve(call).await))
             }

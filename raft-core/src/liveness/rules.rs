@@ -4,7 +4,7 @@
 //! |---|---|
 //! | sends heartbeats | it leads, after each heartbeat interval |
 //! | probes its leader | the leader has missed three heartbeats, or has closed a connection |
-//! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns, and wait for a running election or handover |
+//! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns, distant ones last, and wait for a running election or handover |
 //! | steps down | it leads, and is unhealthy while the others can take over, or only a minority answers it |
 //! | calls a member lost | it leads a majority, and the member has been silent for a while |
 //! | reports its leader lost | it has had no leader for longer than most elections take |
@@ -62,6 +62,8 @@ pub(crate) struct Follower {
     /// Its place among the voters that do not lead. `None` if it has no vote.
     pub turn: Option<u32>,
     pub is_only_voter: bool,
+    /// Whether some followers are much farther from a majority than others.
+    pub has_distant_voters: bool,
     /// Its term, if it knows no winner of that term's election.
     pub open_election: Option<u64>,
     /// A random election timeout, which changes after each of its elections.
@@ -231,6 +233,10 @@ impl Rules {
         let wait_for_turn = timing.first_turn_wait + turn * timing.turn_interval;
         let first = match (contact.gone_at, contact.lease_end(timing)) {
             _ if follower.is_only_voter => contact.at,
+            // A distant voter rejects candidates until its own probe has returned. A near candidate would lose its turn.
+            (Some(gone_at), _) if follower.has_distant_voters => {
+                gone_at + timing.plus_round_trips(wait_for_turn)
+            }
             (Some(gone_at), _) => gone_at + wait_for_turn,
             (None, Some(end)) => end + timing.election_timeout.0 + wait_for_turn,
             // It has just started.

@@ -114,7 +114,11 @@ impl LivenessTask {
         Facts {
             role: match quorum(metrics) {
                 Some(quorum) => Role::Leader(self.facts_of_leader(metrics, quorum)),
-                None => Role::Follower(facts_of_follower(metrics, patience)),
+                None => Role::Follower(facts_of_follower(
+                    metrics,
+                    &self.health.distant_voters(),
+                    patience,
+                )),
             },
             can_serve: self.health.can_serve(),
             timing: self.liveness.timing.get(),
@@ -228,13 +232,19 @@ impl LivenessTask {
     }
 }
 
-fn facts_of_follower(metrics: &Metrics, patience: Duration) -> Follower {
+fn facts_of_follower(
+    metrics: &Metrics,
+    distant: &BTreeSet<NodeId>,
+    patience: Duration,
+) -> Follower {
     let me = metrics.id;
     let voters = || metrics.membership_config.membership().voter_ids();
-    let mut followers = voters().filter(|it| *it == me || Some(*it) != metrics.current_leader);
+    let followers = voters().filter(|it| *it == me || Some(*it) != metrics.current_leader);
+    let mut followers = Vec::from_iter(followers);
+    followers.sort_by_key(|voter| distant.contains(voter));
     // A voter whose removal is not committed may be the only one with the longest log.
     let mut committed = metrics.committed_membership_config.membership().voter_ids();
-    let turn = followers.position(|voter| voter == me);
+    let turn = followers.iter().position(|voter| *voter == me);
     let turn = turn.or_else(|| committed.any(|voter| voter == me).then(|| voters().count()));
     let is_only_voter = voters().eq([me]);
     // The only voter has nobody to wait for when it starts.
@@ -243,6 +253,7 @@ fn facts_of_follower(metrics: &Metrics, patience: Duration) -> Follower {
     Follower {
         turn: turn.map(|turn| turn as u32),
         is_only_voter,
+        has_distant_voters: !distant.is_empty(),
         open_election: is_open.then_some(metrics.current_term),
         patience,
     }

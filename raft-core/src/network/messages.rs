@@ -1,5 +1,7 @@
 //! The messages between peers. They are encoded with postcard, so add new variants only at the end of an enum.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
@@ -208,7 +210,12 @@ pub(crate) enum Reply {
     NotProposed,
     /// A read is linearizable once this index is applied.
     ReadIndex(Option<u64>),
-    Status(NodeProgress),
+    Status {
+        progress: NodeProgress,
+        /// See [`Report::distance`](crate::Report::distance). Builds before 0.8.0 neither send nor read it.
+        #[serde(deserialize_with = "default_if_absent")]
+        distance: Option<Duration>,
+    },
     Identity {
         member: InitialMember,
         agreed: Option<Bootstrap>,
@@ -364,6 +371,19 @@ mod tests {
         assert_bytes(Reply::SnapshotInstalled { vote }, &[&[4], VOTE]);
         let found = LeadersEntry::Found(log_id, [8; 32]);
         assert_bytes(Reply::Entry(found), &[&[15, 0], LOG_ID, &[8; 32]]);
+    }
+
+    #[test]
+    fn status_only_appends_the_distance() {
+        let progress = crate::status::view::tests::progress();
+        let old = [vec![7], postcard::to_allocvec(&progress).unwrap()].concat();
+        assert!(matches!(
+            postcard::from_bytes(&old),
+            Ok(Reply::Status { progress: read, distance: None }) if read == progress
+        ));
+        let distance = Some(Duration::from_millis(140));
+        let new = postcard::to_allocvec(&Reply::Status { progress, distance });
+        assert!(new.unwrap().starts_with(&old));
     }
 
     #[test]

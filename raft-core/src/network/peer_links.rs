@@ -157,7 +157,7 @@ impl PeerLinks {
     /// Asks a member for its progress. `None` if it does not answer within `limit`.
     pub async fn progress_of(&self, member: NodeId, limit: Duration) -> Option<NodeProgress> {
         match self.link_to(member)?.call(&Request::Status, limit).await {
-            Ok(Reply::Status(progress)) => Some(progress),
+            Ok(Reply::Status { progress, .. }) => Some(progress),
             _ => None,
         }
     }

@@ -1,10 +1,13 @@
 //! One view of all members: who answers, who works, and whom the others can do without. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Health, NodeProgress, Sickness, Status};
 use crate::types::NodeId;
+
+/// A voter is *much nearer* than another if twice its distance, plus this, is still less. Smaller differences may be jitter.
+const DISTANCE_MARGIN: Duration = Duration::from_millis(15);
 
 /// What a member has said about itself.
 #[derive(Clone, Debug)]
@@ -12,6 +15,10 @@ use crate::types::NodeId;
 pub struct Report {
     /// Its progress and health.
     pub progress: NodeProgress,
+    /// Its round trip to the nearest majority of the voters, which each commit takes while it leads. The fastest of
+    /// the last few seconds counts, and so do voters that have become unreachable. `None` just after its start, and
+    /// before 0.8.0.
+    pub distance: Option<Duration>,
     /// When the report arrived.
     pub at: Instant,
 }
@@ -27,10 +34,22 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    pub(crate) fn new(status: Status, mut reports: BTreeMap<NodeId, Report>, at: Instant) -> Self {
+    pub(crate) fn new(
+        status: Status,
+        distance: Option<Duration>,
+        mut reports: BTreeMap<NodeId, Report>,
+        at: Instant,
+    ) -> Self {
         reports.retain(|node, _| status.membership.contains(*node));
         let progress = status.progress.clone();
-        reports.insert(status.node, Report { progress, at });
+        reports.insert(
+            status.node,
+            Report {
+                progress,
+                distance,
+                at,
+            },
+        );
         Self { status, reports }
     }
 
@@ -77,6 +96,29 @@ impl ClusterView {
             .collect();
         membership.spare_voters(&slow.keys().copied().collect())?;
         slow.into_values().max()
+    }
+
+    /// The healthy voter with the shortest [`Report::distance`], if that is much shorter than the distance of `node`:
+    /// less than half, with a margin of some milliseconds. The current leader is never the result.
+    pub fn nearer_voter(&self, node: NodeId) -> Option<NodeId> {
+        let distance = self.reports.get(&node)?.distance?;
+        let can_take_over = |it: &NodeId| {
+            self.status.membership.is_voter(*it) && Some(*it) != self.status.progress.leader
+        };
+        let candidates = self.working().into_iter().filter(can_take_over);
+        let (shortest, nearest) = candidates
+            .filter_map(|it| Some((self.reports[&it].distance?, it)))
+            .min()?;
+        (shortest < distance.saturating_sub(DISTANCE_MARGIN) / 2).then_some(nearest)
+    }
+
+    /// The followers that should let a much nearer voter run for election first.
+    pub(crate) fn distant_voters(&self) -> BTreeSet<NodeId> {
+        let mut voters = self.status.membership.goal();
+        voters.retain(|it| {
+            Some(*it) != self.status.progress.leader && self.nearer_voter(*it).is_some()
+        });
+        voters
     }
 
     /// The sickness of the node that has this view, if the others can take over and would do better.
@@ -158,8 +200,17 @@ pub(crate) mod tests {
             failure: None,
         };
         let progress = progress();
-        let report = Report { progress, at };
-        ClusterView::new(status, nodes.map(|node| (node, report.clone())).into(), at)
+        let report = Report {
+            progress,
+            distance: None,
+            at,
+        };
+        ClusterView::new(
+            status,
+            None,
+            nodes.map(|node| (node, report.clone())).into(),
+            at,
+        )
     }
 
     fn of(view: &mut ClusterView, node: u64) -> &mut NodeProgress {
@@ -216,6 +267,29 @@ pub(crate) mod tests {
             let found: Vec<u64> = view.working().iter().map(|node| node.0).collect();
             assert_eq!(found, working, "{case}");
             assert_eq!(view.can_others_take_over(), can_take_over, "{case}");
+        }
+    }
+
+    #[test]
+    fn only_a_healthy_follower_that_is_much_nearer_makes_a_voter_distant() {
+        // The distances of the nodes 1 to 3 in milliseconds, whether the disk of node 2 hangs, and the distant voters.
+        let cases: [([Option<u64>; 3], bool, &[u64]); 7] = [
+            ([Some(1), Some(1), Some(140)], false, &[3]),
+            ([Some(1), Some(1), Some(140)], true, &[]),
+            ([Some(1), None, Some(140)], false, &[]),
+            ([Some(1), Some(1), Some(15)], false, &[]),
+            ([Some(80), Some(80), Some(140)], false, &[]),
+            ([Some(1), Some(140), Some(140)], false, &[]),
+            ([Some(140), Some(1), Some(1)], false, &[]),
+        ];
+        for (distances, hangs, expected) in cases {
+            let mut view = view_of(1);
+            for (report, ms) in view.reports.values_mut().zip(distances) {
+                report.distance = ms.map(Duration::from_millis);
+            }
+            of(&mut view, 2).health.log_hangs = hangs;
+            let found = Vec::from_iter(view.distant_voters().iter().map(|node| node.0));
+            assert_eq!(found, expected, "{distances:?} {hangs}");
         }
     }
 

@@ -4,6 +4,7 @@ mod availability;
 mod clones;
 mod dead_clients;
 mod delayed_requests;
+mod distance;
 mod failover;
 mod failover_table;
 mod fleets;

@@ -30,6 +30,8 @@ pub struct NodeFacts {
     pub expiring_tokens: Option<(usize, String)>,
     /// The members that are slower than the time limits follow, with the milliseconds that their syncs take.
     pub slow_members: BTreeMap<NodeId, u64>,
+    /// A voter that would lead much faster, and the milliseconds to a majority from it and from the leader.
+    pub nearer_voter: Option<(NodeId, u64, u64)>,
     /// The cluster's model version and the node's, if the node's is newer.
     pub unfinished_upgrade: Option<(u32, u32)>,
     /// The TTL that survives the stop of a member, where the default TTL does not.

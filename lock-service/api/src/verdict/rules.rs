@@ -36,6 +36,7 @@ impl Verdict {
         findings.extend(health.find_wrong_clocks());
         findings.extend(health.find_tls_errors());
         findings.extend(health.find_blocked_connections());
+        findings.extend(health.find_distant_leader());
         findings.extend(health.find_open_members());
         findings.extend(health.find_failing_issuers());
         findings.extend(health.find_other_warnings());
@@ -280,6 +281,19 @@ impl Health<'_> {
             warning("clock", text, &[member])
         };
         dates.into_iter().map(describe).collect()
+    }
+
+    /// While a voter is missing, the nearer one may depend on it.
+    fn find_distant_leader(&self) -> Option<Finding> {
+        let has_all = self.working.len() == self.voters.len();
+        let (id, its_ms, leaders_ms) = self.facts.nearer_voter.filter(|_| has_all)?;
+        let nearer = self.voters.iter().find(|it| it.node_id == id)?;
+        let name = &nearer.name;
+        let text = format!(
+            "to a majority: {leaders_ms} ms from the leader, but {its_ms} ms from {name}. For faster locks, run \
+             `palisade members transfer {name}`"
+        );
+        Some(warning("distance", text, &[nearer]))
     }
 
     fn find_open_members(&self) -> Option<Finding> {

@@ -74,6 +74,8 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("-bc -ac -ab", expired, true, 0, &["tls a cannot open connections to b: expired", "tls a"]),
         ("ok ok ok", |_, it| it.slow_members = [(A, 2_000)].into(), true, 1, &["slow a has a very slow disk"]),
         ("ok ok ok", |it, _| it.members[0].needed_election_timeout_ms = Some(600), true, 1, &["timing"]),
+        ("ok ok ok", |_, it| it.nearer_voter = Some((NodeId(0xb), 1, 140)), true, 1, &["distance to a majority: 140 ms from the leader, but 1 ms from b"]),
+        ("ok ok down", |_, it| it.nearer_voter = Some((NodeId(0xb), 1, 140)), true, 0, &[]),
         ("ok ok ok", JOINT, true, 1, &["voters changing"]),
         ("ok ok ok", |it, _| it.held_back_ms = Some(3_599_000), true, 1, &["grants none for another 60m"]),
         ("ok ok ok", |_, it| of(it, 0xb).is_overloaded = true, true, 1, &["load too high"]),

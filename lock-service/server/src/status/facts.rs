@@ -52,6 +52,7 @@ pub async fn gather(
         replicating: replicating.map(|id| NodeId(id.0)).collect(),
         expiring_tokens: find_expiring_tokens(&table),
         slow_members: slow.map(|(id, health)| (id, health.sync_ms)).collect(),
+        nearer_voter: find_nearer_voter(view),
         unfinished_upgrade: table
             .model_version()
             .filter(|used| *used < ModelVersion::LATEST)
@@ -86,6 +87,13 @@ fn find_expiring_tokens(table: &LockTable) -> Option<(usize, String)> {
         dates.len(),
         humantime::format_rfc3339_seconds(first).to_string(),
     ))
+}
+
+fn find_nearer_voter(view: &ClusterView) -> Option<(NodeId, u64, u64)> {
+    let leader = view.status.progress.leader?;
+    let nearer = view.nearer_voter(leader)?;
+    let distance_ms = |id| view.reports.get(&id)?.distance.map(whole_ms);
+    Some((NodeId(nearer.0), distance_ms(nearer)?, distance_ms(leader)?))
 }
 
 /// Returns the TTL that survives the stop of a member, where the default does not.

@@ -3,11 +3,13 @@
 //!
 //! - One loop asks the other members for their reports, and `peers` remembers the answers.
 //! - `checks` watches this node's disk and its progress. On the leader, it also watches the progress of the members.
+//! - `distances` measures how far this node is from a majority.
 //! - `large_packets` finds links that pass only small messages.
 //!
 //! None of this waits for the disk or for openraft's main loop, because these may be what hangs.
 
 mod checks;
+mod distances;
 mod large_packets;
 mod peers;
 mod stall;
@@ -25,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use self::checks::{Checks, INTERVAL};
+use self::distances::Distances;
 use self::peers::Peers;
 use super::Liveness;
 use crate::network::{PeerLinks, Reply, Request};
@@ -52,8 +55,19 @@ pub(crate) struct HealthWatch {
 struct Findings {
     health: Health,
     peers: Peers,
+    distances: Distances,
+    /// The results of the last check.
+    distance: Option<Duration>,
+    distant_voters: BTreeSet<NodeId>,
     /// On the leader: the members whose link drops large packets.
     small_links: BTreeSet<NodeId>,
+}
+
+impl Findings {
+    fn keep_members(&mut self, members: &BTreeSet<NodeId>) {
+        self.peers.keep_members(|node| members.contains(&node));
+        self.distances.keep_members(|node| members.contains(&node));
+    }
 }
 
 impl HealthWatch {
@@ -94,6 +108,16 @@ impl HealthWatch {
         self.findings.lock().health.can_serve()
     }
 
+    /// See [`Report::distance`](crate::Report::distance).
+    pub fn distance(&self) -> Option<Duration> {
+        self.findings.lock().distance
+    }
+
+    /// See [`ClusterView::distant_voters`].
+    pub fn distant_voters(&self) -> BTreeSet<NodeId> {
+        self.findings.lock().distant_voters.clone()
+    }
+
     /// Whether this node waits for its disk, or for a machine on disk.
     pub fn is_writing(&self) -> bool {
         let writes = [&self.log.writes, &self.snapshots.writes, &self.batches];
@@ -113,7 +137,7 @@ impl HealthWatch {
             self.timing.for_member(node).report_lifetime
         });
         let reports = self.findings.lock().peers.reports(now, max_age);
-        ClusterView::new(status, reports, now.into_std())
+        ClusterView::new(status, self.distance(), reports, now.into_std())
     }
 
     /// Like [`Self::view`], but asks all members first. Those that do not answer within `limit` are left out.
@@ -135,17 +159,20 @@ impl HealthWatch {
             let connection = self.links.link_to(node)?.connection().await.ok()?;
             let (asked_at, limit) = (Instant::now(), self.timing.get().report_timeout);
             match connection.call(&Request::Status, limit).await {
-                Ok(Reply::Status(progress)) => Some((progress, asked_at)),
+                Ok(Reply::Status { progress, distance }) => Some((progress, distance, asked_at)),
                 _ => None,
             }
         };
         let answer = answer.await;
-        let peers = &mut self.findings.lock().peers;
+        let (mut findings, now) = (self.findings.lock(), Instant::now());
         match answer {
-            Some((progress, asked_at)) => {
-                peers.record_answer(node, progress, asked_at, Instant::now());
+            Some((progress, distance, asked_at)) => {
+                findings.distances.record(node, now - asked_at);
+                findings
+                    .peers
+                    .record_answer(node, progress, distance, asked_at, now);
             }
-            None => peers.record_failure(node, began),
+            None => findings.peers.record_failure(node, began),
         }
         node
     }
@@ -169,7 +196,7 @@ impl HealthWatch {
                 }
                 _ = ticks.tick() => {
                     let others = other_members(&self.metrics.borrow_watched());
-                    self.findings.lock().peers.keep_members(|node| others.contains(&node));
+                    self.findings.lock().keep_members(&others);
                     let idle = others.into_iter().filter(|node| asked.insert(*node));
                     questions.extend(idle.map(|node| self.ask(node)));
                     checks.check();

@@ -28,6 +28,7 @@ impl Peers {
         &mut self,
         node: NodeId,
         progress: NodeProgress,
+        distance: Option<Duration>,
         asked_at: Instant,
         at: Instant,
     ) {
@@ -37,6 +38,7 @@ impl Peers {
         round_trips.truncate(SAMPLES);
         let report = Report {
             progress,
+            distance,
             at: at.into_std(),
         };
         self.0.insert(
@@ -144,11 +146,11 @@ mod tests {
                 Answers(node, after, sync_ms) => {
                     report.health.sync_ms = sync_ms;
                     now += ms(after);
-                    peers.record_answer(NodeId(node), report, now - ms(after), now);
+                    peers.record_answer(NodeId(node), report, None, now - ms(after), now);
                 }
                 DiskHangs(node) => {
                     (report.health.log_hangs, report.health.sync_ms) = (true, 3_000);
-                    peers.record_answer(NodeId(node), report, now, now);
+                    peers.record_answer(NodeId(node), report, None, now, now);
                 }
                 Fails(node, ago) => peers.record_failure(NodeId(node), now - ms(ago)),
                 Passes(time) => now += ms(time),
