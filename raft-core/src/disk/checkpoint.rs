@@ -21,8 +21,12 @@ use crate::types::NodeId;
 /// There is one part for the position in the log, and one for each session.
 #[derive(Debug)]
 #[must_use = "store it in the same transaction as the batch"]
-pub struct Checkpoint {
-    parts: Vec<(u32, Vec<u8>)>,
+pub struct Checkpoint(Parts);
+
+#[derive(Debug)]
+struct Parts {
+    changed: Vec<(u32, Vec<u8>)>,
+    /// See [`Ledger::crashes`].
     crashes: bool,
 }
 
@@ -31,10 +35,10 @@ impl IntoIterator for Checkpoint {
     type IntoIter = std::vec::IntoIter<Self::Item>;
 
     fn into_iter(self) -> Self::IntoIter {
-        if self.crashes {
+        if self.0.crashes {
             resume_unwind(Box::new("a simulated crash"));
         }
-        self.parts.into_iter()
+        self.0.changed.into_iter()
     }
 }
 
@@ -163,10 +167,10 @@ impl Ledger {
             sum_of_slots: self.sum_of_slots,
         };
         parts.insert(0, head.encode()?.0);
-        Ok(Checkpoint {
-            parts: parts.into_iter().collect(),
+        Ok(Checkpoint(Parts {
+            changed: parts.into_iter().collect(),
             crashes: self.crashes,
-        })
+        }))
     }
 
     /// Returns the slot to write for a session. `None` if the session has ended before it had one.
