@@ -160,6 +160,7 @@ fn run(
     if !matches!(command, Command::Serve(_)) {
         // Only a node reloads files. SIGHUP ends the other commands, as it ends any program.
         hangup.release();
+        log_level.set_at_start(&std::env::var("PALISADE_LOG").unwrap_or_default());
     }
     match command {
         Command::Serve(args) => block_on(serve(*args, log_level, recorder, hangup, dropped_lines)),
@@ -284,7 +285,7 @@ async fn serve(
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error),
     };
-    log_level.set(&config.log_level);
+    log_level.set_at_start(config.log_level());
     // Mapping a huge page delays requests by milliseconds: see docs/internals/decisions.md.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::warn!(%error, "cannot disable huge pages; requests can be delayed by milliseconds");

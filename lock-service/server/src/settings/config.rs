@@ -16,7 +16,6 @@ use raft_core::{Config, Member, MutualTls, PeerSecurity, Pem, Start};
 use crate::auth::{IssuerAccess, IssuerFile};
 use crate::files::toml_file;
 use crate::settings::setting_values::{self as values, host_port, host_ports};
-use crate::telemetry::logging::check_log_level;
 use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
@@ -186,8 +185,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_MEMORY_LIMIT", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub memory_limit: Option<u64>,
 
-    /// Log level, with optional levels for modules, such as `info,raft_core=debug`. SIGHUP applies a change in the
-    /// TOML file [default: info,openraft=off]
+    /// Log level, with optional levels for modules, such as `info,raft_core=debug`. It adds to the default, and
+    /// audit records are always logged. SIGHUP applies a change in the TOML file [default: info,openraft=off]
     #[arg(long, env = "PALISADE_LOG", value_name = "FILTER")]
     pub log_level: Option<String>,
 
@@ -274,16 +273,28 @@ pub struct ServeConfig {
     pub auth_file: Option<PathBuf>,
     pub initial_admin: Option<TokenHash>,
     pub issuer_access: IssuerAccess,
-    /// Empty for the default.
-    pub log_level: String,
     /// Where to send traces, and how many requests to trace. `None` if nothing is traced.
     pub traces: Option<TraceConfig>,
     pub check_invariants: bool,
     pub stop_with_stdin: bool,
     pub record_applied: Option<PathBuf>,
+    /// The flags, variables and keys of the file from which the other fields were made.
+    given: ServeArgs,
 }
 
 impl ServeConfig {
+    /// Empty for the default. It is not validated, because an invalid one does not prevent a start.
+    pub fn log_level(&self) -> &str {
+        self.given.log_level.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the settings that differ in `new`, and that a running node cannot apply.
+    pub fn changes_that_need_restart(&self, new: &Self) -> Vec<&'static str> {
+        let mut changed = self.given.differences(&new.given);
+        changed.retain(|name| *name != "log_level");
+        changed
+    }
+
     /// The files with certificates, keys and access tokens.
     pub fn named_files(&self) -> BTreeSet<PathBuf> {
         let mut files: BTreeSet<PathBuf> = self.auth_file.iter().cloned().collect();
@@ -326,6 +337,22 @@ impl ServeConfig {
             .map(|(name, value)| (name.to_owned(), value.to_string()))
             .into()
     }
+}
+
+/// Defines the methods of [`ServeArgs`] that visit each setting of the TOML file.
+macro_rules! file_settings {
+    ($($setting:ident)*) => {
+        /// Takes each setting from the file, unless a flag or an environment variable has set it.
+        fn merge_with_file(mut self, file: Self) -> Self {
+            $(self.$setting = self.$setting.or(file.$setting);)*
+            self
+        }
+
+        fn differences(&self, other: &Self) -> Vec<&'static str> {
+            let differences = [$((self.$setting != other.$setting).then_some(stringify!($setting))),*];
+            differences.into_iter().flatten().collect()
+        }
+    };
 }
 
 impl ServeArgs {
@@ -388,9 +415,8 @@ impl ServeArgs {
             None => Self::default(),
             Some(path) => Self::from_file(path)?,
         };
-        // A mistake in the variable is only a warning, because released nodes start with it.
-        check_log_level(file.log_level.as_deref().unwrap_or_default())?;
         let settings = self.merge_with_file(file);
+        let given = settings.clone();
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let listen_http = settings
             .listen_http
@@ -456,7 +482,6 @@ impl ServeArgs {
                 authorities: settings.issuer_ca.unwrap_or_default(),
                 credentials: settings.issuer_token_file.unwrap_or_default(),
             },
-            log_level: settings.log_level.unwrap_or_default(),
             traces: trace_config(
                 settings.otlp_endpoint,
                 settings.otlp_service_name,
@@ -465,24 +490,18 @@ impl ServeArgs {
             check_invariants: settings.check_invariants.unwrap_or(false),
             stop_with_stdin: settings.stop_with_stdin,
             record_applied: settings.record_applied,
+            given,
         })
     }
 
-    /// Takes each setting from the file, unless a flag or an environment variable has set it.
-    fn merge_with_file(mut self, file: Self) -> Self {
-        macro_rules! merge {
-            ($($setting:ident)*) => { $(self.$setting = self.$setting.or(file.$setting);)* };
-        }
-        merge! {
-            name data_dir listen_http listen_peer listen_redis redis_must_expire redis_limit_ttl
-            advertise_http advertise_peer
-            initial_peers bootstrap_until join learner peer_cert peer_key peer_ca http_cert http_key auth_file initial_admin
-            issuer_ca issuer_token_file insecure
-            snapshot_after_entries snapshot_after_bytes election_timeout_ms keep_entries max_in_flight_proposals
-            max_in_flight_bytes free_space_floor memory_limit otlp_endpoint otlp_service_name trace_ratio
-            log_level check_invariants
-        }
-        self
+    file_settings! {
+        name data_dir listen_http listen_peer listen_redis redis_must_expire redis_limit_ttl
+        advertise_http advertise_peer
+        initial_peers bootstrap_until join learner peer_cert peer_key peer_ca http_cert http_key auth_file initial_admin
+        issuer_ca issuer_token_file insecure
+        snapshot_after_entries snapshot_after_bytes election_timeout_ms keep_entries max_in_flight_proposals
+        max_in_flight_bytes free_space_floor memory_limit otlp_endpoint otlp_service_name trace_ratio
+        log_level check_invariants
     }
 
     /// Rejects addresses at which strangers could change the locks.
@@ -751,7 +770,9 @@ mod tests {
             let (typed, plain) = case.split_once(" | ").unwrap();
             let read = |lines: &str| {
                 let lines = lines.trim().replace(" & ", "\n");
-                format!("{:?}", from_file(&format!("\u{feff}{lines}")).unwrap())
+                let mut config = from_file(&format!("\u{feff}{lines}")).unwrap();
+                config.given = ServeArgs::default();
+                format!("{config:?}")
             };
             assert_eq!(read(typed), read(plain), "{case}");
         }

@@ -22,6 +22,7 @@ use crate::files::file_owner::existing_part;
 use crate::replica::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::settings::config::{ServeArgs, ServeConfig};
 use crate::status::file_checks::{Finding, check_named_files, dry_run};
+use crate::telemetry::logging::log_filter;
 
 /// How long a peer's machine may take to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +49,7 @@ impl Report<'_> {
     }
 }
 
-/// Checks the settings, and the files and addresses in them. Returns whether the node can start. If root runs the
+/// Checks the settings, and the files and addresses in them. Returns whether all checks pass. If root runs the
 /// command, the checks run as the owner of the data directory, as the service does. Blocking.
 pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
     let mut report = Report {
@@ -70,7 +71,7 @@ pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
         let status = again.uid(owner.uid()).gid(owner.gid()).status()?;
         return Ok(status.success());
     }
-    report.add("settings", Ok(None))?;
+    report.add("settings", log_filter(config.log_level()).map(|_| None))?;
     let runs = check_first_start(&config, &mut report)?;
     check_files(&config, &mut report)?;
     if !runs {

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::server::Protection;
 use crate::files::{Trigger, is_stream};
 use crate::settings::config::{ServeArgs, ServeConfig};
+use crate::telemetry::log_queue::ALWAYS;
 use crate::telemetry::logging::LogLevel;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ impl Reloader {
 
     fn reload(&self, trigger: Trigger) {
         if trigger == Trigger::Hangup {
-            self.reload_log_level();
+            self.reload_settings();
         }
         self.protection.auth.reload(trigger);
         let certificate = self.protection.certificate.as_deref();
@@ -52,13 +53,22 @@ impl Reloader {
         restart_check.update(&self.args, &self.config, certificate);
     }
 
-    fn reload_log_level(&self) {
+    fn reload_settings(&self) {
         if self.args.config.as_deref().is_none_or(is_stream) {
             return;
         }
-        match self.args.clone().resolve() {
-            Ok(config) => self.log_level.set(&config.log_level),
-            Err(error) => tracing::error!("cannot reload the log level: {error:#}"),
+        let new = match self.args.clone().resolve() {
+            Ok(new) => new,
+            Err(error) => {
+                tracing::error!(target: ALWAYS, "cannot reload the settings: {error:#}");
+                return;
+            }
+        };
+        self.log_level.change(new.log_level());
+        let changed = self.config.changes_that_need_restart(&new);
+        if !changed.is_empty() {
+            let changed = changed.join(", ");
+            tracing::warn!(target: ALWAYS, "these changed settings need a restart: {changed}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use anyhow::bail;
+use anyhow::{Context, ensure};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
@@ -13,9 +13,8 @@ use user_input::{printable_except, unquote};
 use super::log_queue::{ALWAYS, LogQueue};
 use super::traces::{self, SpanRecorder};
 
-/// openraft warns about every failed heartbeat, and logs errors during a clean stop. The node itself logs openraft's
-/// real failures.
-const DEFAULT_LOG: &str = "info,openraft=off";
+/// The target of audit records.
+const AUDIT: &str = "audit";
 
 /// The modules that write log lines and had no folder in 0.1.0, each with its folder. Filters may use the old paths.
 const MOVED_MODULES: [(&str, &str); 10] = [
@@ -35,37 +34,38 @@ const MOVED_MODULES: [(&str, &str); 10] = [
 pub struct LogLevel(reload::Handle<Targets, Registry>);
 
 impl LogLevel {
-    /// Uses the filter `wanted`, or the default if it is empty. Logs a change.
-    pub fn set(&self, wanted: &str) {
-        let (filter, problem) = log_filter(wanted);
-        if self.0.clone_current().as_ref() == Some(&filter) {
-            return;
+    /// Sets the first level of this process. An invalid one is only a warning, because released nodes start with it.
+    pub fn set_at_start(&self, wanted: &str) {
+        match log_filter(wanted) {
+            Ok(filter) => _ = self.replace(filter),
+            Err(error) => tracing::warn!(target: ALWAYS, "using the default log level: {error:#}"),
         }
-        let wanted = or_default(wanted);
-        match self.0.reload(filter) {
-            Ok(()) => tracing::warn!(target: ALWAYS, problem, "the log level is now `{wanted}`"),
-            Err(error) => tracing::error!(target: ALWAYS, %error, "cannot change the log level"),
+    }
+
+    /// Changes the level of a running node, and logs a change. If `wanted` is invalid, the level stays as it is.
+    pub fn change(&self, wanted: &str) {
+        match log_filter(wanted) {
+            Ok(filter) => {
+                if self.replace(filter.clone()) {
+                    tracing::warn!(target: ALWAYS, "the log level is now `{filter}`");
+                }
+            }
+            Err(error) => tracing::error!(target: ALWAYS, "the log level is unchanged: {error:#}"),
         }
+    }
+
+    /// Returns whether the filter has changed.
+    fn replace(&self, filter: Targets) -> bool {
+        let report = |error: &reload::Error| tracing::error!(target: ALWAYS, %error, "cannot change the log level");
+        self.0.clone_current().as_ref() != Some(&filter)
+            && self.0.reload(filter).inspect_err(report).is_ok()
     }
 }
 
-/// Fails if a filter probably has a mistake.
-pub fn check_log_level(wanted: &str) -> anyhow::Result<()> {
-    if log_filter(wanted).1.is_some() {
-        bail!(
-            "`log_level` must be off, error, warn, info, debug or trace, with optional levels for modules, as in \
-             `info,raft_core=debug`"
-        );
-    }
-    Ok(())
-}
-
-/// Starts logging to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the first filter.
-/// Also returns the recorder for the spans of traces.
+/// Starts logging to standard error, with the default level: as text on a terminal, as JSON otherwise. Also returns the
+/// recorder for the spans of traces.
 pub fn init_logging(queue: Option<&LogQueue>) -> (LogLevel, SpanRecorder) {
-    let wanted = std::env::var("PALISADE_LOG").unwrap_or_default();
-    let (filter, problem) = log_filter(&wanted);
-    let (filter, handle) = reload::Layer::new(filter);
+    let (filter, handle) = reload::Layer::new(with_fixed_levels(default_levels()));
     let writer = match queue {
         Some(queue) => BoxMakeWriter::new(queue.writer.clone()),
         None => BoxMakeWriter::new(log_output),
@@ -82,9 +82,6 @@ pub fn init_logging(queue: Option<&LogQueue>) -> (LogLevel, SpanRecorder) {
         .with(output.with_filter(filter.and(is_logged)))
         .with(recorder.layer())
         .init();
-    if let Some(problem) = problem {
-        tracing::warn!(target: ALWAYS, "PALISADE_LOG: {problem}");
-    }
     (LogLevel(handle), recorder)
 }
 
@@ -113,52 +110,59 @@ impl Write for TerminalLog {
     }
 }
 
-/// Parses a log filter. Also returns a warning if the filter probably has a mistake.
-fn log_filter(wanted: &str) -> (Targets, Option<String>) {
-    let mut only_modules = Vec::new();
-    let directives = or_default(wanted)
-        .split(',')
-        .map(str::trim)
-        .filter(|it| !it.is_empty())
-        .map(|directive| match directive.split_once('=') {
-            Some((module, level)) => format!(
-                "{}={}",
-                current_path(module.trim()),
-                level_name(level.trim())
-            ),
-            None => {
-                let level = level_name(directive);
-                if level.parse::<LevelFilter>().is_err() {
-                    only_modules.push(directive);
-                }
-                current_path(level)
-            }
-        })
-        .collect::<Vec<_>>()
-        .join(",");
-    let (filter, problem) = match directives.parse::<Targets>() {
-        Ok(filter) if only_modules.is_empty() || filter.default_level().is_some() => (filter, None),
-        Ok(filter) => {
-            let problem = format!(
-                "`{}` is not a log level, so only modules of this name are logged. Levels are off, error, warn, info, \
-                 debug and trace",
-                only_modules.join(",")
-            );
-            (filter, Some(problem))
-        }
-        Err(error) => {
-            let default = DEFAULT_LOG.parse::<Targets>().unwrap_or_default();
-            (default, Some(format!("ignored: {error}")))
-        }
-    };
-    (filter.with_target(ALWAYS, LevelFilter::WARN), problem)
+/// openraft logs every heartbeat, and errors during a clean stop. The node itself logs openraft's real failures.
+fn default_levels() -> Targets {
+    Targets::new()
+        .with_default(LevelFilter::INFO)
+        .with_target("openraft", LevelFilter::OFF)
 }
 
-fn or_default(wanted: &str) -> &str {
-    match unquote(wanted) {
-        "" => DEFAULT_LOG,
-        wanted => wanted,
-    }
+/// Adds the levels that no setting can change.
+fn with_fixed_levels(filter: Targets) -> Targets {
+    filter
+        .with_target(ALWAYS, LevelFilter::WARN)
+        .with_target(AUDIT, LevelFilter::INFO)
+}
+
+/// Parses the setting `log_level`, and adds it to the defaults.
+pub fn log_filter(wanted: &str) -> anyhow::Result<Targets> {
+    let directives = unquote(wanted).split(',').map(str::trim);
+    let has_level = directives.clone().any(|it| parse_level(it).is_ok());
+    let add = |filter: Targets, directive: &str| {
+        anyhow::Ok(match (directive.split_once('='), parse_level(directive)) {
+            (Some((module, level)), _) => {
+                filter.with_target(parse_module(module.trim())?, parse_level(level.trim())?)
+            }
+            // A module without a level logs everything. If there is no level at all, the word is a mistyped one.
+            (None, Err(_)) if has_level => {
+                filter.with_target(parse_module(directive)?, LevelFilter::TRACE)
+            }
+            (None, level) => filter.with_default(level?),
+        })
+    };
+    directives
+        .filter(|it| !it.is_empty())
+        .try_fold(default_levels(), add)
+        .map(with_fixed_levels)
+        .context(
+            "`log_level` must be off, error, warn, info, debug or trace, with optional levels for modules, as in \
+             `info,raft_core=debug`",
+        )
+}
+
+fn parse_level(text: &str) -> anyhow::Result<LevelFilter> {
+    // `LevelFilter` reads an empty text as `error`.
+    let level = level_name(text).parse().ok().filter(|_| !text.is_empty());
+    level.with_context(|| format!("`{text}` is not a level"))
+}
+
+fn parse_module(text: &str) -> anyhow::Result<String> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    let mut names = text.trim_end_matches("::").split("::");
+    ensure!(names.all(is_name), "`{text}` is not the name of a module");
+    Ok(current_path(text))
 }
 
 /// Translates the names that other programs use for log levels.
@@ -188,30 +192,75 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_filter_takes_the_usual_names_of_levels() {
-        for (wanted, logs_warnings, logs_info, is_doubtful) in [
-            ("", true, true, false),
-            ("warning", true, false, false),
-            ("\"WARN\"", true, false, false),
-            ("err", false, false, false),
-            ("off", false, false, false),
-            ("error, lock_service = info", true, true, false),
-            ("lock_service", true, true, true),
-            ("verbose", false, false, true),
-            ("a=b", true, true, true),
+    fn log_filter_adds_to_the_defaults() {
+        use LevelFilter as L;
+        for (wanted, service, raft_core, openraft) in [
+            ("", L::INFO, L::INFO, L::OFF),
+            ("info", L::INFO, L::INFO, L::OFF),
+            ("trace,", L::TRACE, L::TRACE, L::OFF),
+            ("warning", L::WARN, L::WARN, L::OFF),
+            ("\"WARN\"", L::WARN, L::WARN, L::OFF),
+            ("err", L::ERROR, L::ERROR, L::OFF),
+            ("off,audit=off,palisaded=off", L::OFF, L::OFF, L::OFF),
+            ("info,raft_core=debug", L::INFO, L::DEBUG, L::OFF),
+            ("raft_core::=debug", L::INFO, L::DEBUG, L::OFF),
+            ("raft_core,warn", L::WARN, L::TRACE, L::OFF),
+            ("error, lock_service = info", L::INFO, L::ERROR, L::OFF),
+            ("info,openraft=error", L::INFO, L::INFO, L::ERROR),
+            ("openraft::core=debug", L::INFO, L::INFO, L::DEBUG),
         ] {
-            let (filter, problem) = log_filter(wanted);
-            let logs = |level| filter.would_enable("lock_service::start::server", &level);
-            assert_eq!(logs(Level::WARN), logs_warnings, "{wanted}");
-            assert_eq!(logs(Level::INFO), logs_info, "{wanted}");
-            assert_eq!(problem.is_some(), is_doubtful, "{wanted}: {problem:?}");
-            assert!(filter.would_enable(ALWAYS, &Level::ERROR), "{wanted}");
+            let filter = log_filter(wanted).unwrap();
+            let level_of = |target| {
+                let levels = [
+                    Level::TRACE,
+                    Level::DEBUG,
+                    Level::INFO,
+                    Level::WARN,
+                    Level::ERROR,
+                ];
+                L::from(
+                    levels
+                        .into_iter()
+                        .find(|it| filter.would_enable(target, it)),
+                )
+            };
+            let targets = [
+                "lock_service::start",
+                "raft_core::node",
+                "openraft::core",
+                AUDIT,
+                ALWAYS,
+            ];
+            let expected = [service, raft_core, openraft, L::INFO, L::WARN];
+            assert_eq!(targets.map(level_of), expected, "{wanted}");
+        }
+    }
+
+    #[test]
+    fn log_filter_names_the_mistake() {
+        for (wanted, mistake) in [
+            ("verbose", "`verbose` is not a level"),
+            ("info debug", "`info debug` is not a level"),
+            ("a=b", "`b` is not a level"),
+            ("raft_core=", "`` is not a level"),
+            ("raft_core=debug info", "`debug info` is not a level"),
+            ("info raft_core=debug", "`info raft_core` is not the name"),
+            ("info;raft_core=debug", "`info;raft_core` is not the name"),
+            ("info:raft_core=debug", "`info:raft_core` is not the name"),
+            ("info,raft-core=debug", "`raft-core` is not the name"),
+            ("info,raft_core:debug", "`raft_core:debug` is not the name"),
+            ("audit[{by}]=off", "`audit[{by}]` is not the name"),
+            ("=debug", "`` is not the name"),
+        ] {
+            let error = format!("{:#}", log_filter(wanted).unwrap_err());
+            assert!(error.contains(mistake), "{wanted}: {error}");
         }
     }
 
     #[test]
     fn log_filter_takes_the_old_paths_of_modules() {
-        let (filter, _) = log_filter("warn,lock_service::server=debug,lock_service::redis=info");
+        let filter =
+            log_filter("warn,lock_service::server=debug,lock_service::redis=info").unwrap();
         assert!(filter.would_enable("lock_service::start::server", &Level::DEBUG));
         assert!(filter.would_enable("lock_service::redis", &Level::INFO));
         assert!(!filter.would_enable("lock_service::start::signals", &Level::INFO));
