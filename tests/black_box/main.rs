@@ -18,6 +18,7 @@ mod fencing_postgres;
 mod jobs;
 mod kernel;
 mod kv;
+mod links;
 mod locks;
 mod make_secrets;
 mod membership;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
-use user_input::{NotText, copy_owner_and_mode, decode_text};
+use user_input::{NotText, copy_owner_and_mode, decode_text, follow_links};
 
 use crate::{Endpoint, Error};
 
@@ -111,7 +111,7 @@ impl StoredClusters {
     }
 
     /// Replaces the file, and keeps its owner and mode. Only this user can read a new file. If the write fails, the old
-    /// file stays.
+    /// file stays. Follows a symbolic link that root or this user owns, and fails on another user's.
     pub fn save(&self) -> Result<PathBuf, Error> {
         let path = Self::path().ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;
         self.write(&path)
@@ -120,6 +120,7 @@ impl StoredClusters {
     }
 
     fn write(&self, path: &Path) -> std::io::Result<()> {
+        let path = &follow_links(path)?;
         let folder = path.parent().unwrap_or(Path::new("/"));
         DirBuilder::new()
             .recursive(true)

@@ -260,7 +260,11 @@ fn create_token(args: &TokenArgs) -> anyhow::Result<String> {
     let (token, entry) = auth::make_token(&args.name, args.role, prefixes);
     match &args.token_file {
         None => writeln!(io::stderr(), "{token}").context("cannot write the token")?,
-        Some(path) => write_file(path, 0o600, &format!("{token}\n"))?,
+        Some(path) => {
+            let target = user_input::follow_links(path)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+            write_file(&target, 0o600, &format!("{token}\n"))?;
+        }
     }
     Ok(format!("{entry}\n"))
 }

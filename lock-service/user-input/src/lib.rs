@@ -25,5 +25,5 @@ pub use raft_core_shared::certificates::{
 };
 pub use raft_core_shared::input_file::InputFile;
 pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
-pub use replacement::copy_owner_and_mode;
+pub use replacement::{copy_owner_and_mode, follow_links};
 pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};

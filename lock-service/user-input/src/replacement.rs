@@ -1,16 +1,69 @@
-//! Lets a new file take the place of a user's file, so that the same users can read it.
+//! Lets a new file take the place of a user's file, so that the same users and links reach it.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 
-use rustix::fs::{XattrFlags, fsetxattr, getxattr};
+use rustix::fs::{Mode, OFlags, XattrFlags, fsetxattr, getxattr, open, readlinkat};
+use rustix::io::Errno;
+use rustix::process::geteuid;
 
 const ACL: &str = "system.posix_acl_access";
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 /// The mode of a directory such as /tmp: sticky, and writable by all.
 const SHARED_DIRECTORY: u32 = 0o1002;
+/// The same limit as in Linux.
+const MAX_LINKS: usize = 40;
+
+/// Returns the path to replace in order to write to `path`: the target of a symbolic link, or else `path` itself. The
+/// target need not exist. Blocking.
+///
+/// # Errors
+/// Fails if a link belongs neither to root nor to this user, because its owner could choose which file is overwritten.
+/// Also fails for a loop of links, and for a device, pipe or socket, which a rename would destroy.
+pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut target = path.to_owned();
+    for _ in 0..=MAX_LINKS {
+        let Some(next) = read_trusted_link(&target)? else {
+            // This examines `path`, because the links in /proc that lead to pipes contain no real path.
+            if fs::metadata(path).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+                return Err(io::Error::other("it is not a regular file"));
+            }
+            return Ok(target);
+        };
+        target.pop();
+        target.push(next);
+    }
+    Err(Errno::LOOP.into())
+}
+
+/// Returns `None` if there is no link at `path`.
+fn read_trusted_link(path: &Path) -> io::Result<Option<PathBuf>> {
+    // The owner and the target come from one descriptor, so that nobody can swap the link in between.
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let link = match open(path, flags, Mode::empty()) {
+        // If the directory is unusable, the write reports that.
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => return Ok(None),
+        opened => File::from(opened?),
+    };
+    let metadata = link.metadata()?;
+    if !metadata.is_symlink() {
+        return Ok(None);
+    }
+    let owner = metadata.uid();
+    if owner != 0 && owner != geteuid().as_raw() {
+        let message = format!(
+            "{} is a symbolic link of another user (uid {owner}). Run this command as that user, or use the link's target",
+            path.display()
+        );
+        return Err(io::Error::new(ErrorKind::PermissionDenied, message));
+    }
+    let target = readlinkat(&link, "", Vec::new())?;
+    Ok(Some(OsStr::from_bytes(target.as_bytes()).into()))
+}
 
 /// Gives `new` the owner, group, mode and ACL of the file at `path`, if there is one. Returns `false`, and changes
 /// nothing, if this process may not give it that owner or group, or if any user could have planted the file.
@@ -59,12 +112,47 @@ fn may_be_planted(path: &Path, user: u32) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::chown;
+    use std::os::unix::fs::{chown, lchown, symlink};
+    use std::os::unix::net::UnixListener;
 
     use nix::unistd::geteuid;
     use tempfile::NamedTempFile;
 
     use super::*;
+
+    #[test]
+    fn follow_links_finds_the_target_or_says_why_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
+        fs::create_dir(at("sub")).unwrap();
+        fs::write(at("sub/file"), "").unwrap();
+        let _socket = UnixListener::bind(at("socket")).unwrap();
+        for (link, target) in [
+            ("sub/relative", "file".into()),
+            ("chain", at("sub/relative")),
+            ("dangling", "missing".into()),
+            ("loop", "loop".into()),
+            ("special", "socket".into()),
+        ] {
+            symlink(target, at(link)).unwrap();
+        }
+        for (path, target) in [
+            ("sub/file", "sub/file"),
+            ("missing/file", "missing/file"),
+            ("sub/relative", "sub/file"),
+            ("chain", "sub/file"),
+            ("dangling", "missing"),
+        ] {
+            assert_eq!(follow_links(&at(path)).unwrap(), at(target), "{path}");
+        }
+        let error = |path| follow_links(&at(path)).unwrap_err().to_string();
+        assert!(error("loop").contains("Too many levels"));
+        assert!(error("special").contains("not a regular file"));
+        if geteuid().is_root() {
+            lchown(at("sub/relative"), Some(65_534), None).unwrap();
+            assert!(error("chain").contains("sub/relative is a symbolic link of another user"));
+        }
+    }
 
     #[test]
     fn new_file_gets_the_owner_and_mode_unless_the_old_one_may_be_planted() {

@@ -18,6 +18,7 @@ use lock_client::{Client, LockName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::NamedTempFile;
+use user_input::follow_links;
 
 use crate::confirmation::confirm;
 use crate::duration;
@@ -168,7 +169,7 @@ impl NewToken {
         Ok(Self {
             name: name.clone(),
             token,
-            file: file.zip(out),
+            file,
         })
     }
 
@@ -187,22 +188,23 @@ impl NewToken {
     }
 }
 
-/// Writes an access token into a temporary file beside `path`. It has the owner and mode of the file at `path`. If
-/// there is none, only this user can read it.
-fn write(token: &str, path: &Path) -> io::Result<NamedTempFile> {
+/// Writes an access token into a temporary file, and returns it with the path that it must replace. It has the owner
+/// and mode of the file at that path. If there is none, only this user can read it.
+fn write(token: &str, path: &Path) -> io::Result<(NamedTempFile, PathBuf)> {
+    let path = follow_links(path)?;
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
     // An application that cannot read the new token loses its locks when the old one expires.
-    if !copy_owner_and_mode(path, file.as_file())? {
+    if !copy_owner_and_mode(&path, file.as_file())? {
         return Err(io::Error::other(
             "the new file cannot keep its owner and group. Run this command as its owner, or name another file",
         ));
     }
     writeln!(file, "{token}")?;
     file.as_file().sync_all()?;
-    Ok(file)
+    Ok((file, path))
 }
 
 pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) -> Outcome {

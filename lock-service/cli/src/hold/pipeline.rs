@@ -12,7 +12,7 @@ use lock_api::{EndReason, ErrorCode, FinishRequest, RenewResponse};
 use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard, LockValue};
 use serde_json::json;
 use tempfile::NamedTempFile;
-use user_input::{decode_text, read_file, unquote};
+use user_input::{decode_text, follow_links, read_file, unquote};
 
 use super::acquisition::{self, CANCEL_TIMEOUT, HOLDER_TIMEOUT, NotAcquired};
 use super::arguments::RequestArguments;
@@ -75,7 +75,10 @@ pub(crate) async fn acquire(
         ));
     }
     let file = match &arguments.hold.file {
-        Some(path) => Some((path, prepare_file(client, path).await?)),
+        Some(path) => {
+            let target = follow_links(path).map_err(Failure::cannot_write(path))?;
+            Some((prepare_file(client, &target).await?, target))
+        }
         None => {
             private_file::protect_stdout();
             None
@@ -117,8 +120,8 @@ pub(crate) async fn acquire(
     let secret = LockGuard::into_secret(held);
     let mut result = json!({"locks": locks, "token": locks.first().map(|it| it.token), "ttl_ms": ttl.as_millis()});
     let handed_over = match file {
-        Some((path, file)) => store(file, path, &secret)
-            .map_err(Failure::cannot_write(path))
+        Some((file, path)) => store(file, &path, &secret)
+            .map_err(Failure::cannot_write(&path))
             .and_then(|()| output.write_line(&result, |_| String::new())),
         None => {
             result["hold"] = json!(secret);
@@ -285,7 +288,7 @@ pub(crate) async fn release(
     };
     if let Some(path) = &hold.file
         && was_held.as_ref().err().is_none_or(has_ended)
-        && let Err(error) = std::fs::remove_file(path)
+        && let Err(error) = follow_links(path).and_then(std::fs::remove_file)
     {
         say(format_args!("cannot remove {}: {error}", path.display()));
     }

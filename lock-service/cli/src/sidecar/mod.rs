@@ -51,7 +51,7 @@ const REPORTED_AFTER: Duration = Duration::from_secs(2);
 const LONGEST_OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs the sidecar until it gets SIGINT or SIGTERM, or until the app's process ends.
-pub(crate) async fn run(client: Client, arguments: SidecarArguments) -> Outcome {
+pub(crate) async fn run(client: Client, mut arguments: SidecarArguments) -> Outcome {
     if !fits(arguments.ttl, arguments.stop_time) {
         return Err(Failure::usage(format_args!(
             "--ttl {} is too short for --stop-time {}: the smallest is {}",
@@ -59,6 +59,10 @@ pub(crate) async fn run(client: Client, arguments: SidecarArguments) -> Outcome 
             duration::show(arguments.stop_time),
             duration::show(smallest_ttl(arguments.stop_time)),
         )));
+    }
+    if let Some(path) = &mut arguments.leader_file {
+        // Only once, so that the sidecar and its watchdog remove the same file that was written.
+        *path = user_input::follow_links(path).map_err(Failure::cannot_write(path))?;
     }
     let sidecar = Sidecar::start(client, arguments).await?;
     sidecar.campaign_until_stopped().await

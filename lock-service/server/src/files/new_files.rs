@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use tempfile::{NamedTempFile, TempDir};
-use user_input::copy_owner_and_mode;
+use user_input::{copy_owner_and_mode, follow_links};
 
 use crate::files::toml_file;
 
@@ -75,12 +75,28 @@ pub fn write_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
         .with_context(|| cannot("write", path))
 }
 
-/// Replaces a file atomically, and keeps its owner and mode. `mode` is for a file that does not exist yet.
+/// Replaces a file or the target of a link atomically, and keeps its owner and mode. `mode` is for a file that does not
+/// exist yet.
 pub fn replace_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
-    write_partial(path, mode, text)
-        .and_then(|partial| Ok(partial.persist(path)?))
-        .and_then(|_| sync_parent(path))
-        .with_context(|| cannot("write", path))
+    replace_files([(path, mode, text)])
+}
+
+/// Like [`replace_file`] for each file, in order. Replaces none until all the new files are written.
+pub fn replace_files<'a>(
+    files: impl IntoIterator<Item = (&'a Path, u32, &'a str)>,
+) -> anyhow::Result<()> {
+    let mut written = Vec::new();
+    for (path, mode, text) in files {
+        let target = follow_links(path).with_context(|| cannot("write", path))?;
+        let partial = write_partial(&target, mode, text);
+        written.push((partial.with_context(|| cannot("write", &target))?, target));
+    }
+    written.into_iter().try_for_each(|(partial, target)| {
+        let replaced = partial.persist(&target).map_err(io::Error::from);
+        replaced
+            .and_then(|_| sync_parent(&target))
+            .with_context(|| cannot("write", &target))
+    })
 }
 
 /// Writes a file beside `path`, under a temporary name.

@@ -20,7 +20,7 @@ use sha1::{Digest, Sha1};
 use super::certificates::{CANNOT_MAKE, Ca, Purpose};
 use super::cluster::parse_host;
 use crate::cluster_clock::unix_ms;
-use crate::files::new_files::{NewFolder, create_folder, read_file, replace_file, write_file};
+use crate::files::new_files::{NewFolder, create_folder, read_file, replace_files, write_file};
 
 /// How the extension `keyUsage` begins in a certificate: with its object identifier, 2.5.29.15.
 const KEY_USAGE: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x0f];
@@ -50,13 +50,12 @@ fn parse_host_or_wildcard(text: &str) -> anyhow::Result<String> {
 pub fn make_kubernetes_certificates(args: &KubernetesArgs) -> anyhow::Result<()> {
     let mut files = issue(&args.folder, Purpose::Peer, &args.peer_host)?;
     files.extend(issue(&args.folder, Purpose::Http, &args.host)?);
-    for (path, text) in files {
+    for (path, _) in &files {
         if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
             create_folder(parent, 0o700)?;
         }
-        replace_file(&path, 0o600, &text)?;
     }
-    Ok(())
+    replace_files(files.iter().map(|(path, text)| (&**path, 0o600, &**text)))
 }
 
 /// Issues one certificate, with the folder's CA or with a new one. Returns the files to write.

@@ -16,7 +16,7 @@ use super::running_node::{
     PeerCertificate, ProbeError, http_certificate, peer_certificate, read_with_key,
 };
 use super::{OPERATOR, out_option, scp_target};
-use crate::files::new_files::{NewFolder, replace_file};
+use crate::files::new_files::{NewFolder, replace_file, replace_files};
 
 #[derive(Args, Clone, Debug)]
 pub struct RotateCaArgs {
@@ -62,8 +62,9 @@ fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result<
     };
     let new = Ca::generate(args.purpose)?;
     // The certificates come first. If this process ends between the two files, the old key still has its certificate.
-    replace_file(file, 0o644, &format!("{}{}", new.certificate, to_pem(old)))?;
-    replace_file(&file.with_extension("key"), 0o600, &new.key)?;
+    let both = format!("{}{}", new.certificate, to_pem(old));
+    let key_file = file.with_extension("key");
+    replace_files([(file, 0o644, &*both), (&key_file, 0o600, &new.key)])?;
     let mut text = format!(
         "{} now has a new CA and the old one. Finish each step before you begin the next.\n\n1. {}\n\
          2. Give each node new certificates. Run these commands, and those that they print:\n",
