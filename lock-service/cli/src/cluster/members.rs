@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures::future::try_join_all;
+use itertools::Itertools;
 use lock_api::{
     AddressRequest, FinishChangeRequest, MemberRequest, MemberSickness, MemberView,
     MembershipResponse, MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest,
@@ -12,7 +13,7 @@ use lock_api::{
 use lock_client::Client;
 
 use super::member_names::resolve;
-use super::{comparison, health, may_stop, status};
+use super::{comparison, health, may_stop, status, versions};
 use crate::access::connection::Connection;
 use crate::confirmation::{confirm, is_interactive};
 use crate::duration;
@@ -236,7 +237,7 @@ async fn change(
 }
 
 /// Raises the model version to the newest version that all members support. A member would stop at a newer version.
-/// Fails afterwards if some members support a newer version than others.
+/// Fails afterwards if the members run different versions.
 async fn finish_upgrade(client: &Client, connection: &Connection, output: Output) -> Outcome {
     let members = client.cluster().await?.members;
     let versions = try_join_all(members.iter().map(async |member| {
@@ -251,15 +252,15 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
             );
             Failure::new(exit::UNAVAILABLE, message)
         })?;
-        Ok::<_, Failure>((version.model_version_max, name))
+        Ok::<_, Failure>((version, name))
     }));
     let versions = versions.await?;
-    let supported = || versions.iter().map(|(version, _)| *version);
+    let supported = || versions.iter().map(|(it, _)| it.model_version_max);
     let model_version = supported().min().unwrap_or_default();
     let newest = supported().max().unwrap_or_default();
     let old: Vec<&str> = versions
         .iter()
-        .filter(|(version, _)| *version < newest)
+        .filter(|(it, _)| it.model_version_max < newest)
         .map(|(_, name)| *name)
         .collect();
     let request = ModelVersionRequest { model_version };
@@ -272,13 +273,20 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
             format!("model version {version}: all features of this version can be used\n")
         }
     });
-    if old.is_empty() {
+    let running = Vec::from_iter(versions.into_iter().map(|(it, name)| (it.version, name)));
+    let why = if !old.is_empty() {
+        let old = old.join(", ");
+        format!(
+            "these members do not support model version {newest}: {old}. Upgrade or remove them"
+        )
+    } else if running.iter().map(|(version, _)| version).all_equal() {
         return shown;
-    }
+    } else {
+        "the members run different versions. Upgrade or remove the old ones".to_owned()
+    };
     let message = format!(
-        "the upgrade is not finished, because these members do not support model version {newest}: {}. Upgrade or \
-         remove them, and run this command again. `palisade status --details` shows each member's version",
-        old.join(", ")
+        "the upgrade is not finished, because {why}, and run this command again. Versions: {}",
+        versions::describe(&running)
     );
     Err(Failure::new(exit::NOT_ACQUIRED, message))
 }

@@ -10,4 +10,5 @@ pub(crate) mod members;
 pub(crate) mod restore_hold;
 pub(crate) mod settings;
 pub(crate) mod status;
+mod versions;
 mod wrong_clocks;

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::details::{Details, members_by_name};
 use super::health::{self, find_leader};
+use super::versions;
 use super::wrong_clocks::{self, WrongClocks};
 use crate::access::connection::Connection;
 use crate::exit::{self, Failure, Outcome, say};
@@ -36,13 +37,17 @@ pub(crate) async fn run(
         error => error.into(),
     })?;
     let clocks = wrong_clocks::find_wrong_clocks(&cluster, connection).await;
+    let text = if output.json {
+        String::new()
+    } else {
+        let versions = versions::ask_members(&cluster, connection).await;
+        describe(&cluster, &versions, &clocks, output)
+    };
     let shown = if !with_details {
-        output.show(&cluster, |cluster| describe(cluster, &clocks, output))
+        output.show(&cluster, |_| text)
     } else {
         let details = Details::ask_members(&cluster, connection).await;
-        output.show(&details, |details| {
-            describe(&cluster, &clocks, output) + "\n" + &details.describe(output)
-        })
+        output.show(&details, |details| text + "\n" + &details.describe(output))
     };
     let shown = shown.unwrap_or_else(Failure::report);
     let other_clusters = find_other_clusters(connection, &cluster).await;
@@ -73,7 +78,12 @@ async fn find_other_clusters<'a>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> String {
+fn describe(
+    cluster: &ClusterResponse,
+    versions: &[(String, &str)],
+    clocks: &WrongClocks,
+    output: Output,
+) -> String {
     let verdict = health::verdict(cluster);
     let leader = match &cluster.leader {
         Some(leader) => {
@@ -92,8 +102,8 @@ fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> 
         "cluster  {}\nleader   {leader}\nterm     {}\n",
         cluster.cluster_id, cluster.term
     );
-    if let Some(version) = describe_version(cluster) {
-        text.push_str(&version);
+    if !versions.is_empty() {
+        text.push_str(&format!("version  {}\n", versions::describe(versions)));
     }
     if cluster.commits != Some(false) {
         let nodes = if verdict.may_fail == 1 {
@@ -124,16 +134,6 @@ pub(super) fn describe_findings(
 
 fn has_quorum(verdict: &Verdict) -> bool {
     verdict.findings.iter().all(|it| it.topic != "quorum")
-}
-
-/// Names the node with its version, because the other members can have another one during an upgrade.
-fn describe_version(cluster: &ClusterResponse) -> Option<String> {
-    let version = cluster.version.as_ref()?;
-    let node = cluster
-        .members
-        .iter()
-        .find(|member| member.node_id == cluster.answered_by)?;
-    Some(format!("version  {version} on {}\n", node.name))
 }
 
 pub(crate) fn members(cluster: &ClusterResponse, output: Output) -> String {
@@ -198,7 +198,7 @@ pub(crate) mod tests {
     /// Returns the status text of a cluster in which only these members answer.
     fn describe_members(answering: [bool; 3]) -> String {
         let cluster = cluster(answering.map(|reachable| json!({ "reachable": reachable })));
-        describe(&cluster, &WrongClocks::new(), Output::new(false))
+        describe(&cluster, &[], &WrongClocks::new(), Output::new(false))
     }
 
     #[test]
@@ -219,14 +219,5 @@ pub(crate) mod tests {
             assert!(said.iter().all(|words| text.contains(words)), "{text}");
             assert!(!text.contains(not_said), "{text}");
         }
-    }
-
-    #[test]
-    fn describe_shows_the_version_of_the_answering_node() {
-        let mut cluster = cluster([json!({}), json!({})]);
-        assert!(!describe(&cluster, &WrongClocks::new(), Output::new(false)).contains("version"));
-        cluster.version = Some("1.2.3".to_owned());
-        let text = describe(&cluster, &WrongClocks::new(), Output::new(false));
-        assert!(text.contains("\nversion  1.2.3 on b\n"), "{text}");
     }
 }

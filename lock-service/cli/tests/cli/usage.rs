@@ -411,26 +411,35 @@ fn members_are_shown_with_the_membership_version() {
     }
 }
 
+/// A cluster in which `a`, `b` and `c` have these versions and model versions. `a` responds for the cluster.
+fn cluster_with_versions(versions: [(&'static str, u32); 3]) -> Value {
+    let mut cluster = cluster_of(&["a", "b", "c"]);
+    cluster["version"] = json!(versions[0].0);
+    for (number, (version, model_version)) in versions.into_iter().enumerate() {
+        let member = FakeServer::start(move |_| {
+            answer(json!({
+                "program": "palisaded", "version": version, "api_version": 1,
+                "model_version_max": model_version,
+            }))
+        });
+        cluster["members"][number]["http_address"] = json!(member.endpoint);
+    }
+    cluster
+}
+
 #[test]
 fn finish_upgrade_fails_and_names_the_old_members() {
+    let (older, old, new) = (("0.5.0", 11), ("0.6.0", 12), ("0.7.0", 12));
     for (versions, status, words) in [
-        ([9, 9, 9], 0, ""),
+        ([new, new, new], 0, ""),
         (
-            [8, 9, 8],
+            [older, new, older],
             75,
-            "do not support model version 9: a, c. Upgrade",
+            "do not support model version 12: a, c. Upgrade",
         ),
+        ([old, new, old], 75, "0.6.0 on a, c; 0.7.0 on b"),
     ] {
-        let mut cluster = cluster_of(&["a", "b", "c"]);
-        for (number, version) in versions.into_iter().enumerate() {
-            let member = FakeServer::start(move |_| {
-                answer(json!({
-                    "program": "palisaded", "version": "0.3.0", "api_version": 1,
-                    "model_version_max": version,
-                }))
-            });
-            cluster["members"][number]["http_address"] = json!(member.endpoint);
-        }
+        let cluster = cluster_with_versions(versions);
         let server = FakeServer::start(move |request| match request.path.as_str() {
             path::CLUSTER => answer(cluster.clone()),
             _ => answer(json!({
@@ -440,7 +449,30 @@ fn finish_upgrade_fails_and_names_the_old_members() {
         let output = run(&server, "--json members finish-upgrade");
         assert_ends(&output, status, &[words]);
         let printed: Value = serde_json::from_str(&stdout(&output)).unwrap();
-        assert_eq!(printed["model_version"], versions[0], "{printed}");
+        assert_eq!(printed["model_version"], versions[0].1, "{printed}");
+    }
+}
+
+#[test]
+fn status_names_the_version_of_each_member_that_responds() {
+    let (old, new) = (("0.6.0", 12), ("0.7.0", 12));
+    let hanging = FakeServer::start(|_| Reaction::Hang);
+    for (versions, c_hangs, line) in [
+        ([new, new, new], false, "0.7.0 on a, b, c"),
+        ([new, old, old], false, "0.7.0 on a; 0.6.0 on b, c"),
+        ([old, new, new], true, "0.6.0 on a; 0.7.0 on b"),
+    ] {
+        let mut cluster = cluster_with_versions(versions);
+        if c_hangs {
+            cluster["members"][2]["http_address"] = json!(hanging.endpoint);
+        }
+        let server = FakeServer::start(move |_| answer(cluster.clone()));
+        // On a slow machine, a member can miss the timeout.
+        until(line, || {
+            let output = run(&server, "status");
+            assert_ends(&output, 0, &[]);
+            stdout(&output).contains(&format!("\nversion  {line}\n"))
+        });
     }
 }
 
