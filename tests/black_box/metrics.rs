@@ -1,9 +1,12 @@
 //! `/metrics`: format, values, and no secrets or names.
 
 use std::fs::File;
+use std::net::TcpStream;
 
 use lock_api::path;
 use tests::{Acquire, Cluster, Scrape, SendAcquire, eventually, others, run_to_end, until};
+
+use crate::redis;
 
 const LOCK: &str = "a-name-that-nobody-else-may-see";
 const OWNER: &str = "an-owner-that-nobody-else-may-see";
@@ -112,4 +115,32 @@ async fn metrics_of_the_leader_have_the_lag_of_each_peer() {
 
     cluster.restart(lost);
     until("it catches up", async || of(LAG, lost).await == Some(0.0)).await;
+}
+
+#[tokio::test]
+async fn metrics_count_the_client_connections_of_each_port() {
+    let (cluster, first) = redis::start(Cluster::builder(1)).await;
+    let http = cluster.http(0);
+    let count = async |port| {
+        let scrape = Scrape::of(&http).await;
+        scrape.get("palisade_client_connections", &[("port", port)])
+    };
+    // The scrapes and the start of the cluster use some connections to the HTTP port.
+    for (port, address, others) in [
+        ("redis", redis::address(first, 0), 0.0),
+        ("http", cluster.http_address(0), 5.0),
+    ] {
+        let until_counted = async |opened: f64| {
+            until(&format!("{port} has {opened} connections"), async || {
+                let expected = opened..=opened + others;
+                count(port).await.is_some_and(|it| expected.contains(&it))
+            })
+            .await;
+        };
+        until_counted(0.0).await;
+        let open = Vec::from_iter((0..20).map(|_| TcpStream::connect(address).unwrap()));
+        until_counted(20.0).await;
+        drop(open);
+        until_counted(0.0).await;
+    }
 }

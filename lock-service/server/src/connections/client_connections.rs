@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use metrics::Gauge;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
@@ -70,6 +71,23 @@ pub struct ClientListener {
     pub max_connections: usize,
     /// Connections are closed if they are without a request for this long.
     pub idle_timeout: Option<Duration>,
+    pub open_connections: Gauge,
+}
+
+/// Counts a connection until it is dropped, which also happens if the connection's task is aborted.
+struct Counted(Gauge);
+
+impl Counted {
+    fn new(gauge: &Gauge) -> Self {
+        gauge.increment(1);
+        Self(gauge.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.decrement(1);
+    }
 }
 
 /// Raises the process's limit of open files as far as allowed, and returns the limit of client connections.
@@ -159,7 +177,9 @@ impl Listener for ClientListener {
             let activity = Arc::new(Activity::new(source));
             let (certificate, handshakes) = (self.certificate.clone(), handshakes.clone());
             let (serve, active) = (serve.clone(), activity.clone());
+            let counted = Counted::new(&self.open_connections);
             let task = connections.tasks.spawn(async move {
+                let _counted = counted;
                 let served = async move {
                     let state = Arc::new(TcpState::of(&stream)?);
                     let stream = open(stream, &state, certificate, &handshakes).await?;
@@ -251,6 +271,7 @@ mod tests {
             certificate: None,
             max_connections: 4 * ACCEPTS_PER_TURN,
             idle_timeout: None,
+            open_connections: Gauge::noop(),
         };
         let serve = |mut it: Accepted| async move { it.stream.write_u8(7).await };
         tokio::spawn(listener.run(CancellationToken::new(), serve));

@@ -200,6 +200,7 @@ mod tests {
             certificate: None,
             max_connections: MAX_CONNECTIONS,
             idle_timeout,
+            open_connections: metrics::Gauge::noop(),
         };
         tokio::spawn(run(listener, router, CancellationToken::new()));
         (address, barrier)

@@ -244,6 +244,7 @@ mod tests {
             certificate: None,
             max_connections: 8,
             idle_timeout: None,
+            open_connections: metrics::Gauge::noop(),
         });
         let stop = CancellationToken::new();
         tokio::spawn(run(

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use lock_api::END_EARLIER;
+use metrics::gauge;
 use raft_core::{Config, Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::Signal;
@@ -39,7 +40,7 @@ use crate::status::crashes;
 use crate::status::node_details::NodeDetails;
 use crate::status::restart_check::RestartCheck;
 use crate::telemetry::logging::LogLevel;
-use crate::telemetry::metrics::Exposition;
+use crate::telemetry::metrics::{CLIENT_CONNECTIONS, Exposition};
 use crate::telemetry::traces::{Exporter, SpanRecorder};
 
 /// How many connections to a port can wait to be accepted.
@@ -119,6 +120,7 @@ struct ClientSettings {
 impl ClientSettings {
     fn accept_clients(
         &self,
+        port: &'static str,
         listener: TcpListener,
         idle_timeout: Option<Duration>,
     ) -> ClientListener {
@@ -127,6 +129,7 @@ impl ClientSettings {
             certificate: self.certificate.clone(),
             max_connections: self.max_connections,
             idle_timeout,
+            open_connections: gauge!(CLIENT_CONNECTIONS, "port" => port),
         }
     }
 }
@@ -143,7 +146,7 @@ impl Ports for TcpPorts {
         Ok(Some(Box::new(move || {
             let socket = bound.take().map_or_else(|| user_input::bind(address), Ok)?;
             // No idle timeout, because Redis clients keep their connections open.
-            Ok(clients.accept_clients(socket.listen(BACKLOG)?, None))
+            Ok(clients.accept_clients("redis", socket.listen(BACKLOG)?, None))
         })))
     }
 
@@ -190,7 +193,7 @@ pub async fn run(
         max_connections: max_connections() / if redis.is_some() { 2 } else { 1 },
         certificate: protection.certificate.clone(),
     };
-    let http = clients.accept_clients(http, Some(HTTP_IDLE_TIMEOUT));
+    let http = clients.accept_clients("http", http, Some(HTTP_IDLE_TIMEOUT));
     let ports = TcpPorts {
         peers,
         redis,

@@ -89,6 +89,8 @@ declare! {
     describe_gauge HISTORY_MEMORY = "palisade_history_memory_ratio", Count:
         "Fraction of the history memory limit in use, in the cluster or for one access token. At 1 or above, new \
          histories are rejected.";
+    describe_gauge CLIENT_CONNECTIONS = "palisade_client_connections", Count:
+        "Open client connections on this node, by port: http or redis.";
     describe_gauge PARKED_REQUESTS = "palisade_parked_requests", Count:
         "HTTP requests that wait for a lock on this node.";
     describe_gauge WATCHES = "palisade_watches", Count:
