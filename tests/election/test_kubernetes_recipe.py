@@ -20,7 +20,7 @@ import pytest
 import yaml
 from candidates import status_of
 from cluster import PATIENCE, Cluster, eventually, lay_cables
-from lab.network import replaced
+from lab.network import machines, replaced
 
 HOST = "10.9.0.254"
 ADDRESSES = [f"10.9.0.{number}" for number in range(1, 5)]
@@ -122,3 +122,22 @@ def test_service_reaches_only_the_leader(tmp_path: Path, stack: ExitStack) -> No
     leader.processes["app"].terminate()
     pods.remove(leader)
     eventually("only the successor responds", find_served_leader)
+
+
+@pytest.mark.parametrize("has_ipv6", [True, False])
+def test_proxy_uses_ipv6_only_if_its_pod_has_it(has_ipv6: bool, tmp_path: Path, stack: ExitStack) -> None:
+    stack.enter_context(machines())
+    inside = ["ip", "netns", "exec", "n0"]
+    setting = f"echo {int(not has_ipv6)} >/proc/sys/net/ipv6/conf/all/disable_ipv6"
+    subprocess.run([*inside, "sh", "-c", setting], check=True)
+    Pod(0, PROXY, tmp_path, "", stack)
+
+    def responds(host: str) -> bool:
+        curl = [*inside, "curl", "--silent", "--noproxy", "*", f"http://{host}:8080"]
+        return b"503" in subprocess.run(curl, capture_output=True, check=False).stdout
+
+    eventually("HAProxy responds over IPv4", lambda: responds("127.0.0.1"))
+    assert responds("[::1]") == has_ipv6
+    # A kernel without IPv6 would refuse to create this socket.
+    sockets = subprocess.check_output([*inside, "ss", "--ipv6", "--tcp", "--listening", "--no-header"])
+    assert bool(sockets) == has_ipv6

@@ -9,7 +9,11 @@ metadata:
 data:
   haproxy.cfg: |
     listen app
-        bind :::8080 v4v6
+        bind :8080
+        # HAProxy would exit on a kernel without IPv6.
+    .if defined(HAS_IPV6)
+        bind :::8080 v6only
+    .endif
         mode http
         timeout connect 1s
         timeout client 30s
@@ -60,8 +64,12 @@ spec:
       containers:
         - name: haproxy
           image: haproxy:2.6
+          command: [sh, -c]
           # Without -n, HAProxy sizes its memory by the container's file descriptor limit, which can be huge.
-          command: [haproxy, -db, -n, "400", -f, /etc/haproxy/haproxy.cfg]
+          args:
+            - |
+              if grep -qs . /proc/net/if_inet6; then export HAS_IPV6=1; fi
+              exec haproxy -db -n 400 -f /etc/haproxy/haproxy.cfg
           ports:
             - name: http
               containerPort: 8080
