@@ -12,7 +12,7 @@ from lab.node import Node
 from lab.secured_cluster import SecuredCluster
 from lab.shell import retry
 from promtool import Samples, series
-from scrapes import JOBS, UPTIME, scrape
+from scrapes import JOBS, STARTED, UPTIME, scrape
 
 START = datetime(2027, 3, 15, tzinfo=timezone.utc)
 # The test has its own network namespace, so the default ports are free.
@@ -60,7 +60,11 @@ class Deployment(SecuredCluster):
 
     def scrape(self) -> Samples:
         samples = scrape([self.nodes[it] for it in self.targets], self.read_token("prometheus"))
-        return samples | {series(UPTIME, it): self.now - self.started[it] for it in self.targets & self.started.keys()}
+        for node in self.targets & self.started.keys():
+            samples[series(UPTIME, node)] = self.now - self.started[node]
+            if series(STARTED, node) in samples:
+                samples[series(STARTED, node)] = START.timestamp() + self.started[node]
+        return samples
 
     def record(self) -> None:
         """Records a scrape once the nodes have caught up with the last step, because it will stand for up to a day."""

@@ -10,7 +10,7 @@ from lab.shell import retry
 from promtool import MINUTE, Samples, firing, metric_of, series
 
 JOBS = {"palisade": "/metrics", "palisade-schedules": "/metrics/jobs?scheduled=true"}
-UPTIME = "palisade_uptime_seconds"
+UPTIME, STARTED = "palisade_uptime_seconds", "process_start_time_seconds"
 
 
 def scrape(nodes: Iterable[Node], token: str) -> Samples:
@@ -26,7 +26,8 @@ def scrape(nodes: Iterable[Node], token: str) -> Samples:
 
 def since(origin: float, samples: Samples) -> Samples:
     """Makes the timestamps relative to `origin`, because promtool's time starts at 0."""
-    return {name: it - origin if metric_of(name).endswith("_timestamp_seconds") else it for name, it in samples.items()}
+    times = ("_timestamp_seconds", STARTED)
+    return {name: it - origin if metric_of(name).endswith(times) else it for name, it in samples.items()}
 
 
 def lasting_alerts(before: Samples, after: Samples, labels: Sequence[str] = ()) -> set[str]:

@@ -10,7 +10,7 @@ from itertools import accumulate
 import pytest
 from lab.shell import ROOT
 from promtool import DAY, HOUR, MINUTE, RULES, Samples, firing, series
-from scrapes import UPTIME
+from scrapes import STARTED, UPTIME
 
 # Values are constants, or functions of the time in seconds.
 State = dict[str, float | Callable[[int], float]]
@@ -28,7 +28,7 @@ HEALTHY: State = {
     "raft_has_quorum": 1,
     HTTP_EXPIRY: 365 * DAY,
     PEER_EXPIRY: 365 * DAY,
-    "process_start_time_seconds": 0,
+    STARTED: 0,
 }
 
 
@@ -212,6 +212,31 @@ def test_routine_is_silent(routine: str) -> None:
     assert set(play(*ROUTINES[routine], ever=True)) == {""}
 
 
+def test_no_rule_looks_back_for_more_than_12_hours() -> None:
+    units = {"s": 1, "m": MINUTE, "h": HOUR, "d": DAY, "w": 7 * DAY, "y": 365 * DAY}
+    # A range, an offset, or both.
+    for span in re.findall(r"(?:\[\d[\w:]*\]| offset \w+)+", RULES.read_text()):
+        parts = re.findall(r"(\d+)(\D)", re.sub(r":\w*", "", span))
+        assert sum(int(number) * units[unit] for number, unit in parts) <= 12 * HOUR, span
+
+
+@pytest.mark.parametrize(
+    ("backups", "alerts"),
+    [
+        ({STARTED: 0, BACKUP_DUE: -3 * DAY}, "BackupMissing"),
+        ({STARTED: -30 * DAY}, "BackupMissing"),
+        ({STARTED: -30 * DAY, BACKUP_DUE: 2 * HOUR}, ""),
+    ],
+)
+def test_backup_alert_needs_no_history(backups: State, alerts: str) -> None:
+    assert play((20, cluster(backups)), interval=2 * MINUTE, ever=True) == [alerts]
+
+
+def test_first_backup_is_missed_although_all_nodes_restart_every_day() -> None:
+    phases = (24 * 60, cluster()), (4 * 60, cluster({STARTED: DAY}))
+    assert play(*phases, interval=HOUR) == ["", "BackupMissing"]
+
+
 def test_new_cluster_has_26_hours_for_its_first_backup() -> None:
     assert play((26 * 60, cluster()), (2 * 60, cluster()), interval=HOUR, ever=True) == ["", "BackupMissing"]
 
@@ -223,10 +248,10 @@ def test_backup_is_missing_until_one_is_recorded_even_if_nodes_send_backups() ->
     assert play(*phases, interval=HOUR, ever=True) == ["", "BackupMissing", ""]
 
 
-def test_jump_of_the_fencing_tokens_fires_for_a_day_even_if_one_node_does_not_see_it() -> None:
+def test_jump_of_the_fencing_tokens_fires_for_12_hours_even_if_one_node_does_not_see_it() -> None:
     backed_up = cluster({BACKUP_DUE: 3 * DAY})
     jumped = backed_up | {series("palisade_fencing_tokens_ahead_seconds", it): 9 * DAY for it in "bc"}
-    phases = (25 * 60, backed_up), (23 * 60, jumped), (2 * 60, jumped)
+    phases = (13 * 60, backed_up), (11 * 60, jumped), (2 * 60, jumped)
     assert play(*phases, interval=HOUR) == ["", "FencingTokensAhead", ""]
 
 
@@ -240,6 +265,21 @@ def test_short_lived_certificate_is_silent_from_its_first_renewal_until_renewals
     first, second, third = (on_c(HTTP_EXPIRY, hours * HOUR) | backed_up for hours in (24, 40, 56))
     phases = (16 * 60, first), (16 * 60, second), (16 * 60, third), (5 * 60, third)
     assert play(*phases, interval=HOUR, ever=True) == ["ClientCertificateExpires", "", "", "ClientCertificateExpires"]
+
+
+@pytest.mark.parametrize(("metric", "alert"), [(HTTP_EXPIRY, "Client"), (PEER_EXPIRY, "Peer")])
+def test_renewal_is_remembered_for_longer_than_rules_look_back(metric: str, alert: str) -> None:
+    # A certificate for five days replaces the first one at hour 2.
+    first, second = (on_c(metric, it * HOUR) | {series(BACKUP_DUE, "a"): 9 * DAY} for it in (40, 122))
+    phases = (2 * 60, first), (95 * 60, second), (3 * 60, second)
+    expires = f"{alert}CertificateExpires"
+    assert play(*phases, interval=HOUR, ever=True) == [expires, "", expires]
+
+
+def test_renewed_certificate_for_a_month_fires_14_days_before_its_expiry() -> None:
+    first, second = (on_c(HTTP_EXPIRY, it * DAY) | {series(BACKUP_DUE, "a"): 30 * DAY} for it in (20, 31))
+    phases = (24 * 60, first), (15 * 24 * 60, second), (2 * 24 * 60, second)
+    assert play(*phases, interval=6 * HOUR, ever=True) == ["", "", "ClientCertificateExpires"]
 
 
 def due(**seconds: int) -> State:

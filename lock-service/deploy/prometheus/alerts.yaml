@@ -4,6 +4,7 @@
 # They expect the nodes in a job named `palisade`. If one Prometheus watches several clusters, they must differ in one
 # of the labels `cluster`, `namespace` and `service`. The Helm chart sets them. Elsewhere, add a label `cluster`.
 # The verdict in the metrics is what `palisade status` shows. A node that cannot ask the leader reports its own view.
+# No rule looks back for more than 12 hours, so a short retention is enough.
 groups:
   - name: palisade
     rules:
@@ -92,12 +93,12 @@ groups:
           summary: A node lost log entries that it had persisted. The leader has replicated them again.
           description: The leader's log names the node. Never restore a node's disk from a snapshot.
 
-      # The tokens stay ahead until the clock has caught up, so only a jump within the last day counts.
+      # The tokens stay ahead until the clock has caught up, so only a jump within the last 12 hours counts.
       - alert: PalisadeFencingTokensAhead
         expr: >
           max by (cluster, namespace, service) (
             palisade_fencing_tokens_ahead_seconds > 600
-            unless palisade_fencing_tokens_ahead_seconds - palisade_fencing_tokens_ahead_seconds offset 1d < 600
+            unless palisade_fencing_tokens_ahead_seconds - palisade_fencing_tokens_ahead_seconds offset 12h < 600
           )
         for: 1m
         labels: {severity: warning}
@@ -164,12 +165,25 @@ groups:
           summary: The disk of {{ $labels.instance }} is nearly full. Soon the node cannot be the leader, and with a full disk it exits.
           description: Free space before it falls below `--free-space-floor`.
 
+      # How long a certificate was valid at its last renewal. Each rule copies its own last value, which so outlasts the retention.
+      - record: palisade:http_certificate_lifetime_seconds
+        expr: >
+          max_over_time((palisade_certificate_expiry_timestamp_seconds - time())[12h:5m])
+          and changes(palisade_certificate_expiry_timestamp_seconds[12h]) > 0
+          or last_over_time(palisade:http_certificate_lifetime_seconds[12h]) and palisade_certificate_expiry_timestamp_seconds
+
+      - record: palisade:peer_certificate_lifetime_seconds
+        expr: >
+          max_over_time((raft_certificate_expiry_timestamp_seconds - time())[12h:5m])
+          and changes(raft_certificate_expiry_timestamp_seconds[12h]) > 0
+          or last_over_time(palisade:peer_certificate_lifetime_seconds[12h]) and raft_certificate_expiry_timestamp_seconds
+
       # A certificate that was renewed in the last 14 days counts only in the last fifth of its lifetime.
       - alert: PalisadeClientCertificateExpires
         expr: >
           palisade_certificate_expiry_timestamp_seconds - time() < 14 * 86400 unless (
-            changes(palisade_certificate_expiry_timestamp_seconds[14d]) > 0
-            and palisade_certificate_expiry_timestamp_seconds - time() > max_over_time((palisade_certificate_expiry_timestamp_seconds - time())[14d:1h]) / 5
+            palisade_certificate_expiry_timestamp_seconds - time() > palisade:http_certificate_lifetime_seconds / 5
+            and palisade_certificate_expiry_timestamp_seconds - time() > palisade:http_certificate_lifetime_seconds - 14 * 86400
           )
         labels: {severity: warning}
         annotations:
@@ -179,25 +193,29 @@ groups:
       - alert: PalisadePeerCertificateExpires
         expr: >
           raft_certificate_expiry_timestamp_seconds - time() < 14 * 86400 unless (
-            changes(raft_certificate_expiry_timestamp_seconds[14d]) > 0
-            and raft_certificate_expiry_timestamp_seconds - time() > max_over_time((raft_certificate_expiry_timestamp_seconds - time())[14d:1h]) / 5
+            raft_certificate_expiry_timestamp_seconds - time() > palisade:peer_certificate_lifetime_seconds / 5
+            and raft_certificate_expiry_timestamp_seconds - time() > palisade:peer_certificate_lifetime_seconds - 14 * 86400
           )
         labels: {severity: warning}
         annotations:
           summary: The peer certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: Run `palisaded renew` where you ran `palisaded setup`, or replace the certificate by hand.
 
-      # Each verified backup makes this job due 26 hours later. A cluster that is new, or new to 0.7.0, has as long for its first.
+      # Each verified backup makes this job due 26 hours later. The first is due 26 hours after a node's start, if that node
+      # has run in the last 12 hours. Nodes before 0.7.0 export no start time, so an upgraded cluster has as long as a new one.
       - alert: PalisadeBackupMissing
         expr: >
           max by (cluster, namespace, service) (up{job="palisade-schedules"}) == 1
           unless on (cluster, namespace, service) palisade_job_due_timestamp_seconds{lock="palisade/backup"} > time()
-          and on (cluster, namespace, service) last_over_time(process_start_time_seconds{job="palisade"}[6h] offset 26h)
+          and on (cluster, namespace, service) (
+            palisade_job_due_timestamp_seconds{lock="palisade/backup"}
+            or time() - min_over_time(process_start_time_seconds{job="palisade"}[12h]) >= 26 * 3600
+          )
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: No verified backup was written for more than 26 hours.
-          description: Run `backup-palisade` by hand where cron should run it; it says what is wrong. See docs/operating/backup.md.
+          description: Run `backup-palisade` by hand where cron should run it, or read the log of the Helm chart's backup job. See docs/operating/backup.md.
 
       # The median is the value of most nodes. `for` leaves time to roll out a new file.
       - alert: PalisadeTokensDiffer
