@@ -54,12 +54,37 @@ async fn backup_has_everything_that_was_acknowledged() {
         restore(&damaged, &new, "", 1).await;
         assert!(!new.exists());
     }
-    let backup = folder.path().join("palisade.backup");
-    run_to_end(Command::new("gzip").arg(&backup), 0).await;
-    let verify = format!("verify --backup {}.gz", backup.display());
-    let (printed, said) = run_palisaded(&verify, 2).await;
-    assert!(printed.ends_with("not checked\n"), "{printed}");
-    assert!(said.contains("`gzip -d`"), "{said}");
+}
+
+#[tokio::test]
+async fn backup_in_an_archive_or_a_pipe_is_not_called_damaged() {
+    let cluster = Cluster::pooled().await;
+    let folder = tempfile::tempdir().unwrap();
+    back_up(&cluster.http(0), folder.path()).await;
+    let [made, new] = ["made", "new"].map(|name| folder.path().join(name));
+    let make = async |script: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &format!("rm -rf made; {script}")]);
+        run_to_end(shell.current_dir(&folder), 0).await;
+    };
+    let verify = format!("verify --backup {}", made.display());
+    for (script, advice) in [
+        ("gzip <palisade.backup >made", "`gzip -d`"),
+        ("tar -cf made palisade.backup", "tar archive"),
+        ("tar --format=pax -cf made palisade.backup", "tar archive"),
+        ("python3 -m zipfile -c made palisade.backup", "zip archive"),
+        ("mkfifo made", "a pipe"),
+        ("mkdir made", "name the backup file"),
+    ] {
+        make(script).await;
+        let (printed, said) = run_palisaded(&verify, 2).await;
+        assert!(printed.ends_with("not checked\n"), "{script}: {printed}");
+        assert!(said.contains(advice), "{script}: {said}");
+        let said = restore(&made, &new, "", 1).await;
+        assert!(said.contains(advice) && !new.exists(), "{script}: {said}");
+    }
+    make("ln -s palisade.backup made").await;
+    run_palisaded(&verify, 0).await;
 }
 
 #[tokio::test]

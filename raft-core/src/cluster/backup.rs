@@ -7,7 +7,7 @@
 //! A restore works offline. It creates an ordinary data directory with the state as a snapshot.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -24,13 +24,20 @@ use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, LogId, Member, NodeId, SnapshotMeta, StoredMembership};
 
 const BACKUP: &checksummed_file::Magic = b"PALIBACK";
-/// Common compression programs, and how their files begin.
-const COMPRESSORS: [(&str, &[u8]); 4] = [
-    ("gzip", b"\x1f\x8b"),
-    ("zstd", b"\x28\xb5\x2f\xfd"),
-    ("xz", b"\xfd7zXZ"),
-    ("bzip2", b"BZh"),
+/// Files that may contain a backup: the offset of their signature, the signature, and what to tell the user.
+#[rustfmt::skip]
+const WRAPPERS: [(usize, &[u8], &str); 8] = [
+    (257, b"ustar", "it is a tar archive; extract the backup first with `tar -xf`"),
+    (0, b"PK\x03\x04", "it is a zip archive; extract the backup first with `unzip`"),
+    (0, b"7z\xbc\xaf\x27\x1c", "it is a 7z archive; extract the backup first with `7z x`"),
+    (0, b"\x1f\x8b", "it is compressed; decompress it first with `gzip -d`"),
+    (0, b"\x28\xb5\x2f\xfd", "it is compressed; decompress it first with `zstd -d`"),
+    (0, b"\xfd7zXZ", "it is compressed; decompress it first with `xz -d`"),
+    (0, b"BZh", "it is compressed; decompress it first with `bzip2 -d`"),
+    (0, b"\x04\x22\x4d\x18", "it is compressed; decompress it first with `lz4 -d`"),
 ];
+/// All signatures of [`WRAPPERS`] are in this first part of a file.
+const SIGNATURE_BYTES: u64 = 512;
 
 /// The origin of a backup. Its encoding is a disk format: add fields only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,8 +93,9 @@ pub(super) fn read_backup<M: StateMachine>(
 /// Verifies a backup, and returns a reader for its state. Blocking.
 pub(crate) fn open(path: &Path) -> io::Result<(BackupInfo, impl Read + use<>)> {
     let open = || {
+        check_is_regular_file(path)?;
         let file = Arc::new(File::open(path)?);
-        check_is_not_compressed(&file)?;
+        check_is_not_wrapped(&file)?;
         let info = checksummed_file::verify(&file, BACKUP, "its header")?;
         Ok((info, checksummed_file::body(&file, BACKUP)?))
     };
@@ -105,17 +113,33 @@ pub(crate) fn next_index(path: &Path, info: &BackupInfo) -> io::Result<u64> {
     next.ok_or_else(|| in_backup(path, corrupt_data("its log index is too high")))
 }
 
-/// A compressed backup may be intact, so it must not be reported as corrupt.
-fn check_is_not_compressed(file: &File) -> io::Result<()> {
+/// A backup is read twice, which a pipe does not allow. Opening one would also wait for its writer.
+fn check_is_regular_file(path: &Path) -> io::Result<()> {
+    let kind = fs::metadata(path)?.file_type();
+    let why = if kind.is_file() {
+        return Ok(());
+    } else if kind.is_dir() {
+        "it is a directory; name the backup file"
+    } else {
+        "it is a pipe or a device; save the backup in a regular file first"
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidInput, why))
+}
+
+/// A backup that is compressed or in an archive may be intact, so it must not be reported as corrupt.
+fn check_is_not_wrapped(file: &File) -> io::Result<()> {
     let mut start = Vec::new();
-    file.take(BACKUP.len() as u64).read_to_end(&mut start)?;
-    match COMPRESSORS.iter().find(|(_, it)| start.starts_with(it)) {
-        Some((program, _)) => Err(io::Error::new(
-            io::ErrorKind::Unsupported,
-            format!("it is compressed; decompress it first with `{program} -d`"),
-        )),
-        None => Ok(()),
+    file.take(SIGNATURE_BYTES).read_to_end(&mut start)?;
+    // The state in a backup can have any bytes at the offset of tar's signature.
+    if start.starts_with(BACKUP) {
+        return Ok(());
     }
+    for (offset, signature, advice) in WRAPPERS {
+        if start.get(offset..offset + signature.len()) == Some(signature) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, advice));
+        }
+    }
+    Ok(())
 }
 
 /// Creates a data directory from a backup. The node that starts there is the only member of a **new** cluster, which

@@ -83,3 +83,22 @@ async fn restore_can_be_repeated_after_an_interruption() {
     let error = restore_backup(&backup, &directory).unwrap_err().to_string();
     assert!(error.contains("data directory already"), "{error}");
 }
+
+#[test]
+fn backup_may_contain_the_signature_of_an_archive() {
+    let info = BackupInfo {
+        cluster: ClusterId(1),
+        node: NodeId(1),
+        term: 1,
+        index: 1,
+        members: Vec::new(),
+        taken_unix_ms: 1,
+    };
+    // One of the shifts puts the signature where tar has it.
+    for shift in 0..5 {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let state = " ".repeat(shift) + &"ustar".repeat(100);
+        write(&file, &info, |out| out.write_all(state.as_bytes())).unwrap();
+        assert_eq!(open(file.path()).unwrap().0, info);
+    }
+}
