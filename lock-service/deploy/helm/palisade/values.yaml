@@ -75,6 +75,20 @@ safeStop:
   # A secret with an access token of the role `read`. By default, the one that `make-secrets` writes for Prometheus.
   tokenSecret: {name: "", key: token}
 
+# A CronJob that writes a backup to a volume, verifies it, and records that for the alert PalisadeBackupMissing.
+backup:
+  enabled: false
+  # In UTC. The alert expects at least one backup a day.
+  schedule: "30 2 * * *"
+  # Older backups are deleted.
+  keepDays: 30
+  # The volume should outlast the nodes' volumes. By default, the chart creates the claim NAME-backup, which an uninstall keeps.
+  existingClaim: ""
+  size: 10Gi
+  storageClass: ""
+  # A secret with an access token of the role `backup`. By default, the one that `make-secrets` writes.
+  tokenSecret: {name: "", key: token}
+
 # For the Prometheus Operator.
 serviceMonitor:
   enabled: false

@@ -22,6 +22,7 @@ certManager:
 service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
 networkPolicy: {clients: [{namespaceSelector: {matchLabels: {team: billing}}}]}
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
+backup: {enabled: true, schedule: "0 */6 * * *", keepDays: 7, size: 5Gi, storageClass: local}
 antiAffinity: required
 nodeSelector: {disk: ssd}
 tolerations: [{key: locks, operator: Exists}]

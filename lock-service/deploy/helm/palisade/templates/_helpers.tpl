@@ -17,6 +17,10 @@ labels:
 {{- define "palisade.httpTls" }}{{ .Values.secrets.httpTls | default (printf "%s-http-tls" (include "palisade.name" .)) }}{{ end }}
 {{- define "palisade.tokens" }}{{ .Values.secrets.tokens | default (printf "%s-tokens" (include "palisade.name" .)) }}{{ end }}
 
+{{- define "palisade.image" -}}
+{{ .Values.image.repository }}:{{ include "palisade.text" (.Values.image.tag | default .Chart.AppVersion) }}
+{{- end }}
+
 {{- /* The domain of all services. */}}
 {{- define "palisade.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -51,4 +55,9 @@ labels:
   {{- if not (kindIs "invalid" $value) }}{{ $_ := set $context $field $value }}{{ end }}
 {{- end }}
 {{- toYaml $context }}
+{{- end }}
+
+{{- define "palisade.securityContext" -}}
+{{- $own := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- mergeOverwrite $own (.Values.securityContext | default dict) | toYaml }}
 {{- end }}

@@ -25,13 +25,18 @@ spec:
     {{- if .Values.networkPolicy.clients }}
       from:
         {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
-    # Pods that ask whether they may stop, and Prometheus.
+    # Pods that ask whether they may stop, the backup job, and Prometheus.
     - ports:
         - port: 7101
       from:
         - podSelector:
             matchLabels:
               {{- include "palisade.selector" . | nindent 14 }}
+      {{- if (.Values.backup).enabled }}
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: {{ include "palisade.name" . }}-backup
+      {{- end }}
       {{- if .Values.networkPolicy.prometheus }}
         {{- toYaml .Values.networkPolicy.prometheus | nindent 8 }}
       {{- else if .Values.serviceMonitor.enabled }}

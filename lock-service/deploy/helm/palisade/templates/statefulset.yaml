@@ -90,7 +90,7 @@ spec:
               {{- include "palisade.selector" . | nindent 14 }}
       containers:
         - name: palisaded
-          image: {{ .Values.image.repository }}:{{ include "palisade.text" (.Values.image.tag | default .Chart.AppVersion) }}
+          image: {{ include "palisade.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           # The first pods begin the cluster. Those that are added later join it.
           command: [sh, -c]
@@ -200,8 +200,7 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            {{- $own := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
-            {{- mergeOverwrite $own (.Values.securityContext | default dict) | toYaml | nindent 12 }}
+            {{- include "palisade.securityContext" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/palisade}
             - {name: peer-tls, mountPath: /etc/palisade/peer, readOnly: true}
