@@ -153,7 +153,8 @@ impl Cluster {
                 bail!(
                     "there are two nodes with the name `{name}`. To give a node another address, use --move. To \
                      replace a lost node under its old name, first run `palisade members remove {name}`, and remove \
-                     its directory. If the cluster cannot be asked, also delete its line in {OPERATOR}/{FILE}"
+                     its directory. If the cluster cannot be asked, also delete its line in {OPERATOR}/{FILE}. If \
+                     all machines are lost, use --restore"
                 );
             }
             for (other, other_hosts) in &self.nodes {

@@ -3,9 +3,9 @@
 //! `palisaded setup` ([`run`]) writes a folder for each node, with the node's [`settings`] and [`certificates`]. It
 //! also writes the operator's folder, with the keys of the CAs and a list of the nodes ([`cluster`]), which follows the
 //! cluster's [`members`]. `palisaded renew` issues new certificates with these keys, [`move_nodes`] issues them for new
-//! hosts, and `palisaded rotate-ca` replaces a CA. [`trust`] checks the CAs against what a [`running_node`] uses. On a
-//! node, `palisaded check` finds problems that would prevent the start, and [`grant_read`] lets the service read the
-//! files that root has copied.
+//! hosts, [`new_machines`] replaces all nodes for a restore, and `palisaded rotate-ca` replaces a CA. [`trust`] checks
+//! the CAs against what a [`running_node`] uses. On a node, `palisaded check` finds problems that would prevent the
+//! start, and [`grant_read`] lets the service read the files that root has copied.
 
 mod certificates;
 mod check;
@@ -14,6 +14,7 @@ mod grant_read;
 mod kubernetes;
 mod members;
 mod move_nodes;
+mod new_machines;
 mod renew;
 mod rotate_ca;
 mod running_node;
@@ -63,13 +64,18 @@ pub struct SetupArgs {
     #[arg(long, group = "change", conflicts_with_all = ["single", "config_dir", "data_dir"])]
     add: bool,
 
-    /// With --add or --move: do not ask the running nodes for the members, or whether they accept the new certificates
+    /// With --add, --move or --restore: do not contact the nodes of the cluster in --out
     #[arg(long, requires = "change")]
     offline: bool,
 
     /// Give these nodes of the cluster in --out new host names or IP addresses
     #[arg(long = "move", group = "change", conflicts_with_all = ["add", "single", "config_dir", "data_dir"])]
     moves: bool,
+
+    /// Replace all nodes of the cluster in --out, whose machines are lost, and print how to restore this backup on the
+    /// new ones. The CAs stay the same
+    #[arg(long, value_name = "BACKUP", group = "change", conflicts_with_all = ["config_dir", "data_dir"])]
+    restore: Option<PathBuf>,
 
     /// Set up a cluster of one node, which does not survive the loss of its machine
     #[arg(long)]
@@ -96,18 +102,25 @@ pub fn run(args: &SetupArgs) -> anyhow::Result<String> {
     if args.add {
         return add_nodes(args);
     }
+    if let Some(backup) = &args.restore {
+        return new_machines::replace_all_nodes(args, backup);
+    }
     Ok(next_steps(args, &create_cluster(args)?))
 }
 
-fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
+fn check_node_count(args: &SetupArgs) -> anyhow::Result<()> {
     match (args.single, args.nodes.as_slice()) {
-        (true, [_]) | (false, [_, _, ..]) => {}
+        (true, [_]) | (false, [_, _, ..]) => Ok(()),
         (true, _) => bail!("--single is for one node"),
         (false, _) => {
             bail!("one node does not survive the loss of its machine. Name three, or add --single")
         }
     }
+}
+
+fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
     // Check the nodes and the folder first, so that a mistake leaves no files.
+    check_node_count(args)?;
     let mut cluster = Cluster {
         config_dir: args.config_dir.clone(),
         data_dir: args.data_dir.clone(),
@@ -122,8 +135,8 @@ fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
         .is_ok_and(|mut entries| entries.next().is_some());
     if is_taken {
         bail!(
-            "{} exists already. To add nodes to its cluster, use --add; for another cluster, name another directory \
-             with --out",
+            "{} exists already. To add nodes to its cluster, use --add; if all its machines are lost, use \
+             --restore; for another cluster, name another directory with --out",
             args.out.display()
         );
     }
@@ -172,22 +185,8 @@ fn add_nodes(args: &SetupArgs) -> anyhow::Result<String> {
     cluster
         .add(&args.nodes)
         .map_err(|error| anyhow!("{unasked}{error:#}"))?;
-    let ca = Authorities {
-        peers: Ca::open(&operator, Purpose::Peer)?,
-        clients: Ca::open(&operator, Purpose::Http)?,
-        tokens: read_file(&operator.join(TOKENS))?,
-    };
-    let mut folders = Vec::new();
-    for node in &args.nodes {
-        let path = args.out.join(&node.name);
-        let folder = NewFolder::create_new(&path)?;
-        // Nodes that are added together name each other too, because they may outlast all earlier members.
-        let mut others = cluster.clone();
-        others.nodes.remove(&node.name);
-        let start = settings_to_join(others.addresses(Purpose::Peer));
-        ca.write_node(&cluster, node, &start, folder.path())?;
-        folders.push((folder, path));
-    }
+    let ca = Authorities::open(&operator)?;
+    let folders = ca.write_joining_nodes(&cluster, args)?;
     let unchecked = match folders.first() {
         Some((folder, _)) if !args.offline => {
             trust::check_nodes_accept(&before, &operator, &ca.peers, folder.path())?
@@ -230,6 +229,38 @@ struct Authorities {
 }
 
 impl Authorities {
+    fn open(operator: &Path) -> anyhow::Result<Self> {
+        Ok(Self {
+            peers: Ca::open(operator, Purpose::Peer)?,
+            clients: Ca::open(operator, Purpose::Http)?,
+            tokens: read_file(&operator.join(TOKENS))?,
+        })
+    }
+
+    /// Writes the folders of the nodes in `args`, which never bootstrap a cluster. Returns each with its future path.
+    fn write_joining_nodes(
+        &self,
+        cluster: &Cluster,
+        args: &SetupArgs,
+    ) -> anyhow::Result<Vec<(NewFolder, PathBuf)>> {
+        let mut folders = Vec::new();
+        for node in &args.nodes {
+            let path = args.out.join(&node.name);
+            let folder = NewFolder::create_new(&path)?;
+            // Nodes that are added together name each other too, because they may outlast all earlier members.
+            let mut others = cluster.clone();
+            others.nodes.remove(&node.name);
+            let start = if others.nodes.is_empty() {
+                "# When you add nodes, set `join` here.\n".to_owned()
+            } else {
+                settings_to_join(others.addresses(Purpose::Peer))
+            };
+            self.write_node(cluster, node, &start, folder.path())?;
+            folders.push((folder, path));
+        }
+        Ok(folders)
+    }
+
     fn write_node(
         &self,
         cluster: &Cluster,
@@ -258,10 +289,7 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
          copy it to no node: with these keys, anybody can join the cluster or impersonate it.\n\n\
          Copy each node's directory to its machine:\n"
     );
-    for NodeHosts { name, hosts } in &args.nodes {
-        let target = scp_target(&hosts[0]);
-        text += &format!("    scp -r {folder}/{name}/. {target}:{config_dir}\n");
-    }
+    text += &copy_commands(args, cluster);
     text += "\nInstall the package on each of them, and start the service:\n    apt install ./palisade.deb\n";
     if args.single {
         text += &format!("    palisaded init --config {config_dir}/{SETTINGS}    # only once\n");
@@ -287,6 +315,16 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
         text += &format!("\nUse the cluster from here:\n    {login}\n    palisade status\n");
     }
     text
+}
+
+/// The indented lines that copy the folders of the nodes in `args` to their machines.
+fn copy_commands(args: &SetupArgs, cluster: &Cluster) -> String {
+    let (folder, config_dir) = (args.out.display(), cluster.config_dir.display());
+    let command = |NodeHosts { name, hosts }: &NodeHosts| {
+        let target = scp_target(&hosts[0]);
+        format!("    scp -r {folder}/{name}/. {target}:{config_dir}\n")
+    };
+    args.nodes.iter().map(command).collect()
 }
 
 fn endpoints(cluster: &Cluster) -> String {

@@ -154,6 +154,12 @@ fn setup_names_mistakes_and_changes_nothing() {
         cluster --move d=10.0.0.4                 | no node `d`, only a, b, c
         cluster --move a=10.0.0.2 b=10.0.0.1      | Move `b` first
         cluster --move a=10.0.0.4 b=10.0.0.4      | same address 10.0.0.4
+        new     --restore none a=a b=b            | --out
+        cluster --restore none a=a b=b            | backup none: No such file
+        cluster --restore Cargo.toml a=a b=b      | wrong file type
+        cluster --restore none a=a                | --single
+        cluster --restore none a=a b=a            | same address a
+        cluster --restore none --add a=a b=b      | cannot be used with
         no/such a=10.0.0.1 b=10.0.0.2             | cannot create";
     for case in cases.trim().lines() {
         let (typed, expected) = case.trim().split_once(" | ").unwrap();

@@ -45,14 +45,38 @@ class Site:
             self.machines[number].stop()
             self.cluster.start(self.machines[number])
 
+    def machine_at(self, target: str) -> Node:
+        """Returns the machine in an argument of scp."""
+        address = socket.gethostbyname(target.removeprefix("root@").partition(":")[0])
+        return self.machines[MACHINES.index(address) + 1]
+
+    def follow_restore(self, output: str, **numbers: int) -> None:
+        """Runs every printed command, in order. `numbers` are the nodes' machines, whose directory is root's home."""
+        for line in re.findall(r"^    (.*)", output, re.MULTILINE):
+            command, _, place = line.partition("    # on ")
+            if command.startswith("apt install"):
+                self.cluster.run(f"mkdir {' '.join(f'm{it}' for it in numbers.values())}")
+            elif command.startswith("scp "):
+                copy = re.sub(r"root@\S+:", lambda it: f"{self.machine_at(it[0]).name}/", command)
+                self.cluster.run(copy.removeprefix("s"))
+            elif command.startswith("systemctl enable"):
+                # The restored node comes last, after the others could have bootstrapped a cluster.
+                first, *others = numbers.values()
+                self.boot(*others)
+                time.sleep(4 if others else 0)
+                self.boot(first)
+            elif place:
+                self.cluster.run(self.machines[numbers[place]].there(command))
+            else:
+                self.cluster.retry(command)
+
     def follow(self, output: str) -> str:
         """Does what the indented lines of a command's output say. Returns that output."""
         for line in re.findall(r"^    (.*)", output, re.MULTILINE):
             command = line.partition("    #")[0]
             words = command.split()
             if command.startswith("scp "):
-                address = socket.gethostbyname(words[-1].removeprefix("root@").partition(":")[0])
-                machine = self.machines[MACHINES.index(address) + 1]
+                machine = self.machine_at(words[-1])
                 self.cluster.run(f"mkdir -p {machine.name}; cp -r {words[-2]} {machine.name}")
             elif " = " in command:
                 machine.configure(**{words[0]: None, "initial_peers": None})
@@ -215,6 +239,50 @@ def test_procedures_work_after_all_machines_are_replaced(cluster: Incident, site
 
     # The name and the host of removed nodes are free.
     cluster.run("rm -r palisade-cluster/a; palisaded setup --add a=10.0.0.2")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "numbers"),
+    [
+        (ADDRESSES, ADDRESSES, {"a": 1, "b": 2, "c": 3}),
+        (NAMES, NAMES, {"a": 4, "b": 5, "c": 6}),
+        (ADDRESSES, "c=10.0.0.4 d=10.0.0.1 e=10.0.0.6", {"c": 4, "d": 1, "e": 6}),
+        (ADDRESSES, "--single z=10.0.0.5", {"z": 5}),
+    ],
+    ids=["same addresses", "same host names", "other addresses", "one node"],
+)
+def test_backup_is_restored_on_new_machines(
+    cluster: Incident, site: Site, old: str, new: str, numbers: dict[str, int]
+) -> None:
+    held = site.install(old)
+    cluster.add_token("billing", "--role read")
+    cluster.run("palisade backup 'at 02:30'; cp -r palisade-cluster/operator .")
+    setup = f"palisaded setup --restore 'at 02:30' {new}"
+    # Even a node without a quorum could later form a second cluster.
+    site.machines[1].kill()
+    site.machines[2].kill()
+    cluster.run("rm -r palisade-cluster/[abc]")
+    assert "`c` is still running" in cluster.run_failing(setup)
+    cluster.run("diff -r operator palisade-cluster/operator; test $(ls -A palisade-cluster) = operator")
+    site.machines[3].kill()
+    cluster.nodes.clear()
+    cluster.run("rm -r m[123] .config")
+
+    site.name_machines(*numbers.values())
+    site.follow_restore(cluster.run(setup), **numbers)
+    cluster.wait_for_voters(len(numbers))
+    cluster.run("palisade members finish-upgrade; palisade end-restore-hold --yes")
+    assert int(cluster.run("palisade lock job --wait 5s -- printenv PALISADE_FENCING_TOKEN")) > held
+    assert "billing" not in cluster.run("palisade token list")
+
+    # The CA and the access token of the backup job still work, and so do the other procedures.
+    endpoint = re.findall(r"=(\S+)", new)[0]
+    credentials = "--ca operator/http-ca.crt --token-file operator/backup.token"
+    cluster.run(f"palisade backup next.backup --endpoints https://{endpoint}:7101 {credentials}")
+    site.renew(next(iter(numbers)))
+    site.do("setup --add n7=10.0.0.7")
+    site.boot(7)
+    cluster.wait_for_voters(len(numbers) + 1)
 
 
 def test_single_node_grows_to_three_and_can_then_be_replaced(cluster: Incident, site: Site) -> None:
