@@ -42,7 +42,9 @@ pub fn replace_all_nodes(args: &SetupArgs, backup: &Path) -> anyhow::Result<Stri
 fn check_nodes_are_stopped(old: &Cluster, ca: &Authorities) -> anyhow::Result<()> {
     for name in old.nodes.keys().chain(old.other_nodes.keys()) {
         let host = &old.hosts_of(name)?[0];
-        if http_certificate(host, &ca.clients.roots).is_ok() {
+        // The node may have a certificate from another CA, or an expired one.
+        let failure = http_certificate(host, &ca.clients.roots).err();
+        if failure.is_none_or(|error| error.has_responded()) {
             bail!(
                 "the node `{name}` is still running at {host}, and two clusters would grant the same locks. If a majority \
                  of the nodes has its data, replace the others with --add. Otherwise stop all old nodes, and see \"The last \

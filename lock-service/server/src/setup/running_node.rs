@@ -42,6 +42,16 @@ pub enum ProbeError {
     Unknown(io::Error),
 }
 
+impl ProbeError {
+    /// Whether a process has responded, although the TLS handshake has failed.
+    pub fn has_responded(&self) -> bool {
+        match self {
+            Self::OtherCa | Self::Untrusted => true,
+            Self::Unknown(error) => error.get_ref().is_some_and(|it| it.is::<rustls::Error>()),
+        }
+    }
+}
+
 impl From<io::Error> for ProbeError {
     fn from(error: io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {

@@ -263,6 +263,8 @@ def test_backup_is_restored_on_new_machines(
     site.machines[2].kill()
     cluster.run("rm -r palisade-cluster/[abc]")
     assert "`c` is still running" in cluster.run_failing(setup)
+    cluster.run(f"palisaded setup --out other-cas {old}; rm -r other-cas/[abc]")
+    assert "`c` is still running" in cluster.run_failing(f"{setup} --out other-cas")
     cluster.run("diff -r operator palisade-cluster/operator; test $(ls -A palisade-cluster) = operator")
     site.machines[3].kill()
     cluster.nodes.clear()
