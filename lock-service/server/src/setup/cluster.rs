@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::OPERATOR;
 use super::certificates::{Purpose, address};
-use crate::files::new_files::{read_file, replace_file, write_file};
+use crate::files::new_files::{read_file, replace_files, write_file};
 
 pub const FILE: &str = "cluster.toml";
 const HEADER: &str = "# The nodes of this cluster. `palisaded setup`, `renew` and `rotate-ca` ask them for the members, and change this file.\n";
@@ -140,11 +140,13 @@ impl Cluster {
     /// Replaces `cluster.toml` in the operator's folder.
     pub fn replace(&self, operator: &Path) -> anyhow::Result<()> {
         let others = operator.join(OTHER_NODES);
+        let mut files = Vec::new();
         if !self.other_nodes.is_empty() || others.exists() {
             let text = toml::to_string(&self.other_nodes)?;
-            replace_file(&others, 0o600, &format!("{OTHER_NODES_HEADER}{text}"))?;
+            files.push((others, format!("{OTHER_NODES_HEADER}{text}")));
         }
-        replace_file(&operator.join(FILE), 0o600, &self.to_toml()?)
+        files.push((operator.join(FILE), self.to_toml()?));
+        replace_files(files.iter().map(|(path, text)| (&**path, 0o600, &**text)))
     }
 
     pub fn add(&mut self, nodes: &[NodeHosts]) -> anyhow::Result<()> {
