@@ -480,3 +480,20 @@ fn intact_voter_is_not_removed_just_after_another_has_lost_its_data() {
         until_voters(&client, &[0, 1], false).await;
     });
 }
+
+#[test]
+fn voter_is_not_removed_until_the_others_confirm_that_they_have_their_data() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let ([removed, slow], client) = (others(leader), cluster.at(leader));
+        let body = json!({"node_id": cluster.node_id(removed).await});
+        sleep(seconds(3)).await;
+        // Reports and acknowledgements are smaller than this, and facts are larger.
+        let small = cluster.disturb_from(slow, Disturbance::PassesOnly(200));
+        let rejected = client.post(path::REMOVE, &body).await;
+        rejected.expect_problem(409, "member_not_ready");
+        drop(small);
+        let removal = change(&client, path::REMOVE, body);
+        cluster.assert_fails(removed, &[REMOVED], removal).await;
+    });
+}

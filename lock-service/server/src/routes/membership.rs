@@ -1,6 +1,6 @@
 //! The routes that change the membership, transfer the leadership and trigger snapshots.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::TryFutureExt;
 use lock_api::{
@@ -166,6 +166,7 @@ async fn check_no_voter_has_lost_data<T>(
 ) -> Result<(), Failure> {
     let service = call.service()?;
     let (members, deadline) = (&call.app.verdicts.members, call.options.deadline());
+    let began = Instant::now();
     // Only reachable members are asked for their facts, and one of them may have just returned.
     service.node().fresh_view(REPORT_TIMEOUT, deadline).await;
     members.ask_others_until(service.node(), deadline).await;
@@ -176,16 +177,23 @@ async fn check_no_voter_has_lost_data<T>(
         .into_keys()
         .filter(|id| view.status.membership.is_voter(*id))
         .partition(|id| facts.get(&NodeId(id.0)).is_some_and(|it| it.has_lost_data));
-    match lost.first() {
-        Some(lost) if intact.contains(&removed) => Err(Failure::new(
-            ErrorCode::ChangeRefused,
-            format!(
-                "{} has lost its data directory. Replace it before you remove a voter that has its data",
-                describe(call, *lost)
-            ),
-        )),
-        _ => Ok(()),
+    if !intact.contains(&removed) {
+        return Ok(());
     }
+    if let Some(lost) = lost.first() {
+        let lost = describe(call, *lost);
+        let detail = format!(
+            "{lost} has lost its data directory. Replace it before you remove a voter that has its data"
+        );
+        return Err(Failure::new(ErrorCode::ChangeRefused, detail));
+    }
+    let is_in_doubt = |id: &_| *id != removed && members.has_only_facts_before(*id, began);
+    if let Some(slow) = intact.into_iter().find(is_in_doubt) {
+        let slow = describe(call, slow);
+        let detail = format!("{slow} has not confirmed in time that it still has its data. Retry");
+        return Err(Failure::new(ErrorCode::MemberNotReady, detail));
+    }
+    Ok(())
 }
 
 fn membership_response(membership: &Membership) -> MembershipResponse {

@@ -110,6 +110,12 @@ impl Members {
         let _ = timeout_at(deadline.into(), self.ask_others(node)).await;
     }
 
+    /// Whether the member has given its facts before `time`, and not since. Members of older builds never give any.
+    pub fn has_only_facts_before(&self, member: raft_core::NodeId, time: Instant) -> bool {
+        let answers = self.answers.lock();
+        answers.get(&member).is_some_and(|answer| answer.at < time)
+    }
+
     async fn ask_others(&self, node: &RaftNode) {
         let limit = node.time_limit_for_all(ANSWER_TIMEOUT);
         let mut others = Vec::from_iter(node.view().reports.into_keys());
