@@ -57,7 +57,7 @@ impl Role {
     }
 }
 
-/// The progress of one node, as the node itself reports it. Its encoding is part of the peer protocol.
+/// The progress of one node, as the node itself reports it. Its encoding is part of the peer protocol, and must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProgress {
     /// What the node believes. A leader that is cut off may not know yet that it was replaced.

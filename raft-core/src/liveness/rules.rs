@@ -62,8 +62,8 @@ pub(crate) struct Follower {
     /// Its place among the voters that do not lead. `None` if it has no vote.
     pub turn: Option<u32>,
     pub is_only_voter: bool,
-    /// Whether some followers are much farther from a majority than others.
-    pub has_distant_voters: bool,
+    /// Whether a near candidate needs the vote of a distant follower.
+    pub needs_distant_voter: bool,
     /// Its term, if it knows no winner of that term's election.
     pub open_election: Option<u64>,
     /// A random election timeout, which changes after each of its elections.
@@ -234,7 +234,7 @@ impl Rules {
         let first = match (contact.gone_at, contact.lease_end(timing)) {
             _ if follower.is_only_voter => contact.at,
             // A distant voter rejects candidates until its own probe has returned. A near candidate would lose its turn.
-            (Some(gone_at), _) if follower.has_distant_voters => {
+            (Some(gone_at), _) if follower.needs_distant_voter => {
                 gone_at + timing.plus_round_trips(wait_for_turn)
             }
             (Some(gone_at), _) => gone_at + wait_for_turn,

@@ -23,6 +23,7 @@ use super::leader_probe::{Probe, probe};
 use super::rules::{Action, Facts, Follower, Leader, Quorum, Role};
 use super::{Liveness, quorum};
 use crate::consensus::apply::Applier;
+use crate::membership::majority_of;
 use crate::network::Silence;
 use crate::simulated_host::random;
 use crate::status::{ClusterView, Metrics};
@@ -242,6 +243,7 @@ fn facts_of_follower(
     let followers = voters().filter(|it| *it == me || Some(*it) != metrics.current_leader);
     let mut followers = Vec::from_iter(followers);
     followers.sort_by_key(|voter| distant.contains(voter));
+    let near = followers.partition_point(|voter| !distant.contains(voter));
     // A voter whose removal is not committed may be the only one with the longest log.
     let mut committed = metrics.committed_membership_config.membership().voter_ids();
     let turn = followers.iter().position(|voter| *voter == me);
@@ -253,7 +255,7 @@ fn facts_of_follower(
     Follower {
         turn: turn.map(|turn| turn as u32),
         is_only_voter,
-        has_distant_voters: !distant.is_empty(),
+        needs_distant_voter: near < followers.len() && near < majority_of(voters().count()),
         open_election: is_open.then_some(metrics.current_term),
         patience,
     }

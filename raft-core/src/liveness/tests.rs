@@ -51,7 +51,7 @@ enum Event {
     Votes,
     Turn(Option<u32>),
     IsOnlyVoter,
-    HasDistantVoters,
+    NeedsDistantVoter,
     // On a leader.
     QuorumAnswers(bool),
     Applies,
@@ -68,7 +68,7 @@ fn follower() -> Role {
     Role::Follower(Follower {
         turn: Some(0),
         is_only_voter: false,
-        has_distant_voters: false,
+        needs_distant_voter: false,
         open_election: None,
         patience: ms(PATIENCE),
     })
@@ -119,7 +119,7 @@ fn play(role: Role, story: Story, is_wanted: impl Fn(&Decision) -> bool) -> Vec<
                 (Votes, Role::Follower(it)) => it.open_election = Some(2),
                 (Turn(turn), Role::Follower(it)) => it.turn = turn,
                 (IsOnlyVoter, Role::Follower(it)) => it.is_only_voter = true,
-                (HasDistantVoters, Role::Follower(it)) => it.has_distant_voters = true,
+                (NeedsDistantVoter, Role::Follower(it)) => it.needs_distant_voter = true,
                 (QuorumAnswers(answers), _) => is_answered = answers,
                 (Applies, Role::Leader(it)) => it.is_ready = true,
                 (DiskHangs, Role::Leader(it)) => it.step_down_reason = Some(Sickness::DiskHangs),
@@ -199,9 +199,8 @@ fn voter_waits_only_for_its_turn_if_the_leader_is_gone() {
         // The first voter needs longer to ask the others.
         (&[(0, LeaderSends), (20, LeaderIsGone), (0, Turn(Some(1))), (0, SlowNetwork)],
             &repeated(first_turn + TURN_INTERVAL + 2 * TRIP, PATIENCE + 2 * TRIP)),
-        // It waits for a distant voter only if a majority needs that voter.
-        (&[(0, LeaderSends), (20, LeaderIsGone), (0, HasDistantVoters)], &repeated(first_turn, PATIENCE)),
-        (&[(0, LeaderSends), (20, LeaderIsGone), (0, HasDistantVoters), (0, SlowNetwork)],
+        // A distant voter needs longer to find out that the leader is gone.
+        (&[(0, LeaderSends), (20, LeaderIsGone), (0, NeedsDistantVoter), (0, SlowNetwork)],
             &repeated(first_turn + 2 * TRIP, PATIENCE + 2 * TRIP)),
     ]);
 }

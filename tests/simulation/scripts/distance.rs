@@ -83,6 +83,21 @@ fn near_node_of_five_wins_after_a_crash() {
 }
 
 #[test]
+fn near_majority_does_not_wait_for_distant_voters() {
+    script(3, async |cluster| {
+        cluster.add_voter(0).await;
+        cluster.add_voter(0).await;
+        let _far = cluster.slow_down(&[3, 4], Slow::RoundTrips(300));
+        transfer_to(cluster, 3).await;
+        sleep(seconds(10)).await;
+        cluster.kill([3]).await;
+        // It takes one and a half round trips to find out that the leader is gone. Two more would exceed this.
+        let new = within(millis(800), "the election", cluster.leader_after(3)).await;
+        assert!(NODES.contains(&new));
+    });
+}
+
+#[test]
 fn distant_node_wins_if_only_it_has_the_whole_log() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;

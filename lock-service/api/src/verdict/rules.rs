@@ -283,10 +283,11 @@ impl Health<'_> {
         dates.into_iter().map(describe).collect()
     }
 
-    /// While a voter is missing, the nearer one may depend on it.
+    /// While a voter is missing, the nearer one may depend on it. And overload looks like distance.
     fn find_distant_leader(&self) -> Option<Finding> {
-        let has_all = self.working.len() == self.voters.len();
-        let (id, its_ms, leaders_ms) = self.facts.nearer_voter.filter(|_| has_all)?;
+        let is_normal = self.working.len() == self.voters.len()
+            && self.select_by_facts(|it| it.is_overloaded).is_empty();
+        let (id, its_ms, leaders_ms) = self.facts.nearer_voter.filter(|_| is_normal)?;
         let nearer = self.voters.iter().find(|it| it.node_id == id)?;
         let name = &nearer.name;
         let text = format!(

@@ -76,6 +76,7 @@ fn verdict_says_whether_locks_are_granted_how_many_may_fail_and_why() {
         ("ok ok ok", |it, _| it.members[0].needed_election_timeout_ms = Some(600), true, 1, &["timing"]),
         ("ok ok ok", |_, it| it.nearer_voter = Some((NodeId(0xb), 1, 140)), true, 1, &["distance to a majority: 140 ms from the leader, but 1 ms from b"]),
         ("ok ok down", |_, it| it.nearer_voter = Some((NodeId(0xb), 1, 140)), true, 0, &[]),
+        ("ok ok ok", |_, it| (it.nearer_voter, of(it, 0xa).is_overloaded) = (Some((NodeId(0xb), 1, 140)), true), true, 1, &["load too high"]),
         ("ok ok ok", JOINT, true, 1, &["voters changing"]),
         ("ok ok ok", |it, _| it.held_back_ms = Some(3_599_000), true, 1, &["grants none for another 60m"]),
         ("ok ok ok", |_, it| of(it, 0xb).is_overloaded = true, true, 1, &["load too high"]),
