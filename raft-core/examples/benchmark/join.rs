@@ -10,7 +10,7 @@ use anyhow::{Result, anyhow, ensure};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use raft_core::disk::{DiskError, DiskNode, DiskStateMachine};
-use raft_core::{Config, MembershipChange, Start};
+use raft_core::{Config, MembershipChange, MembershipError, NodeId, RaftNode, Start};
 use rand::distr::{Alphanumeric, SampleString};
 use tokio::task::{JoinSet, block_in_place, spawn_blocking};
 use tokio::time::sleep;
@@ -86,14 +86,7 @@ where
             return failed?;
         }
         tasks.shutdown().await;
-        let node = newcomer.id();
-        // It becomes a voter by itself, and only one change runs at a time.
-        while !(leader.membership().is_voter(node) && leader.membership().committed) {
-            sleep(Duration::from_millis(100)).await;
-        }
-        leader
-            .change_membership(MembershipChange::Remove { node }, None, deadline())
-            .await?;
+        remove_once_promoted(&leader, newcomer.id()).await?;
         newcomer.stop().await?;
         drop(newcomer);
         let joined_bytes = disk_bytes(home.path())?;
@@ -104,6 +97,20 @@ where
     }
     try_join_all(followers.iter().chain([&*leader]).map(|node| node.stop())).await?;
     Ok(())
+}
+
+/// A new member becomes a voter by itself, and only one change of the members runs at a time.
+async fn remove_once_promoted(leader: &RaftNode, node: NodeId) -> Result<()> {
+    loop {
+        sleep(Duration::from_millis(100)).await;
+        if leader.membership().is_voter(node) {
+            let change = MembershipChange::Remove { node };
+            match leader.change_membership(change, None, deadline()).await {
+                Err(MembershipError::InProgress) => {}
+                removed => return Ok(removed.map(drop)?),
+            }
+        }
+    }
 }
 
 /// The values are random, so that nothing can compress them away.
