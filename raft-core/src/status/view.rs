@@ -273,7 +273,7 @@ pub(crate) mod tests {
     #[test]
     fn only_a_healthy_follower_that_is_much_nearer_makes_a_voter_distant() {
         // The distances of the nodes 1 to 3 in milliseconds, whether the disk of node 2 hangs, and the distant voters.
-        let cases: [([Option<u64>; 3], bool, &[u64]); 7] = [
+        let cases: [(_, _, &[u64]); _] = [
             ([Some(1), Some(1), Some(140)], false, &[3]),
             ([Some(1), Some(1), Some(140)], true, &[]),
             ([Some(1), None, Some(140)], false, &[]),
