@@ -51,7 +51,7 @@ def test_follower_that_keeps_crashing_is_reported_although_it_is_back_each_time(
 
 def test_leader_serves_and_stops_while_nobody_reads_its_log(cluster: Incident) -> None:
     a, b, c = cluster.prepare()
-    a.variables["PALISADE_LOG"] = "debug"
+    a.variables["PALISADE_LOG"] = "debug,openraft=debug"
     a.log = cluster.directory / "a.pipe"
     os.mkfifo(a.log)
     cluster.callback(os.close, os.open(a.log, os.O_RDWR))
