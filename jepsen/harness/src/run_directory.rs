@@ -26,8 +26,8 @@
 //! `nemesis` logs `F` when the fault `F` begins, `heal-F` when it ends, and `heal-all` when everything is healed.
 //!
 //! **The checked history** has one operation for each request, however often it was sent. It shows a cancel as a
-//! release, and each holder that a read returned as a failed acquire. To check it again: `palisade-jepsen check --model
-//! lease-lock --fail observation checked.jsonl`.
+//! release, and each holder that a read returned as a failed acquire. It lacks an adapter's `was_held`, and its releases
+//! after the TTL. To check it again: `palisade-jepsen check --model lease-lock --fail observation checked.jsonl`.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -21,6 +21,7 @@ mod quick;
 mod rare_states;
 mod reach;
 mod recovery;
+mod releases;
 mod repeats;
 mod search;
 #[cfg(test)]
@@ -258,7 +259,10 @@ fn search_locks(
             && matches!(it.outcome, OperationOutcome::Fail(_)))
     };
     let history = &keep_operations(history, is_certain, history.fail_meaning())?;
-    let locks = locks::lock_history(merged.transpose()?.as_ref().unwrap_or(history))?;
+    let mut locks = locks::lock_history(merged.transpose()?.as_ref().unwrap_or(history))?;
+    if scope.is_adapter {
+        locks = releases::ignore_was_held(&locks)?;
+    }
     let shown = "as acquires that fail with already_held".to_owned();
     let facts = [("reads of holders", shown)];
     let searched = searches.run(&model, "linearizability", promise, &locks, &facts)?;

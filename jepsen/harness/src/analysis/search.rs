@@ -116,7 +116,8 @@ fn describe_plainly(history: &History, wrong: &Operation) -> Option<&'static str
             ("acquire", false) => "an acquire was rejected although nobody held the lock",
             ("release", true) => "a lease released a lock that it did not hold",
             ("renew", true) => "a lease was renewed after it had expired or been released",
-            ("release" | "renew", false) => "a holder lost its lock before its TTL was over",
+            ("release", false) => "a release reported that its holder did not hold the lock",
+            ("renew", false) => "a renewal reported that its lease had expired before its TTL",
             _ => return None,
         },
     )
