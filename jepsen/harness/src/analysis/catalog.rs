@@ -42,9 +42,9 @@ checks! {
     HolderOverlap [] "request" "for a lock that another client held" "two clients held a lock at once";
     EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had expired";
     Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
-    ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock that it had lost";
-    AutomaticRenewal [] "trial" "with a healthy holder" "a healthy holder lost its lock";
-    Handoff [] "trial" "with a contended lock" "a client kept waiting for a free lock";
+    ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock after another had acquired it";
+    AutomaticRenewal [] "trial" "with a healthy holder" "a lock was granted again while its holder was healthy";
+    Handoff [] "trial" "with a contended lock" "a client kept waiting for a lock that should have been free";
     Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, duplicated, or smaller than an earlier one";
     ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
     FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";

@@ -10,6 +10,7 @@ use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, Lo
 use jepsen_checker::{CheckReport, Conclusion, EventIndex, History, Malformed, OperationId, Value};
 
 use crate::history::indexed_events;
+use crate::system::read_count;
 use crate::workload::trials::{self, FAULT_BEGINS, FAULT_ENDS, HANDOFF_LIMIT, Played, REPETITIONS};
 
 type Incident = (Vec<OperationId>, String);
@@ -233,7 +234,8 @@ impl Run<'_> {
         let trial = self.played.trial;
         let is_excused =
             (trial.is_long() || trial.hits_server()) && self.fault_of(waiter).is_some();
-        if waiter.function != LockFunction::Acquire || is_grant(waiter) || is_excused {
+        let waits = read_count(&self.history.operation(waiter.id).input, "wait_ms") > Some(0);
+        if !waits || is_grant(waiter) || is_excused {
             return None;
         }
         let others = self
@@ -248,10 +250,11 @@ impl Run<'_> {
         let (from, last) = events.filter(|(at, _)| *at < until).max()?;
         let time = self.time_without_fault(from.max(waiter.invoked)..until);
         // A waiter may look only once per TTL.
-        let limit = 2 * Duration::from_millis(next.ttl_ms?) + HANDOFF_LIMIT;
+        let limit =
+            2 * Duration::from_millis(next.ttl_ms?) + HANDOFF_LIMIT + trial.response_timeout();
         let (lock, seconds) = (&self.played.lock, time.as_secs_f64());
         let words = format!(
-            "{lock:?} had expired or been released, but its waiter had not noticed after {seconds:.1} s"
+            "a waiter did not acquire {lock:?} in {seconds:.1} s without other requests, although the next request did"
         );
         let held = self.grants().filter(|it| it.completed < Some(until)).last();
         (time > limit).then(|| {
@@ -331,7 +334,8 @@ mod tests {
                 } else {
                     "acquire"
                 };
-                let value = json!({"lease": lease, "mode": what, "limit": 2, "ttl_ms": 2000, "auto_renew": true});
+                let value = json!({"lease": lease, "mode": what.replace("try", "write"), "limit": 2, "ttl_ms": 2000,
+                    "auto_renew": true, "wait_ms": u64::from(f == "acquire" && what != "try")});
                 let [request, response] = match what {
                     "fault" => [FAULT_BEGINS, FAULT_ENDS]
                         .map(|f| json!({"process": "nemesis", "type": "info", "f": f, "key": key})),
@@ -387,6 +391,7 @@ mod tests {
                 false,
             ),
             ("1 1 a kill info, 1 3 b write fail, 4 4 c write ok", false),
+            ("1 1 a kill info, 1 11 b try info, 12 12 c write ok", false),
             ("2 2 a release info, 1 6 b write ok", false),
         ] {
             let [_, handoff] = conclusions("healthy-short", &[rest; 3], false);
@@ -396,15 +401,18 @@ mod tests {
 
     #[test]
     fn a_fault_excuses_only_what_it_can_have_caused() {
-        let (late_grant, no_grant) = (
+        let (late_grant, timeout, no_grant) = (
             "1 6 b write ok, 7 7 c write ok",
-            "1 15 b write fail, 16 16 c write ok",
+            "1 15 b write info, 16 16 c write ok",
+            "1 24 b write fail, 25 25 c write ok",
         );
         for (fault, rest, release, expected) in [
             ("pause-long", late_grant, 5, [true, false]),
             ("pause-long", late_grant, 3, [false, false]),
             ("disconnect-long", late_grant, 5, [false, false]),
             ("disconnect-short", no_grant, 3, [false, true]),
+            ("disconnect-short", timeout, 3, [false, false]),
+            ("delay-short", timeout, 3, [false, true]),
             ("pause-long", no_grant, 3, [false, false]),
         ] {
             let run = format!("{rest}, 2 4 - fault -, {release} {release} a release ok");

@@ -7,10 +7,11 @@ use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, Mo
 use jepsen_checker::{EventIndex, OperationId, OperationOutcome};
 
 use super::leases::{Leases, names_lock};
-use super::{client_name, faults_during, last_event, operations_of};
+use super::{client_fault_steps, client_name, faults_during, last_event, operations_of};
 use crate::report::duration_text;
 use crate::run_directory::{CheckResult, FaultRecord, FindingRecord};
 use crate::system::read_count;
+use crate::workload::trials::SERVER_FAULT;
 
 /// The checks whose findings name two grants that exclude each other.
 const CHECKS: [&str; 3] = ["holder overlap", "early expiry", CONFIRMED];
@@ -69,6 +70,7 @@ impl<'l> Overlap<'l> {
         };
         if check.check == CONFIRMED
             && let Some(finding) = check.findings.first()
+            && (finding.trial.is_none() || self.may_have_lost_lock(clients))
             && let Some(belief) = operations_of(self.leases.history(), finding).last()
         {
             let (by, successor) = (name(belief.id), other(self.second, belief.id));
@@ -142,6 +144,16 @@ impl<'l> Overlap<'l> {
         let id = self.second.operation;
         let what = self.describe(&other(self.first, id), &name(id));
         explanation(id, format!("{what}. The history does not show why."))
+    }
+
+    /// Whether the first holder's TTL has expired before the second grant, or the trial's fault has hit it or the server.
+    fn may_have_lost_lock(&self, clients: u64) -> bool {
+        let (leases, first, end) = (self.leases, self.first, self.second.completed);
+        let holder = client_name(leases.history().operation(first.operation), clients);
+        let faults = client_fault_steps(leases.history(), &[&first.lock]);
+        let mut earlier = faults.iter().filter(|it| it.time_ns < leases.time_ns(end));
+        leases.life(first, end).expired_ns.is_some()
+            || earlier.any(|it| it.actor == holder || it.text.starts_with(SERVER_FAULT))
     }
 
     fn describe(&self, first: &str, second: &str) -> String {

@@ -50,7 +50,7 @@ fn tell(
             .iter()
             .flat_map(|id| history.operation(*id).events());
         check.findings.push(FindingRecord {
-            trial: None,
+            trial: (name == "confirmed overlap").then(String::new),
             words: format!("{} is wrong", operation_name(history, operations[0])),
             lines: events.map(|event| history.event(event).line).collect(),
         });
@@ -172,20 +172,37 @@ fn fault_is_a_step_and_casts_doubt_on_a_late_release() {
     assert!(story.conclusion.ends_with(NO_CAUSE), "{}", story.conclusion);
 }
 
+/// Adds a trial's fault after the first operation.
+fn history_with_fault(operations: &str, key: &str, words: &str) -> History {
+    let mut events = history(operations).events().to_vec();
+    let nemesis = Process::Named("nemesis".into());
+    let mut fault = Event::new(nemesis, EventKind::Info, "trial-fault", words.into());
+    (fault.key, fault.time_ns) = (Some(key.into()), Some(9_000_000));
+    events.insert(2, fault);
+    History::new(events, FailMeaning::Observation).unwrap()
+}
+
+#[test]
+fn holder_is_blamed_for_its_belief_only_if_it_can_have_lost_the_lock() {
+    for (acquire, fault, blamed) in [
+        ("renewing", "client 2 is paused", "client 2"),
+        ("renewing", "client 1 is paused", "client 1"),
+        ("renewing", "client 2 sees the server crash", "client 1"),
+        ("ok", "client 2 is paused", "client 1"),
+    ] {
+        let operations = format!("0 1 acquire {acquire}, 3000 2 acquire ok, 9000 1 check ok");
+        let history = history_with_fault(&operations, "a", fault);
+        let found = [[0, 1, 2].map(OperationId).to_vec()];
+        let story = tell("confirmed overlap", &history, &found, &[]);
+        let step = story.steps.iter().find(|it| it.is_blamed).unwrap();
+        assert_eq!(step.actor, blamed, "{acquire}, {fault}");
+    }
+}
+
 #[test]
 fn client_fault_is_a_step_only_in_the_story_of_its_lock() {
     for (key, expected) in [("a", true), ("b", false)] {
-        let mut events = history(TAKEOVER).events().to_vec();
-        let nemesis = Process::Named("nemesis".into());
-        let mut pause = Event::new(
-            nemesis,
-            EventKind::Info,
-            "trial-fault",
-            "client 1 is paused".into(),
-        );
-        (pause.key, pause.time_ns) = (Some(key.into()), Some(9_000_000));
-        events.insert(2, pause);
-        let history = History::new(events, FailMeaning::Observation).unwrap();
+        let history = history_with_fault(TAKEOVER, key, "client 1 is paused");
         let story = tell("any", &history, &[vec![OperationId(1)]], &[]);
         let is_told = sentences(&story)[1] == "client 1 is paused";
         assert_eq!(is_told, expected);

@@ -17,6 +17,8 @@ const RESTART_LIMIT: Duration = Duration::from_secs(30);
 /// The events in the history that mark the start and the end of a trial's fault. Their value is a sentence about it.
 pub(crate) const FAULT_BEGINS: &str = "trial-fault";
 pub(crate) const FAULT_ENDS: &str = "heal-trial-fault";
+/// After the client's name, the sentence about a fault of the server starts with these words.
+pub(crate) const SERVER_FAULT: &str = "sees the server";
 
 impl Search<'_> {
     /// Watches a member until it is gone, or until its fault is over.
@@ -187,8 +189,8 @@ fn describe(fault: Fault) -> String {
         FaultKind::Reset => "loses a response to a connection reset",
         FaultKind::ResetRetries => "loses a request and its retries to connection resets",
         FaultKind::Kill => "is about to be killed",
-        FaultKind::KillServer => "sees the server crash",
-        FaultKind::RestartServer => "sees the server restart",
+        FaultKind::KillServer => &format!("{SERVER_FAULT} crash"),
+        FaultKind::RestartServer => &format!("{SERVER_FAULT} restart"),
     };
     let call = match fault.call {
         Call::Wait => return format!("{what} while it waits"),

@@ -30,7 +30,7 @@ use crate::history::TRIAL;
 use crate::system::Feature;
 pub(crate) use agenda::Agenda;
 use agenda::{End, Outcome};
-pub(crate) use fault::{FAULT_BEGINS, FAULT_ENDS};
+pub(crate) use fault::{FAULT_BEGINS, FAULT_ENDS, SERVER_FAULT};
 use space::Call;
 pub(crate) use space::{FaultKind, Trial};
 use stage::{MOMENT, Member, Progress, Stage, State, until};

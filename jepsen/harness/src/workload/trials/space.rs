@@ -1,5 +1,7 @@
 //! Generates all trials, and ranks them.
 
+use std::time::Duration;
+
 use derive_more::Display;
 use itertools::{Itertools, iproduct};
 use jepsen_checker::lock_operation::Mode;
@@ -10,6 +12,8 @@ use Role::{Dead, Holder, Quitter, Reader, Rival, Waiter, WaitingReader};
 
 /// Later round trips of a call get no trials.
 const MAX_ROUND_TRIPS: usize = 8;
+/// The handbook recommends this timeout. A client that multiplexes its requests may notice a lost one no sooner.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The members of a cast arrive in this order.
 const CASTS: [&[Role]; 11] = [
@@ -237,6 +241,12 @@ impl Trial {
     /// Whether the fault can outlast its end, because the client takes an unknown time to reconnect.
     pub(crate) fn disconnects(self) -> bool {
         self.hits_server() || self.fault.map(|it| it.kind) == Some(FaultKind::Disconnect)
+    }
+
+    /// How much later than usual a client may react, because it waits for the response to a lost request.
+    pub(crate) fn response_timeout(self) -> Duration {
+        let resets = |it: Fault| matches!(it.kind, FaultKind::Reset | FaultKind::ResetRetries);
+        RESPONSE_TIMEOUT * u32::from(self.disconnects() || self.fault.is_some_and(resets))
     }
 
     /// Whether a release must pass the lock on at once. After other faults, a request that its client has given up on

@@ -91,9 +91,12 @@ impl Stage<'_> {
 
     /// Each wait lasts for the longest fault, an expiry, and the time that a waiter may need to notice that.
     fn patience(&self, role: Role) -> Duration {
+        let usual = 4 * self.ttl + HANDOFF_LIMIT + TIMEOUT;
         match role {
             Role::Quitter => QUITTER_WAIT,
-            _ => 4 * self.ttl + HANDOFF_LIMIT + TIMEOUT,
+            // After these faults, a waiter may never get the lock, so a longer wait would show nothing.
+            _ if self.trial.is_long() || self.trial.hits_server() || !role.waits() => usual,
+            _ => usual + self.trial.response_timeout(),
         }
     }
 
@@ -203,7 +206,7 @@ impl Stage<'_> {
         }
         if is_overtaken() {
             // Most libraries only notice at their next renewal, so the history records only a belief that lasts.
-            let deadline = Instant::now() + 2 * self.ttl + TIMEOUT;
+            let deadline = Instant::now() + 2 * self.ttl + TIMEOUT + self.trial.response_timeout();
             while client.believes(grant).await {
                 if Instant::now() > deadline {
                     return client.check(grant).await;
