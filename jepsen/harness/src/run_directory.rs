@@ -202,7 +202,7 @@ impl Results {
     /// Finds an earlier check that has failed for the same operations, so that a violation is shown only once.
     pub(crate) fn find_original(&self, check: &CheckResult) -> Option<&CheckResult> {
         // Two grants can overlap and also have wrong fencing tokens, which is a second violation.
-        if !check.invalidates_run() || check.check == "fencing" {
+        if !check.has_failed() || check.check == "fencing" {
             return None;
         }
         let is_duplicated = |original: &FindingRecord| {
@@ -211,14 +211,14 @@ impl Results {
             })
         };
         let mut earlier = self.checks.iter().take_while(|it| it.check != check.check);
-        earlier.find(|it| it.invalidates_run() && it.findings.iter().any(is_duplicated))
+        earlier.find(|it| it.has_failed() && it.findings.iter().any(is_duplicated))
     }
 
     /// Returns the checks that affect the verdict first. Within each part, the order is invalid, unknown, valid.
     /// Omits the inconclusive checks that do not affect it, because nobody need act on those.
     pub(crate) fn by_importance(&self) -> Vec<&CheckResult> {
         let mut checks: Vec<&CheckResult> = self.checks.iter().collect();
-        checks.retain(|it| it.counts || it.verdict != RunVerdict::Unknown);
+        checks.retain(|it| it.counts || it.accepted || it.verdict != RunVerdict::Unknown);
         checks.sort_by_key(|check| {
             let by_verdict = match check.verdict {
                 RunVerdict::Invalid => 0,
@@ -240,6 +240,9 @@ pub(crate) struct CheckResult {
     pub(crate) verdict: RunVerdict,
     /// Whether the check affects the verdict on the run. False if, for example, a fault breaks its preconditions.
     pub(crate) counts: bool,
+    /// Whether the check has not passed, and does not count only because `--accept` names it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) accepted: bool,
     /// The cases without which the check cannot pass: `reads of a held lock`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) needs: Option<String>,
@@ -264,6 +267,7 @@ impl CheckResult {
             promise: promise.to_owned(),
             verdict,
             counts: true,
+            accepted: false,
             needs: None,
             examined: 0,
             violation: None,
@@ -275,6 +279,11 @@ impl CheckResult {
 
     pub(crate) fn invalidates_run(&self) -> bool {
         self.counts && self.verdict == RunVerdict::Invalid
+    }
+
+    /// Whether the check has found a violation, accepted or not.
+    pub(crate) fn has_failed(&self) -> bool {
+        (self.counts || self.accepted) && self.verdict == RunVerdict::Invalid
     }
 
     /// Puts a new first line before the explanation.

@@ -9,17 +9,23 @@ use jepsen_checker::{CheckReport, Conclusion, History, OperationId};
 use super::expiry::UNDECIDED;
 use crate::gap::GapKind;
 use crate::history::{TRIAL, locks_of};
-use crate::run_directory::{CheckResult, FindingRecord, RunVerdict};
+use crate::run_directory::{CheckResult, FindingRecord, NODES_CHECK, RunVerdict};
 use crate::workload::Workload;
 
 macro_rules! checks {
-    ($($name:ident [$($workload:ident),*] $noun:literal $rest:literal $violation:literal;)*) => {
+    ($($name:ident $text:literal [$($workload:ident),*] $noun:literal $rest:literal $violation:literal;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) enum Check {
             $($name,)*
         }
 
         impl Check {
+            const NAMES: &[&str] = &[$($text,)*];
+
+            fn name(self) -> &'static str {
+                Self::NAMES[self as usize]
+            }
+
             /// The workloads that bring about its cases. Empty if every run to which the check applies must have them.
             fn workloads(self) -> &'static [Workload] {
                 match self { $(Check::$name => &[$(Workload::$workload),*],)* }
@@ -37,33 +43,43 @@ macro_rules! checks {
     };
 }
 
-// Columns: name, workloads, a case as a noun and the rest, violation.
+// Columns: variant, name, workloads, a case as a noun and the rest, violation. `Data` has the name of its workload.
 checks! {
-    HolderOverlap [] "request" "for a lock that another client held" "two clients held a lock at once";
-    EarlyExpiry [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had expired";
-    Expiry [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
-    ConfirmedOverlap [] "hold" "that its client confirmed" "a client still believed that it held a lock after another had acquired it";
-    AutomaticRenewal [] "trial" "with a healthy holder" "a lock was granted again while its holder was healthy";
-    Handoff [] "trial" "with a contended lock" "a client kept waiting for a lock that should have been free";
-    Fencing [] "grant" "of a lock that had been granted before" "a fencing token was missing, duplicated, or smaller than an earlier one";
-    ReadsOfHolders [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
-    FenceChecks [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";
-    OneOf [] "grant" "of one of several locks" "a request for one of several locks got a wrong lock, or more than one";
-    Once [] "run" "that succeeded" "a job ran again after its success, or was marked as done without one";
-    GuardedResource [] "write" "with a fencing token" "a resource that checks fencing tokens lost an update";
-    UnguardedResource [FencedCounter] "lost update" "without a fencing token" "a resource without fencing lost no update";
-    QueueOrder [LongWaits] "request" "that waited at a healthy node" "a request overtook one that had waited longer";
-    Specification [] "command" "in the nodes' logs" "the nodes disagree about their log, or applied a command against the rules";
-    Answers [] "response" "with a position in the log" "a client got a response that the log does not explain";
-    Terms [] "command" "with a term" "a term had two leaders, or the terms in the log went backwards";
-    Events [] "event" "that a subscription received" "a subscription missed an event, or got a wrong one";
-    Locks [] "successful operation" "on locks" "a response contradicts the other responses";
-    Data [] "read" "that saw a write of another client" "a response contradicts the other responses";
-    Transactions [] "read" "that saw a write of another client" "transactions disturbed each other more than their isolation level allows";
-    Bank [] "read" "that saw a transfer of another client" "money appeared or disappeared, or a balance was negative";
-    LostElements [] "element" "that a read after the faults had to show" "an acknowledged element was lost";
-    LostTransfers [] "read" "that had to show all earlier transfers" "an acknowledged transfer was lost";
-    Recovery [] "operation" "after the faults" "the system did not recover after all faults were healed";
+    HolderOverlap "holder overlap" [] "request" "for a lock that another client held" "two clients held a lock at once";
+    EarlyExpiry "early expiry" [LateHolders] "request" "for a held lock in the second half of its TTL" "a lock was granted again before its lease had expired";
+    Expiry "expiry" [Lock, LateHolders, LeaseChurn, Election] "abandoned lock" "that became free again" "an abandoned lock never became free";
+    ConfirmedOverlap "confirmed overlap" [] "hold" "that its client confirmed" "a client still believed that it held a lock after another had acquired it";
+    AutomaticRenewal "automatic renewal" [] "trial" "with a healthy holder" "a lock was granted again while its holder was healthy";
+    Handoff "handoff" [] "trial" "with a contended lock" "a client kept waiting for a lock that should have been free";
+    Fencing "fencing" [] "grant" "of a lock that had been granted before" "a fencing token was missing, duplicated, or smaller than an earlier one";
+    ReadsOfHolders "reads of holders" [LateHolders, LongHolds, Election] "read" "of a held lock" "a read did not show the holder of a lock";
+    FenceChecks "fence checks" [] "check" "of a superseded fencing token" "a node called a superseded fencing token current";
+    OneOf "one of several" [] "grant" "of one of several locks" "a request for one of several locks got a wrong lock, or more than one";
+    Once "once" [] "run" "that succeeded" "a job ran again after its success, or was marked as done without one";
+    GuardedResource "guarded resource" [] "write" "with a fencing token" "a resource that checks fencing tokens lost an update";
+    UnguardedResource "unguarded resource" [FencedCounter] "lost update" "without a fencing token" "a resource without fencing lost no update";
+    QueueOrder "queue order" [LongWaits] "request" "that waited at a healthy node" "a request overtook one that had waited longer";
+    Specification "specification" [] "command" "in the nodes' logs" "the nodes disagree about their log, or applied a command against the rules";
+    Answers "answers" [] "response" "with a position in the log" "a client got a response that the log does not explain";
+    Terms "terms" [] "command" "with a term" "a term had two leaders, or the terms in the log went backwards";
+    Events "events" [] "event" "that a subscription received" "a subscription missed an event, or got a wrong one";
+    Locks "linearizability" [] "successful operation" "on locks" "a response contradicts the other responses";
+    Data "" [] "read" "that saw a write of another client" "a response contradicts the other responses";
+    Transactions "transactions" [] "read" "that saw a write of another client" "transactions disturbed each other more than their isolation level allows";
+    Bank "bank" [] "read" "that saw a transfer of another client" "money appeared or disappeared, or a balance was negative";
+    LostElements "acknowledged elements" [] "element" "that a read after the faults had to show" "an acknowledged element was lost";
+    LostTransfers "acknowledged transfers" [] "read" "that had to show all earlier transfers" "an acknowledged transfer was lost";
+    Recovery "recovery" [] "operation" "after the faults" "the system did not recover after all faults were healed";
+}
+
+/// The names of the checks that can find a violation.
+pub(crate) fn check_names() -> Vec<&'static str> {
+    let on_data = Workload::ALL.iter().filter(|it| it.data_check().is_some());
+    let names = Check::NAMES.iter().copied().filter(|it| !it.is_empty());
+    let all = names
+        .chain(on_data.map(|it| it.into_str()))
+        .chain([NODES_CHECK]);
+    all.unique().collect()
 }
 
 impl Check {
@@ -118,7 +134,7 @@ impl Check {
             }
             Conclusion::Unknown(why) => why.clone(),
         };
-        let mut result = CheckResult::new(report.name, report.promise, verdict, explanation);
+        let mut result = CheckResult::new(self.name(), report.promise, verdict, explanation);
         let findings = report.findings.iter();
         result.findings = findings
             .map(|finding| new_finding(history, finding.words.clone(), &finding.operations))

@@ -15,7 +15,7 @@ const SHOWN_DIGITS: usize = 6;
 
 /// Names the client of each lease in the checks that have failed.
 pub(super) fn name_clients(history: &History, clients: u64, checks: &mut [CheckResult]) {
-    if !checks.iter().any(CheckResult::invalidates_run) {
+    if !checks.iter().any(CheckResult::has_failed) {
         return;
     }
     let mut owners: HashMap<&str, u64> = HashMap::new();
@@ -23,7 +23,7 @@ pub(super) fn name_clients(history: &History, clients: u64, checks: &mut [CheckR
         let lease = operation.input.field("lease").and_then(|id| id.as_str());
         owners.extend(lease.map(|lease| (lease, operation.client % clients)));
     }
-    for check in checks.iter_mut().filter(|check| check.invalidates_run()) {
+    for check in checks.iter_mut().filter(|check| check.has_failed()) {
         check.explanation = shorten_leases(&check.explanation, &owners);
         for finding in &mut check.findings {
             finding.words = shorten_leases(&finding.words, &owners);

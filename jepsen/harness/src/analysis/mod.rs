@@ -48,6 +48,7 @@ use crate::system::{Feature, LockEvent};
 use crate::workload::trials::{HANDOFFS, TRIALS};
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
 use catalog::Check;
+pub(crate) use catalog::check_names;
 pub(crate) use liveness::check_trial;
 pub(crate) use quick::Scope;
 pub(crate) use reach::Reach;
@@ -118,7 +119,8 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
         cut_short.extend(why.map(|why| Gap::new(GapKind::LongHoldInDoubt, why)));
     }
     let mut checks = scope.check_quickly(history)?;
-    let of_cluster = check_cluster(run, history, &mut cut_short)?;
+    let mut of_cluster = check_cluster(run, history, &mut cut_short)?;
+    scope.accept(&mut of_cluster);
     let mut searches = Searches::new(run.search_until);
     checks
         .iter()
@@ -139,9 +141,10 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
             locks = Some(searched);
         }
     }
-    let checks_answers = checks.iter().any(|check| check.counts);
+    let checks_answers = checks.iter().any(|check| check.counts || check.accepted);
     // The checks of what clients saw stay before these, because they interest readers most.
     checks.extend(of_cluster);
+    scope.accept(&mut checks);
     if !checks_answers {
         let why = "no check of the responses applies at this isolation level or under these faults";
         cut_short.push(Gap::new(GapKind::NoCheck, why));
@@ -158,7 +161,7 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
         }
     }
     // After an adapter's mistake, the other checks prove nothing.
-    let is_invalid = checks.iter().any(CheckResult::invalidates_run);
+    let is_invalid = checks.iter().any(CheckResult::has_failed);
     let doubt = recorded.doubt.as_ref().filter(|_| is_invalid);
     if let Some(mistake) = recorded.mistake.as_ref().or(doubt) {
         // The history does not show what the system really answered.
@@ -176,7 +179,11 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
     } else {
         describe_faults(faults, |fault| recorded.is_counted(fault))
     };
-    let (verdict, why) = combine_verdicts(&checks, &survived);
+    let (verdict, mut why) = combine_verdicts(&checks, &survived);
+    let accepted = checks.iter().filter(|it| it.accepted && it.has_failed());
+    if let names @ [_, ..] = &accepted.map(|it| &it.check).collect_vec()[..] {
+        why += &format!("; accepted findings: {}", names.iter().join(", "));
+    }
     let results = Results {
         verdict,
         why,
@@ -298,9 +305,11 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
         return (RunVerdict::Unknown, reasons);
     }
     let passed = with_verdict(RunVerdict::Valid).len();
+    let has_accepted = checks.iter().any(|it| it.accepted);
+    let other = if has_accepted { " other" } else { "" };
     (
         RunVerdict::Valid,
-        format!("all {passed} checks passed{survived}"),
+        format!("all {passed}{other} checks passed{survived}"),
     )
 }
 

@@ -40,6 +40,8 @@ pub(crate) struct Scope {
     pub(crate) is_adapter: bool,
     /// Whether the history of `long-holds` must be left out, because the adapter may not pass the TTL on.
     pub(crate) doubts_long_holds: bool,
+    /// The checks that `--accept` names.
+    pub(crate) accepted: Vec<String>,
 }
 
 impl Scope {
@@ -77,7 +79,20 @@ impl Scope {
         for workload in self.workloads_on_data() {
             checks.extend(data::check_quickly(self, history, workload)?);
         }
+        self.accept(&mut checks);
         Ok(checks)
+    }
+
+    /// An accepted check may also be inconclusive, because its known failure is not confirmed in every run.
+    pub(super) fn accept(&self, checks: &mut [CheckResult]) {
+        for check in checks {
+            if check.counts
+                && check.verdict != RunVerdict::Valid
+                && self.accepted.contains(&check.check)
+            {
+                (check.counts, check.accepted) = (false, true);
+            }
+        }
     }
 
     pub(super) fn workloads_on_data(&self) -> impl Iterator<Item = Workload> {

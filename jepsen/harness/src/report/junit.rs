@@ -83,10 +83,11 @@ fn new_case(check: &CheckResult, command: &str) -> Case {
         .iter()
         .map(|finding| &*finding.words)
         .chain(["To repeat:", command]);
+    let note = if check.accepted { "accepted: " } else { "" };
     Case {
         name: check.check.clone(),
         problem,
-        summary: remove_forbidden_characters(check.summary()),
+        summary: remove_forbidden_characters(&format!("{note}{}", check.summary())),
         text: remove_forbidden_characters(&text.join("\n")),
     }
 }

@@ -102,10 +102,19 @@ impl Sources {
         })
     }
 
-    /// Explains the violation that the verdict names.
-    fn story(&self) -> Option<Story> {
-        let mut checks = self.results.as_ref()?.checks.iter();
-        let check = checks.find(|check| check.invalidates_run())?;
+    /// Explains a violation of each failed check, unless an earlier check has found the same one.
+    fn stories(&self) -> Vec<Story> {
+        let Some(results) = &self.results else {
+            return Vec::new();
+        };
+        let checks = results.by_importance().into_iter();
+        checks
+            .filter(|check| check.has_failed() && results.find_original(check).is_none())
+            .filter_map(|check| self.story(check))
+            .collect()
+    }
+
+    fn story(&self, check: &CheckResult) -> Option<Story> {
         let mut story = Story::new(
             check,
             self.history.as_ref()?,
@@ -133,7 +142,7 @@ struct Page<'r> {
     run: &'r RunDescription,
     verdict: RunVerdict,
     headline: Headline,
-    story: Option<Story>,
+    stories: Vec<Story>,
     results: Option<&'r Results>,
     problems: &'r [String],
     timeline: Timeline,
@@ -179,7 +188,7 @@ impl<'r> Page<'r> {
             run,
             verdict,
             headline: Headline::new(run, results),
-            story: sources.story(),
+            stories: sources.stories(),
             results,
             problems: &sources.problems,
             timeline: Timeline::new(sources, &holds, &lines),

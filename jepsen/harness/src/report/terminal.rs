@@ -23,15 +23,20 @@ pub(crate) fn print_results(
     let why = printable(&results.why);
     writeln!(out, "{}: {why}", results.verdict.into_str())?;
     // If the directory cannot be read, writing the report has already failed with the reason.
-    let sources = (results.verdict != RunVerdict::Valid)
+    let has_failed = results.checks.iter().any(CheckResult::has_failed);
+    let sources = (has_failed || results.verdict == RunVerdict::Unknown)
         .then(|| Sources::read(directory).ok())
         .flatten();
-    let story = sources
-        .as_ref()
-        .filter(|_| results.verdict == RunVerdict::Invalid)
-        .and_then(Sources::story);
-    if let Some(story) = &story {
+    let stories = sources.as_ref().map(Sources::stories).unwrap_or_default();
+    for story in &stories {
+        writeln!(out)?;
+        if stories.len() > 1 {
+            writeln!(out, "  {}:", story.check)?;
+        }
         print_story(out, story)?;
+    }
+    if !stories.is_empty() {
+        writeln!(out)?;
     }
     if results.verdict == RunVerdict::Unknown
         && let Some(history) = sources.and_then(|it| it.history)
@@ -39,7 +44,7 @@ pub(crate) fn print_results(
         print_persistent_errors(out, &history)?;
     }
     for check in results.by_importance() {
-        let is_told = story.as_ref().is_some_and(|it| it.check == check.check);
+        let is_told = stories.iter().any(|it| it.check == check.check);
         print_check(out, results, check, is_told)?;
     }
     let (mut ok, mut fail, mut info) = (0, 0, 0);
@@ -82,7 +87,6 @@ fn print_persistent_errors(out: &mut dyn Write, history: &History) -> io::Result
 }
 
 fn print_story(out: &mut dyn Write, story: &Story) -> io::Result<()> {
-    writeln!(out)?;
     for (number, step) in (1..).zip(&story.steps) {
         let mark = if step.is_blamed { '>' } else { ' ' };
         let time = seconds_text(step.time_ns);
@@ -94,7 +98,7 @@ fn print_story(out: &mut dyn Write, story: &Story) -> io::Result<()> {
     if let Some(command) = &story.replay {
         writeln!(out, "  To replay this trial: {}", printable(command))?;
     }
-    writeln!(out)
+    Ok(())
 }
 
 fn print_check(
@@ -105,6 +109,8 @@ fn print_check(
 ) -> io::Result<()> {
     let note = if check.counts {
         ""
+    } else if check.accepted {
+        " (accepted)"
     } else {
         " (does not affect the verdict)"
     };

@@ -124,6 +124,7 @@ struct Plan {
     trials: Vec<Trial>,
     /// Whether the run is only the trial that `--trial` names.
     is_replay: bool,
+    accepted_checks: Vec<String>,
     faults: Vec<Fault>,
     /// Faults, or groups of faults, that must count.
     expected_faults: Vec<String>,
@@ -269,6 +270,7 @@ impl Plan {
         let plan = Plan {
             trials,
             is_replay: false,
+            accepted_checks: arguments.accept.clone(),
             workload: match &workloads[..] {
                 [only] => only.into_str(),
                 _ => workload::MIXED,
@@ -335,6 +337,7 @@ impl Plan {
             reach: self.reach(shared),
             trials: (!self.trials.is_empty()).then(|| agenda.played.clone()),
             is_replay: self.is_replay,
+            accepted: self.accepted_checks.clone(),
             faults: faults.to_vec(),
             features: self.system.features.clone(),
             isolation: self
@@ -403,8 +406,8 @@ impl Plan {
         }
         add("--rate", &self.rate);
         add("--seed", &self.seed);
-        if let Some(trial) = &arguments.trial {
-            add("--trial", trial);
+        if !arguments.accept.is_empty() {
+            add("--accept", &arguments.accept.join(","));
         }
         if let Some(remote) = &self.remote {
             words.extend(remote::repeat_options(&arguments.remote, remote));
@@ -415,6 +418,10 @@ impl Plan {
         if let Some(binary) = &arguments.binary {
             let binary = std::path::absolute(binary).unwrap_or_else(|_| binary.clone());
             words.extend(["--binary".to_owned(), binary.display().to_string()]);
+        }
+        // A story's command replaces everything from here on.
+        if let Some(trial) = &arguments.trial {
+            words.extend(["--trial".to_owned(), trial.clone()]);
         }
         let mut command = environment::assignments(&self.system);
         command.extend(words.iter().map(|word| quote_for_shell(word)));
