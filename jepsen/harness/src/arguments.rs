@@ -104,7 +104,8 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "S")]
     pub(crate) seed: Option<u64>,
 
-    /// The number of clients [default: 3 for each workload, and at least 10, or 24 for a search]
+    /// The number of clients [default: 3 for each workload, and at least 10. A search has 24, and adds up to 96 while the
+    /// machine has room]
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(100))]
     pub(crate) clients: Option<usize>,
 

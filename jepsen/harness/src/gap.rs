@@ -29,6 +29,7 @@ pub(crate) enum GapKind {
     NothingToJudge,
     NodeDidNotServe,
     ClientsDidNotMeet,
+    SearchDidNotStart,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

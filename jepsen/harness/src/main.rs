@@ -26,6 +26,7 @@ mod command;
 mod gap;
 mod history;
 mod list;
+mod machine;
 mod nemesis;
 mod new_adapter;
 mod poll;

@@ -75,7 +75,11 @@ pub(crate) struct RunDescription {
     pub(crate) nemeses: Vec<String>,
     /// The names of the first members.
     pub(crate) nodes: Vec<String>,
+    /// The process `p` of the history belongs to the client `p % clients`.
     pub(crate) clients: u64,
+    /// So many of the clients only run trials, and only while the machine has room.
+    #[serde(default)]
+    pub(crate) spare_clients: u64,
     pub(crate) seed: u64,
     pub(crate) rate: f64,
     /// How long faults and operations ran side by side.
@@ -196,6 +200,11 @@ pub(crate) struct Results {
 pub(crate) struct TrialCount {
     pub(crate) covered: usize,
     pub(crate) total: usize,
+    /// The pairs of cast, role, fault and duration. Results of 0.7.0 do not say.
+    #[serde(default)]
+    pub(crate) covered_pairs: usize,
+    #[serde(default)]
+    pub(crate) total_pairs: usize,
 }
 
 impl Results {

@@ -49,8 +49,13 @@ pub(super) fn check(
         missing.push(Gap::new(GapKind::FaultNotCounted, words));
     }
     missing.extend(recorded.scope.reach.find_gaps(history)?);
-    let TrialCount { covered, total } = recorded.trials;
-    if recorded.scope.trials.is_some() && covered == 0 {
+    let TrialCount { covered, total, .. } = recorded.trials;
+    let has_started = recorded
+        .scope
+        .trials
+        .as_ref()
+        .is_some_and(|it| !it.is_empty());
+    if has_started && covered == 0 {
         let words = "no trial ran to its end, or its call had too few round trips";
         missing.push(Gap::new(GapKind::NothingToJudge, words));
     }

@@ -180,6 +180,14 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
         describe_faults(faults, |fault| recorded.is_counted(fault))
     };
     let (verdict, mut why) = combine_verdicts(&checks, &survived);
+    if let trials @ TrialCount { covered: 1.., .. } = recorded.trials
+        && !scope.is_replay
+    {
+        why += &format!(
+            "; covered {} of {} trials, and {} of {} pairs of cast, role, fault and duration",
+            trials.covered, trials.total, trials.covered_pairs, trials.total_pairs
+        );
+    }
     let accepted = checks.iter().filter(|it| it.accepted && it.has_failed());
     if let names @ [_, ..] = &accepted.map(|it| &it.check).collect_vec()[..] {
         why += &format!("; accepted findings: {}", names.iter().join(", "));

@@ -48,7 +48,7 @@ impl Injector<'_> {
         let mut nodes = self.members();
         nodes.truncate(self.minority());
         let (least, jitter) = (self.random_ms(2_500, 4_000), Duration::from_secs(2));
-        let links = iproduct!(0..self.shared.processes.len(), &nodes)
+        let links = iproduct!(0..self.shared.workload_clients, &nodes)
             .map(|(client, node)| (End::Client(client), End::Node(*node)))
             .collect_vec();
         self.set_links(&links, Rule::Delay { least, jitter });

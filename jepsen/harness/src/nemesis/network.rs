@@ -133,7 +133,7 @@ impl Injector<'_> {
 
     pub(super) fn break_links(&mut self, fault: Fault) -> Result<Injected> {
         let members = self.members();
-        let clients = 0..self.shared.processes.len();
+        let clients = 0..self.shared.workload_clients;
         let (rule, nodes, target) = match fault {
             Fault::LinksDelayed => {
                 let least = Duration::from_millis(self.rng.random_range(1..50));

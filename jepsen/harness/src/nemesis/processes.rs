@@ -54,7 +54,7 @@ impl Injector<'_> {
         if self.deadline < Instant::now() + needed {
             bail!("the run ends too soon");
         }
-        let mut clients: Vec<usize> = (0..self.shared.processes.len()).collect();
+        let mut clients: Vec<usize> = (0..self.shared.workload_clients).collect();
         clients.shuffle(&mut self.rng);
         // Clients that use an unguarded resource come first: they show what a pause can break.
         let wait_until = (Instant::now() + RESOURCE_USER_LIMIT).min(self.deadline - needed);

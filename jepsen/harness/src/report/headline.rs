@@ -93,6 +93,9 @@ fn next_if_unknown(check: &CheckResult) -> &'static str {
             "Rerun the test with more --clients or a higher --rate. If that does not help, look at the \
              responses in history.jsonl."
         }
+        GapKind::SearchDidNotStart => {
+            "See under “Details” why acquires failed. If the clients only start slowly, rerun the test with fewer --clients."
+        }
         GapKind::NothingToJudge => {
             "Rerun the test with a longer --time or more --clients. If that does not help, look at the responses in \
              history.jsonl: the system may never exercise this check."

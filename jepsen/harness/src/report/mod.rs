@@ -220,13 +220,18 @@ fn facts(run: &RunDescription) -> Vec<(&'static str, String)> {
     for (node, endpoint) in nodes.iter_mut().zip(&run.endpoints) {
         *node += &format!(" ({endpoint})");
     }
+    let spares = (run.spare_clients > 0).then(|| format!("up to {}", run.spare_clients));
     let mut facts = vec![
         ("system", run.system_version.clone().unwrap_or_default()),
         ("binary", run.binary.clone()),
         ("environment", run.environment.join(" ")),
         ("nodes", nodes.join(", ")),
         ("keys", run.keys.join(", ")),
-        ("clients", run.clients.to_string()),
+        (
+            "clients",
+            run.clients.saturating_sub(run.spare_clients).to_string(),
+        ),
+        ("spare clients for trials", spares.unwrap_or_default()),
         ("target rate", format!("{} operations/s", run.rate)),
         ("faults", run.nemeses.join(", ")),
         ("duration", duration_text(run.time_ms * 1_000_000)),

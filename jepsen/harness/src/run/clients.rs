@@ -40,6 +40,8 @@ pub(super) struct Clients {
     /// The clients that have not begun their workloads.
     idle: Vec<Client>,
     agenda: Agenda,
+    /// Set if no trial could start.
+    missing_search: Option<Gap>,
     tasks: JoinSet<Client>,
     limits: Limits,
 }
@@ -63,7 +65,13 @@ impl Clients {
         let features = plan.system.features.clone();
         let history = std::fs::File::create(directory.path(HISTORY)).context(HISTORY)?;
         let recorder = Recorder::new(history);
-        let shared = Shared::new(recorder, plan.used_workloads(), features, handles, members);
+        let shared = Shared::new(
+            recorder,
+            plan.used_workloads(),
+            features,
+            (handles, plan.clients),
+            members,
+        );
         let shared = Arc::new(shared);
         // The secrets of leases come from this seed. A cluster that already runs remembers those of earlier runs.
         let seed = match plan.remote {
@@ -91,6 +99,7 @@ impl Clients {
             shared,
             idle,
             agenda: Agenda::new(&plan.trials),
+            missing_search: None,
             tasks: JoinSet::new(),
             limits: plan.limits,
         })
@@ -106,9 +115,17 @@ impl Clients {
         let check = |played: &trials::Played| {
             // If the history is unusable, the checks say so at the end.
             let history = self.shared.recorder.history_of_trial(&played.lock).ok()?;
-            check_trial(&history, played, plan.clients as u64).ok()?
+            check_trial(&history, played, plan.all_clients() as u64).ok()?
         };
+        let began = Instant::now();
         self.idle = trials::search(&mut self.agenda, clients, cluster, time, check).await;
+        if self.agenda.played.is_empty() {
+            let seconds = began.elapsed().as_secs();
+            let why = format!(
+                "the search could not start, because too few clients acquired a free lock in {seconds} s"
+            );
+            self.missing_search = Some(Gap::new(GapKind::SearchDidNotStart, why));
+        }
     }
 
     pub(super) fn begin_workloads(&mut self, plan: &Plan) {
@@ -133,7 +150,8 @@ impl Clients {
     /// Waits until each client has started, and each workload has been granted a lock or has changed data.
     pub(super) async fn wait_until_ready(&self, plan: &Plan) {
         let deadline = self.limits.deadline(Phase::Start, self.limits.began);
-        let have_started = || self.shared.processes.iter().all(ClientHandle::has_answered);
+        let processes = &self.shared.processes[..plan.clients];
+        let have_started = || processes.iter().all(ClientHandle::has_answered);
         self.wait_until(have_started, deadline).await;
         let is_ready = || plan.is_replay || self.shared.coverage.lock().is_ready_for_faults();
         self.wait_until(is_ready, deadline.min(Instant::now() + SERVE_LIMIT))
@@ -216,6 +234,9 @@ impl Clients {
         shared.recorder.nemesis("stop-clients", "all clients", None);
         drop(stopped);
         cut_short.extend(shared.failed_clients().map(of_client));
+        if cut_short.is_empty() {
+            cut_short.extend(self.missing_search.take());
+        }
         let has_exited = |it: &ClientHandle| it.failure().is_some_and(|why| !why.contains(HANGS));
         let has_long_holds = plan.used_workloads().contains(&Workload::LongHolds);
         Recorded {
@@ -259,7 +280,7 @@ pub(super) fn clear_progress() {
     }
 }
 
-/// Starts the processes. The first client creates the tables or buckets, if the plan says so.
+/// Starts the processes, except for the spare clients. The first client creates the tables or buckets, if the plan says so.
 async fn start_processes(
     plan: &Plan,
     directory: &RunDirectory,
@@ -270,7 +291,10 @@ async fn start_processes(
     for (number, nodes) in addresses.iter().enumerate() {
         let failed = || format!("client {number} does not start");
         let log = directory.path(&format!("clients/{number}.log"));
-        let mut process = ClientProcess::start(&plan.system, nodes, log).with_context(failed)?;
+        let mut process = ClientProcess::new(&plan.system, nodes, log);
+        if number < plan.clients {
+            process.spawn().with_context(failed)?;
+        }
         if let Some(remote) = &plan.remote {
             process
                 .use_remote(remote.clone())

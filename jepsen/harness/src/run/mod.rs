@@ -32,6 +32,7 @@ use crate::analysis::{Reach, Recorded, RunRecord, Scope, analyze};
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
 use crate::command::{duration_argument, message, random_seed};
+use crate::machine::allow_open_files;
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
 use crate::run_directory::{
@@ -97,6 +98,10 @@ const DEFAULT_NODES: usize = 3;
 const CLIENTS_OF_WORKLOAD: usize = 3;
 /// Trials mostly wait, so about seven run concurrently.
 const CLIENTS_OF_SEARCH: usize = 24;
+/// Without `--clients`, a search adds up to so many while the machine has room.
+const SPARE_CLIENTS: usize = 96;
+/// Enough for the pipes, ports and connections of all clients.
+const OPEN_FILES_WITH_SPARES: u64 = 16_384;
 
 /// Returns the workloads that `name` selects, as far as the system supports them.
 fn choose_workloads(name: &str, system: &System) -> Result<Vec<Workload>> {
@@ -137,6 +142,8 @@ struct Plan {
     sends_setup: bool,
     nodes: usize,
     clients: usize,
+    /// Further clients, which only run trials.
+    spare_clients: usize,
     seed: u64,
     rate: f64,
     limits: Limits,
@@ -243,6 +250,9 @@ impl Plan {
             clients = clients.max(CLIENTS_OF_SEARCH);
         }
         let clients = arguments.clients.unwrap_or(clients);
+        let has_spares = trials.len() > 1
+            && arguments.clients.is_none()
+            && allow_open_files(OPEN_FILES_WITH_SPARES);
         let wanted_workloads = workloads.clone();
         if asked_workload.is_none() {
             workloads.truncate((clients / CLIENTS_OF_WORKLOAD).max(1));
@@ -277,6 +287,7 @@ impl Plan {
             },
             nemesis,
             clients,
+            spare_clients: if has_spares { SPARE_CLIENTS } else { 0 },
             seed,
             rate: arguments.rate,
             limits,
@@ -309,6 +320,10 @@ impl Plan {
         }
     }
 
+    fn all_clients(&self) -> usize {
+        self.clients + self.spare_clients
+    }
+
     /// The workloads that have a client.
     fn used_workloads(&self) -> &[Workload] {
         workloads_with_client(&self.workloads, self.clients)
@@ -327,7 +342,7 @@ impl Plan {
         let long_holds = recorded.long_holds.and_then(LongHoldsOutcome::describe);
         let long_holds = long_holds.map(|why| format!("long-holds: {why}"));
         let left = recorded.trials.total - recorded.trials.covered;
-        let trials = (left > 0 && !self.is_replay)
+        let trials = (left > 0 && recorded.trials.covered > 0 && !self.is_replay)
             .then(|| format!("{left} trials: they need a longer --search, or other seeds"));
         faults.into_iter().chain(long_holds).chain(trials).collect()
     }
@@ -353,7 +368,7 @@ impl Plan {
         }
     }
 
-    /// What the clients must reach, with the members of this moment.
+    /// Lists the workloads and the current members, for the check that each has served requests.
     fn reach(&self, shared: &Shared) -> Reach {
         let names = |node: usize| {
             let name = format!("n{}", node + 1);
@@ -370,7 +385,7 @@ impl Plan {
                 self.workloads.clone()
             },
             nodes: shared.members().into_iter().map(names).collect(),
-            clients: self.clients as u64,
+            clients: self.all_clients() as u64,
             some_nodes_refuse: self.system.some_nodes_refuse,
         }
     }
@@ -397,7 +412,9 @@ impl Plan {
         if self.remote.is_none() {
             add("--nodes", &self.nodes);
         }
-        add("--clients", &self.clients);
+        if self.spare_clients == 0 {
+            add("--clients", &self.clients);
+        }
         if !self.is_replay {
             add("--time", &duration_argument(self.limits.time));
         }
@@ -440,7 +457,8 @@ impl Plan {
             nodes: (1..=self.nodes)
                 .map(|number| format!("n{number}"))
                 .collect(),
-            clients: self.clients as u64,
+            clients: self.all_clients() as u64,
+            spare_clients: self.spare_clients as u64,
             seed: self.seed,
             rate: self.rate,
             time_ms: ms(self.limits.time),
@@ -482,7 +500,7 @@ impl Plan {
             directory,
             self.nodes,
             spares,
-            self.clients,
+            self.all_clients(),
             self.seed,
         )?;
         cluster.set_up_preload(self.needs(Library::Disk), self.needs(Library::Faketime))?;

@@ -178,11 +178,12 @@ impl Adapter {
             // If this future is dropped, so is the process. Otherwise its answer would be taken for the next one.
             let mut process = match idle.take().filter(|it| it.handle().failure().is_none()) {
                 Some(process) => process,
-                None => ClientProcess::start(
-                    system,
-                    &[node.addresses.client],
-                    node.data.with_file_name("client.log"),
-                )?,
+                None => {
+                    let log = node.data.with_file_name("client.log");
+                    let mut process = ClientProcess::new(system, &[node.addresses.client], log);
+                    process.spawn()?;
+                    process
+                }
             };
             let answer = process.call(0, request, limit).await;
             *idle = Some(process);

@@ -95,7 +95,7 @@ pub(crate) struct ClientHandle {
 #[derive(Debug)]
 enum State {
     Running(Pid),
-    /// The run is over. The process id may belong to another process.
+    /// The client has no process, or the run is over.
     Closed,
     /// The process ended although it was still needed. `is_mistake` means that its answers broke the protocol.
     Failed {
@@ -179,7 +179,7 @@ impl ClientHandle {
 #[derive(Debug)]
 pub(crate) struct ClientProcess {
     handle: ClientHandle,
-    process: LineProcess,
+    process: Option<LineProcess>,
     log: PathBuf,
     /// Copies the process's standard error to `log`, and returns the last line.
     stderr_reader: Option<JoinHandle<Option<String>>>,
@@ -192,57 +192,69 @@ pub(crate) struct ClientProcess {
 }
 
 impl ClientProcess {
-    /// Starts a client. Call this from a thread that lives as long as the process should.
-    pub(crate) fn start(
-        system: &System,
-        nodes: &[impl ToString],
-        log: PathBuf,
-    ) -> io::Result<Self> {
-        let (process, stderr_reader) = spawn(system.adapter(), &log)?;
-        Ok(ClientProcess {
+    /// Returns a client without a process.
+    pub(crate) fn new(system: &System, nodes: &[impl ToString], log: PathBuf) -> Self {
+        ClientProcess {
             handle: ClientHandle {
-                state: Arc::new(Mutex::new(State::Running(process.pid))),
+                state: Arc::new(Mutex::new(State::Closed)),
                 is_paused: watch::Sender::new(false),
                 has_answered: Arc::default(),
                 pending: Arc::default(),
                 doubt: Arc::default(),
             },
-            process,
+            process: None,
             log,
-            stderr_reader: Some(stderr_reader),
+            stderr_reader: None,
             nodes: nodes.iter().map(ToString::to_string).collect(),
             remote: None,
             adapter: system.adapter().map(Path::to_owned),
             isolation: system.isolation.map(|level| level.to_string()),
-        })
+        }
     }
 
-    /// Kills an adapter's client with its process group, and starts a new one.
-    pub(crate) async fn restart(&mut self) {
+    /// Starts the process. Call this from a thread that lives as long as the process should.
+    pub(crate) fn spawn(&mut self) -> io::Result<()> {
+        let (process, stderr_reader) = spawn(self.adapter.as_deref(), &self.log)?;
+        *self.handle.state.lock() = State::Running(process.pid);
+        (self.process, self.stderr_reader) = (Some(process), Some(stderr_reader));
+        Ok(())
+    }
+
+    /// Like [`Self::spawn`], but an error marks the client as failed.
+    pub(crate) async fn start(&mut self) {
         // The new process would escape the pause.
         self.wait_while_paused().await;
+        if self.handle.failure().is_none()
+            && let Err(error) = self.spawn()
+        {
+            self.handle
+                .set_failed(&format!("it cannot be restarted: {error}"), false);
+        }
+    }
+
+    /// Kills an adapter's client with its process group.
+    pub(crate) async fn stop(&mut self) {
         if self.handle.failure().is_some() {
             return;
         }
         *self.handle.pending.lock() = None;
-        let killed = self.handle.signal(Signal::SIGKILL);
-        match killed.and_then(|()| spawn(self.adapter.as_deref(), &self.log)) {
-            Ok((process, stderr_reader)) => {
-                *self.handle.state.lock() = State::Running(process.pid);
-                (self.process, self.stderr_reader) = (process, Some(stderr_reader));
+        match self.handle.signal(Signal::SIGKILL) {
+            Ok(()) => {
+                *self.handle.state.lock() = State::Closed;
+                self.process = None;
             }
-            Err(error) => {
-                self.fail(&format!("it cannot be restarted: {error}"), false)
-                    .await;
-            }
+            Err(error) => drop(
+                self.fail(&format!("it cannot be killed: {error}"), false)
+                    .await,
+            ),
         }
     }
 
     /// Makes this a client of a cluster that already runs. Call this before the first request.
     pub(crate) async fn use_remote(&mut self, remote: Arc<Remote>) -> io::Result<()> {
-        if let Some(access) = &remote.access {
+        if let (Some(access), Some(process)) = (&remote.access, &mut self.process) {
             let line = serde_json::to_string(access)? + "\n";
-            self.process.input.write_all(line.as_bytes()).await?;
+            process.input.write_all(line.as_bytes()).await?;
         }
         self.remote = Some(remote);
         Ok(())
@@ -337,8 +349,10 @@ impl ClientProcess {
 
     /// Kills the process if it has written a line without a request. That line would be mistaken for the next answer.
     async fn refuse_unasked(&mut self) {
-        let unasked = tokio::time::timeout(Duration::ZERO, self.process.output.next_line()).await;
-        if let Ok(Ok(Some(line))) = unasked {
+        if let Some(process) = &mut self.process
+            && let Ok(Ok(Some(line))) =
+                tokio::time::timeout(Duration::ZERO, process.output.next_line()).await
+        {
             let why = format!(
                 "the client responded with {}, which nobody asked for: it must write one line for each request, and nothing else",
                 quote(&line)
@@ -365,8 +379,9 @@ impl ClientProcess {
         let mut was_paused = self.handle.is_paused.subscribe();
         let mut answer = Box::pin(async {
             line.push(b'\n');
-            self.process.input.write_all(&line).await?;
-            let line = self.process.output.next_line().await?;
+            let process = self.process.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+            process.input.write_all(&line).await?;
+            let line = process.output.next_line().await?;
             line.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
         });
         let limit = expected + ANSWER_LIMIT;
@@ -405,11 +420,14 @@ impl ClientProcess {
     async fn fail(&mut self, error: &str, is_mistake: bool) -> io::Error {
         // Set the state before waiting for the process: afterwards, its id may belong to another process.
         self.handle.set_failed(error, is_mistake);
-        let killed = self.process.child.kill().await;
+        let Some(process) = &mut self.process else {
+            return io::Error::other(error);
+        };
+        let killed = process.child.kill().await;
         if is_mistake {
             return io::Error::other(error);
         }
-        let why = match killed.and(self.process.child.wait().await) {
+        let why = match killed.and(process.child.wait().await) {
             Ok(status) => format!("{error}, {status}"),
             Err(other) => format!("{error}, {other}"),
         };

@@ -254,6 +254,18 @@ impl Client {
 
     /// Kills an adapter's client and starts a new one. This may free its locks, like releases with unknown outcomes.
     pub(super) async fn crash(&mut self) {
+        self.stop().await;
+        self.start().await;
+    }
+
+    /// Starts the process of an adapter's client that has none.
+    pub(super) async fn start(&mut self) {
+        self.is_new_process = true;
+        self.connection.start().await;
+    }
+
+    /// The first half of [`Self::crash`].
+    pub(super) async fn stop(&mut self) {
         self.connection.wait_while_paused().await;
         let (recorder, unknown) = (&self.shared.recorder, Completion::unknown(WAS_KILLED));
         recorder.nemesis("kill-client", &format!("client {}", self.number), None);
@@ -275,8 +287,7 @@ impl Client {
         }
         // The new process does not know the old leases.
         self.abandoned.iter_mut().for_each(|it| it.grant = None);
-        self.is_new_process = true;
-        self.connection.restart().await;
+        self.connection.stop().await;
     }
 
     /// Records whether the client believes that it still holds the lock, if it can tell.

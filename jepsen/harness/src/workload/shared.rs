@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) features: Vec<Feature>,
     /// The process of each client, indexed by client number.
     pub(crate) processes: Vec<ClientHandle>,
+    /// So many clients run workloads. The others are spares for trials.
+    pub(crate) workload_clients: usize,
     /// For each client, whether it is using an unguarded resource.
     using_resource: Vec<AtomicBool>,
     members: Mutex<Vec<usize>>,
@@ -66,7 +68,7 @@ impl Shared {
         recorder: Recorder,
         workloads: &[Workload],
         features: Vec<Feature>,
-        processes: Vec<ClientHandle>,
+        (processes, workload_clients): (Vec<ClientHandle>, usize),
         members: Vec<usize>,
     ) -> Self {
         Shared {
@@ -74,6 +76,7 @@ impl Shared {
             features,
             using_resource: processes.iter().map(|_| AtomicBool::new(false)).collect(),
             processes,
+            workload_clients,
             members: Mutex::new(members),
             stop: watch::Sender::default(),
             coverage: Mutex::new(FaultCoverage::new(workloads)),
@@ -361,7 +364,7 @@ mod tests {
     #[test]
     fn use_lock_limits_the_uses_of_a_lock() {
         let recorder = Recorder::new(tempfile::tempfile().unwrap());
-        let shared = Shared::new(recorder, &[], Vec::new(), Vec::new(), Vec::new());
+        let shared = Shared::new(recorder, &[], Vec::new(), (Vec::new(), 0), Vec::new());
         let mut rng = StdRng::seed_from_u64(1);
         let mut uses: BTreeMap<String, u64> = BTreeMap::new();
         for _ in 0..1_000 {

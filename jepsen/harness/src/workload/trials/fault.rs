@@ -1,7 +1,5 @@
 //! Counts the round trips of a member's calls, and injects the trial's fault at its moment.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use faults::{End, Piece, Rule};
 use tokio::sync::mpsc::Receiver;
@@ -11,8 +9,6 @@ use super::Search;
 use super::space::{Call, Fault, FaultKind};
 use super::stage::{MOMENT, Progress, Stage, State, until, within};
 use crate::command::{error_text, message};
-
-const RESTART_LIMIT: Duration = Duration::from_secs(30);
 
 /// The events in the history that mark the start and the end of a trial's fault. Their value is a sentence about it.
 pub(crate) const FAULT_BEGINS: &str = "trial-fault";
@@ -32,14 +28,47 @@ impl Search<'_> {
             () = until(|| own.state.get() == State::Gone) => return,
         };
         let Some(fault) = fault else { return };
+        if fault.kind.hits_server() {
+            return self.await_outage(stage, fault, piece, tap).await;
+        }
+        stage.is_at_moment.set(true);
         stage.progress.set(Progress::Active);
         own.state.update(|it| it.max(State::Present));
-        let words = format!("client {} {}", own.client, describe(fault));
-        self.shared
-            .recorder
-            .nemesis_on(Some(&stage.lock), FAULT_BEGINS, &words, None);
+        self.record(stage, FAULT_BEGINS, &describe(fault), None);
         let injected = self.inject(stage, fault, piece, &mut tap).await;
         self.heal(stage, injected).await;
+    }
+
+    /// Delays the response until the server stops, and then loses it.
+    async fn await_outage(
+        &self,
+        stage: &Stage<'_>,
+        fault: Fault,
+        piece: Option<Piece>,
+        tap: Receiver<Piece>,
+    ) {
+        if stage.progress.get() != Progress::Pending {
+            return;
+        }
+        stage.is_at_moment.set(true);
+        stage.members[fault.member]
+            .state
+            .update(|it| it.max(State::Present));
+        drop(tap);
+        if let Some(piece) = piece {
+            self.record(stage, FAULT_BEGINS, &describe(fault), None);
+            until(|| !matches!(stage.progress.get(), Progress::Pending | Progress::NoFault)).await;
+            piece.reset();
+        }
+    }
+
+    /// Records a sentence about the member that the fault hits.
+    pub(super) fn record(&self, stage: &Stage<'_>, event: &str, words: &str, error: Option<&str>) {
+        let client = stage.members[stage.trial.fault.map_or(0, |it| it.member)].client;
+        let words = format!("client {client} {words}");
+        self.shared
+            .recorder
+            .nemesis_on(Some(&stage.lock), event, &words, error);
     }
 
     /// The member's traffic stops for as long as this keeps `piece`, and does not read `tap`.
@@ -78,46 +107,32 @@ impl Search<'_> {
                 self.set_links(client, Rule::Reset).await;
                 last(stage).await;
             }
-            (FaultKind::KillServer | FaultKind::RestartServer, piece) => {
-                piece.into_iter().for_each(Piece::reset);
-                tap.close();
-                let mut cluster = self.cluster.lock().await;
-                for node in cluster.running_members() {
-                    match fault.kind {
-                        FaultKind::KillServer => cluster.kill(node)?,
-                        _ => drop(cluster.terminate(node).await?),
-                    }
-                }
-                if stage.trial.is_long() {
-                    last(stage).await;
-                }
-            }
             // For a kill, the member's own task does the rest.
             (_, _held) => last(stage).await,
         }
         Ok(())
     }
 
-    /// Ends the fault if it is active, also after [`Self::watch`] was cancelled.
+    /// Ends a client's fault if it is active, also after [`Self::watch`] was cancelled.
     pub(super) async fn heal(&self, stage: &Stage<'_>, injected: Result<()>) {
-        let (Some(fault), Progress::Active) = (stage.trial.fault, stage.progress.get()) else {
+        let fault = stage.trial.fault.filter(|it| !it.kind.hits_server());
+        let (Some(fault), Progress::Active) = (fault, stage.progress.get()) else {
             return;
         };
         let client = stage.members[fault.member].client;
-        let healed = async {
-            self.set_links(client, Rule::Pass).await;
-            self.shared.processes[client].resume()?;
-            if fault.kind.hits_server() {
-                let limit = RESTART_LIMIT.min(self.deadline - Instant::now());
-                self.cluster.lock().await.recover(limit).await?;
-            }
-            injected
-        };
-        let error = healed.await.err().map(error_text);
-        let words = format!("client {client} is no longer disturbed");
-        self.shared
-            .recorder
-            .nemesis_on(Some(&stage.lock), FAULT_ENDS, &words, error.as_deref());
+        self.set_links(client, Rule::Pass).await;
+        let resumed = self.shared.processes[client].resume();
+        self.end_fault(stage, &resumed.map_err(Into::into).and(injected));
+    }
+
+    pub(super) fn end_fault(&self, stage: &Stage<'_>, outcome: &Result<()>) {
+        let error = outcome.as_ref().err().map(error_text);
+        self.record(
+            stage,
+            FAULT_ENDS,
+            "is no longer disturbed",
+            error.as_deref(),
+        );
         stage.progress.set(match error {
             None => Progress::Healed(Instant::now()),
             Some(error) => {
@@ -185,12 +200,11 @@ fn describe(fault: Fault) -> String {
     let what = match fault.kind {
         FaultKind::Pause => "is paused",
         FaultKind::Delay => "has its traffic delayed",
+        FaultKind::KillServer | FaultKind::RestartServer => "has its response delayed",
         FaultKind::Disconnect => "is disconnected",
         FaultKind::Reset => "loses a response to a connection reset",
         FaultKind::ResetRetries => "loses a request and its retries to connection resets",
         FaultKind::Kill => "is about to be killed",
-        FaultKind::KillServer => &format!("{SERVER_FAULT} crash"),
-        FaultKind::RestartServer => &format!("{SERVER_FAULT} restart"),
     };
     let call = match fault.call {
         Call::Wait => return format!("{what} while it waits"),

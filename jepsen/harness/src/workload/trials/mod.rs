@@ -1,11 +1,15 @@
 //! Searches an adapter's lock for bugs that need a fault at an exact moment, which random faults rarely hit.
 //!
 //! A trial is a small cast of clients on a new lock, with at most one fault. `space` generates the trials, `stage` plays
-//! a cast, and `fault` disturbs it. Each cast first runs without a fault, which shows how many round trips its calls make.
+//! a cast, and `fault` or `outage` disturbs it. Each cast first runs without a fault, which shows how many round trips its
+//! calls make. `agenda` chooses the next trial, and `pool` has its clients.
 //! Trials run before the nemesis starts, and only send requests: the checks decide from the history.
 
 mod agenda;
+mod combinations;
 mod fault;
+mod outage;
+mod pool;
 mod space;
 mod stage;
 
@@ -16,21 +20,23 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use itertools::Itertools;
+use itertools::izip;
 use jepsen_checker::lock_operation::Mode;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::client::{Acquired, START_TIMEOUT, TIMEOUT};
+use super::client::{Acquired, TIMEOUT};
 use super::grant::{Grant, TTL_MS};
 use super::open_leases::LONGEST_PROBED_TTL;
 use super::{Client, Shared};
 use crate::cluster::Cluster;
 use crate::history::TRIAL;
+use crate::machine::Machine;
 use crate::system::Feature;
 pub(crate) use agenda::Agenda;
 use agenda::{End, Outcome};
 pub(crate) use fault::{FAULT_BEGINS, FAULT_ENDS, SERVER_FAULT};
+use pool::Pool;
 use space::Call;
 pub(crate) use space::{FaultKind, Trial};
 use stage::{MOMENT, Member, Progress, Stage, State, until};
@@ -45,8 +51,12 @@ const HANDOFF_TTL_MS: u64 = 6_000;
 /// How often a trial must show a long wait or a late renewal, because a busy machine can cause those too. It is repeated
 /// until it has failed or passed this often.
 pub(crate) const REPETITIONS: usize = 3;
-/// How long a client retries to acquire a free lock.
-const WARM_UP_LIMIT: Duration = Duration::from_secs(20);
+/// A trial is cancelled after this time and ten TTLs.
+const TRIAL_LIMIT: Duration = Duration::from_secs(50);
+/// How often the search measures the machine's load.
+const TICK: Duration = Duration::from_millis(500);
+/// How long a batch with a fault of the server waits for more clients to warm up.
+const GATHERING: Duration = Duration::from_secs(2);
 
 /// One run of a trial.
 #[derive(Clone, Debug)]
@@ -60,6 +70,17 @@ pub(crate) struct Played {
 }
 
 impl Played {
+    /// A run that has not ended yet.
+    fn new(trial: Trial, lock: String, disturbed_client: Option<u64>) -> Self {
+        Played {
+            trial,
+            lock,
+            disturbed_client,
+            end_ns: u64::MAX,
+            was_starved: false,
+        }
+    }
+
     pub(crate) fn disturbs(&self, client: u64) -> bool {
         self.disturbed_client == Some(client) || self.trial.hits_server()
     }
@@ -81,8 +102,12 @@ struct Search<'s> {
     deadline: Instant,
 }
 
-/// Starts trials for `time`, and returns the clients by the `deadline`. `check` names a check that a run of a trial has
-/// failed, if that needs repetitions. If this is cancelled, the clients are killed.
+/// Trials that start together, with their clients. Only a fault of the server has more than one.
+type Batch = Vec<(Played, Vec<Client>)>;
+
+/// Starts trials for `time`, from the moment at which the first one has its clients. Returns the clients of the workloads
+/// by the `deadline`. `check` names a check that a run of a trial has failed, if that needs repetitions. If this is
+/// cancelled, the clients are killed.
 pub(crate) async fn search(
     agenda: &mut Agenda,
     clients: Vec<Client>,
@@ -90,71 +115,146 @@ pub(crate) async fn search(
     (time, deadline): (Duration, Instant),
     check: impl Fn(&Played) -> Option<&'static str>,
 ) -> Vec<Client> {
-    let warm = join_all(clients.into_iter().map(|it| warm_up(it, deadline))).await;
-    let (mut idle, mut unusable): (Vec<_>, Vec<_>) = warm.into_iter().partition_result();
-    let Some(first) = idle.first_mut() else {
-        return unusable;
+    let mut pool = Pool::new(clients, deadline);
+    let needed = agenda.peek(0.0, None).map_or(1, Trial::clients);
+    while pool.idle.len() < needed && pool.is_warming() {
+        pool.next_warm_up().await;
+    }
+    let Some(first) = pool.idle.first_mut() else {
+        return pool.finish().await;
     };
-    let ttl_ms = try_other_lock(first).await.and_then(|it| it.ttl_ms);
-    // A system may reject the longer TTL.
-    first.ttl_ms = HANDOFF_TTL_MS;
-    let handoff_ttl_ms = try_other_lock(first)
-        .await
-        .map_or(TTL_MS, |_| HANDOFF_TTL_MS);
-    first.ttl_ms = TTL_MS;
-    let search = Search {
-        shared: first.shared.clone(),
-        cluster: Mutex::new(cluster),
-        ttl: Duration::from_millis(ttl_ms.unwrap_or(TTL_MS)).min(LONGEST_PROBED_TTL),
-        handoff_ttl_ms,
-        deadline,
-    };
-    let (mut running, mut warming) = (FuturesUnordered::new(), FuturesUnordered::new());
-    let began = Instant::now();
+    let search = Search::new(first, cluster, deadline).await;
+    let (mut running, mut machine, mut ticks) =
+        (FuturesUnordered::new(), Machine::new(), interval(TICK));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (began, mut last_end, mut has_outage) = (Instant::now(), Instant::now(), false);
     loop {
-        while let Some(trial) = agenda.peek(began.elapsed().div_duration_f64(time))
-            && trial.clients() <= idle.len()
-            && (!trial.hits_server() || running.is_empty() && warming.is_empty())
-            && Instant::now() < deadline
-            && search.shared.failed_clients().is_none()
+        // The spare clients may have caused the failure, by their load or by their connections.
+        let is_confirming = agenda.is_confirming();
+        if is_confirming {
+            pool.stop_idle_spares().await;
+        }
+        let may_start = Instant::now() < deadline && search.shared.failed_clients().is_none();
+        let elapsed = if agenda.played.is_empty() {
+            0.0
+        } else {
+            began.elapsed().div_duration_f64(time)
+        };
+        let next = agenda.peek(elapsed, None).filter(|_| may_start);
+        let is_gathered =
+            running.is_empty() && (!pool.is_warming() || last_end.elapsed() > GATHERING);
+        if let Some(trial) = next
+            && !has_outage
+            && !(is_confirming && pool.has_running_spares())
+            && (is_gathered || !trial.hits_server())
+            && let batch = search.start_batch(trial, elapsed, agenda, &mut pool)
+            && !batch.is_empty()
         {
-            let count = if trial.hits_server() {
-                idle.len()
-            } else {
-                trial.clients()
-            };
-            let team = idle.drain(..count).collect_vec();
-            let played = Played {
-                trial,
-                lock: search.shared.new_lock(if trial.expects_handoff() {
-                    HANDOFFS
-                } else {
-                    TRIALS
-                }),
-                disturbed_client: trial.fault.map(|it| team[it.member].number as u64),
-                end_ns: u64::MAX,
-                was_starved: false,
-            };
-            agenda.start(played.clone());
-            running.push(search.play(played, team));
+            has_outage = trial.hits_server();
+            running.push(search.play(batch));
+            continue;
+        }
+        if running.is_empty() && (next.is_none() || !pool.is_warming()) {
+            return pool.finish().await;
         }
         tokio::select! {
-            Some((outcome, team)) = running.next() => {
-                let failed_check = check(&outcome.played);
-                agenda.finish(outcome, failed_check);
-                warming.extend(team.into_iter().map(|it| warm_up(it, deadline)));
+            Some((outcomes, clients)) = running.next() => {
+                for outcome in outcomes {
+                    let failed_check = check(&outcome.played);
+                    agenda.finish(outcome, failed_check);
+                }
+                pool.take_back(clients);
+                if std::mem::take(&mut has_outage) {
+                    pool.reconnect();
+                }
+                last_end = Instant::now();
             }
-            Some(client) = warming.next() => match client {
-                Ok(client) => idle.push(client),
-                Err(client) => unusable.push(client),
-            },
-            else => return idle.into_iter().chain(unusable).sorted_by_key(|it| it.number).collect(),
+            () = pool.next_warm_up() => {}
+            _ = ticks.tick() => {
+                let is_wanted = next.is_some() && !is_confirming && !has_outage;
+                pool.grow(machine.has_room(), is_wanted).await;
+            }
         }
     }
 }
 
-impl Search<'_> {
-    async fn play(&self, mut played: Played, mut team: Vec<Client>) -> (Outcome, Vec<Client>) {
+impl<'s> Search<'s> {
+    /// Finds out which TTLs the lock grants.
+    async fn new(client: &mut Client, cluster: &'s mut Cluster, deadline: Instant) -> Self {
+        let ttl_ms = try_other_lock(client).await.and_then(|it| it.ttl_ms);
+        // A system may reject the longer TTL.
+        client.ttl_ms = HANDOFF_TTL_MS;
+        let handoff_ttl_ms = try_other_lock(client)
+            .await
+            .map_or(TTL_MS, |_| HANDOFF_TTL_MS);
+        client.ttl_ms = TTL_MS;
+        Search {
+            shared: client.shared.clone(),
+            cluster: Mutex::new(cluster),
+            ttl: Duration::from_millis(ttl_ms.unwrap_or(TTL_MS)).min(LONGEST_PROBED_TTL),
+            handoff_ttl_ms,
+            deadline,
+        }
+    }
+
+    /// The batch is empty if the pool lacks clients for the first trial.
+    fn start_batch(
+        &self,
+        first: Trial,
+        elapsed: f64,
+        agenda: &mut Agenda,
+        pool: &mut Pool,
+    ) -> Batch {
+        let (mut batch, mut next) = (Batch::new(), Some(first));
+        while let Some(trial) = next
+            && let Some(team) = pool.lend(trial.clients())
+        {
+            let prefix = if trial.expects_handoff() {
+                HANDOFFS
+            } else {
+                TRIALS
+            };
+            let disturbed_client = trial.fault.map(|it| team[it.member].number as u64);
+            let played = Played::new(trial, self.shared.new_lock(prefix), disturbed_client);
+            agenda.start(played.clone());
+            batch.push((played, team));
+            next = agenda.peek(elapsed, Some(first));
+        }
+        batch
+    }
+
+    async fn play(&self, mut batch: Batch) -> (Vec<Outcome>, Vec<Client>) {
+        let (stages, casts): (Vec<_>, Vec<_>) = batch
+            .iter_mut()
+            .map(|(played, team)| self.set_stage(played, team))
+            .unzip();
+        let plays = stages.iter().zip(casts).map(async |(stage, cast)| {
+            sleep(self.delay_in_batch(stage.trial, &stages)).await;
+            self.play_in_time(stage, cast).await
+        });
+        let (ends, ()) = join(join_all(plays), self.play_outage(&stages)).await;
+        let members = Vec::from_iter(stages.into_iter().map(|it| it.members));
+        let (runs, teams): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let end_ns = self.shared.recorder.now_ns();
+        let outcomes =
+            izip!(runs, members, ends).map(|(played, members, (end, was_starved))| Outcome {
+                played: Played {
+                    end_ns,
+                    was_starved,
+                    ..played
+                },
+                members,
+                end,
+            });
+        (outcomes.collect(), teams.into_iter().flatten().collect())
+    }
+
+    /// Also returns the clients of the cast.
+    fn set_stage<'t>(
+        &self,
+        played: &Played,
+        team: &'t mut [Client],
+    ) -> (Stage<'t>, &'t mut [Client]) {
         let trial = played.trial;
         let (cast, others) = team.split_at_mut(trial.cast.roles.len());
         let requested_ttl_ms = if trial.expects_handoff() {
@@ -174,33 +274,34 @@ impl Search<'_> {
             members: members.collect(),
             intruder: Mutex::new(&mut others[0]),
             progress: Cell::new(trial.fault.map_or(Progress::NoFault, |_| Progress::Pending)),
+            is_at_moment: Cell::new(false),
             grants: Default::default(),
         };
         let recorder = &self.shared.recorder;
         recorder.nemesis_on(Some(&stage.lock), TRIAL, &trial.to_string(), None);
+        (stage, cast)
+    }
+
+    /// Also returns whether the tester was starved.
+    async fn play_in_time(&self, stage: &Stage<'_>, cast: &mut [Client]) -> (End, bool) {
+        let mut was_starved = false;
         let limit = async {
             let deadline = self
                 .deadline
-                .min(Instant::now() + 10 * self.ttl + 2 * WARM_UP_LIMIT);
+                .min(Instant::now() + 10 * self.ttl + TRIAL_LIMIT);
             while let began = Instant::now()
                 && began < deadline
             {
                 sleep(MOMENT).await;
-                played.was_starved |= began.elapsed() > 3 * MOMENT;
+                was_starved |= began.elapsed() > 3 * MOMENT;
             }
         };
         let end = tokio::select! {
-            end = self.play_cast(&stage, cast) => end,
+            end = self.play_cast(stage, cast) => end,
             () = limit => End::Incomplete,
         };
-        self.heal(&stage, Ok(())).await;
-        played.end_ns = recorder.now_ns();
-        let outcome = Outcome {
-            played,
-            members: stage.members,
-            end,
-        };
-        (outcome, team)
+        self.heal(stage, Ok(())).await;
+        (end, was_starved)
     }
 
     async fn play_cast(&self, stage: &Stage<'_>, cast: &mut [Client]) -> End {
@@ -227,43 +328,11 @@ impl Search<'_> {
             sleep(MOMENT).await;
         }
         match (stage.trial.fault, stage.progress.get()) {
-            (Some(_), Progress::NoFault) => End::NoMoment,
             (_, Progress::Failed) => End::Incomplete,
+            (Some(_), _) if !stage.is_at_moment.get() => End::NoMoment,
             _ => End::Covered,
         }
     }
-}
-
-/// Returns `Ok` once the client has no leases, and is connected to a node that grants locks.
-async fn warm_up(mut client: Client, deadline: Instant) -> Result<Client, Client> {
-    if client.is_waiting() || client.shared.open_leases.lock().has_any(client.number) {
-        client.crash().await;
-    }
-    client.timeout = START_TIMEOUT;
-    client.take_turn();
-    let attempts = async {
-        let mut failures = Vec::new();
-        while try_other_lock(&mut client).await.is_none() {
-            failures.push(Instant::now());
-            if failures[0].elapsed() > WARM_UP_LIMIT || client.shared.failed_clients().is_some() {
-                return false;
-            }
-            // An adapter may never replace its broken connection or expired session.
-            if failures.len() == 10 {
-                client.crash().await;
-            }
-            client.switch_node();
-            client.pause(100, 300).await;
-        }
-        true
-    };
-    let is_warm = timeout_at(deadline, attempts).await == Ok(true);
-    client.timeout = TIMEOUT;
-    if is_warm {
-        return Ok(client);
-    }
-    client.crash().await;
-    Err(client)
 }
 
 /// Makes each call once, because the first one may need more round trips, for example to load a script.

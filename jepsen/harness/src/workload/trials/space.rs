@@ -1,4 +1,4 @@
-//! Generates all trials, and ranks them.
+//! Generates all trials.
 
 use std::time::Duration;
 
@@ -269,31 +269,16 @@ impl Trial {
         })
     }
 
-    /// Trials with a lower rank run first: the baselines, and then small casts and early round trips. Short pauses only
-    /// change the order of events, and take the least time.
-    pub(super) fn first_rank(self) -> usize {
-        self.fault.map_or(0, |it| {
-            let is_quick = it.kind == FaultKind::Pause && !self.is_long();
-            it.round_trip + 4 * usize::from(!self.cast.is_duel()) + 8 * usize::from(!is_quick)
-        })
+    /// Whether one outage of the server can be the fault of both trials.
+    pub(super) fn shares_outage(self, other: Trial) -> bool {
+        let outage = |it: Trial| (it.fault.map(|it| it.kind), it.length);
+        self.hits_server() && outage(self) == outage(other)
     }
 
-    /// How much the rank rises when `other` has run. So a sample spreads over the combinations for each call.
-    pub(super) fn similarity(self, other: Trial) -> usize {
-        let (one, two) = match (self.fault, other.fault) {
-            (Some(one), Some(two)) if one.call == two.call => (one, two),
-            _ => return 0,
-        };
-        let member = (self.cast, one.member) == (other.cast, two.member);
-        let (kind, length) = (one.kind == two.kind, self.length == other.length);
-        let moment = one.round_trip == two.round_trip;
-        let combinations = [
-            kind,
-            kind && length,
-            kind && length && moment,
-            member && length && moment,
-        ];
-        2 * combinations.into_iter().filter(|it| *it).count()
+    /// Whether the moment of the fault comes only after the dead holder's TTL.
+    pub(super) fn is_after_expiry(self) -> bool {
+        let is_late = |it: Fault| !matches!(it.call, Call::Enqueue | Call::Wait);
+        self.cast.roles[0] == Dead && self.fault.is_some_and(is_late)
     }
 }
 

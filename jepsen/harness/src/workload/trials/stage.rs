@@ -58,6 +58,8 @@ pub(super) struct Stage<'s> {
     pub(super) members: Vec<Member>,
     pub(super) intruder: Mutex<&'s mut Client>,
     pub(super) progress: Cell<Progress>,
+    /// Whether the member has reached the moment of its fault.
+    pub(super) is_at_moment: Cell<bool>,
     /// The mode of each grant, and the time from its request to its response.
     pub(super) grants: RefCell<Vec<(Mode, Range<Instant>)>>,
 }
