@@ -84,9 +84,13 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "DURATION", value_parser = user_input::duration)]
     pub(crate) search: Option<Duration>,
 
-    /// Replay only this trial, without workloads and other faults. A failed run prints the name
+    /// Replay only this trial, without workloads and other faults, and count how often it fails. A failed run prints the name
     #[arg(long, value_name = "NAME", conflicts_with = "endpoints")]
     pub(crate) trial: Option<String>,
+
+    /// How long to start runs of the --trial. With 0s, it runs once, unless a failure needs confirmation [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = user_input::duration, requires = "trial")]
+    pub(crate) repeat: Option<Duration>,
 
     /// Checks with a known finding, separated by commas. They are still reported, but do not affect the verdict
     #[arg(long, value_name = "CHECK,…", value_delimiter = ',', value_parser = parse_check)]

@@ -236,11 +236,15 @@ impl Recorder {
             .context("the recorded history is malformed")
     }
 
-    /// Returns the history of a trial's lock.
-    pub(crate) fn history_of_trial(&self, lock: &str) -> Result<History> {
-        let (inner, key) = (self.inner.lock(), Some(Value::text(lock)));
-        let events = inner.events.iter().rev().filter(|it| it.key == key);
-        let events = Vec::from_iter(events.take_while(|it| &*it.function != TRIAL).cloned());
+    /// Returns the history of these trials' locks. The first trial must be the oldest.
+    pub(crate) fn history_of_trials(&self, locks: &[&str]) -> Result<History> {
+        let has_key =
+            |event: &Event, lock: &str| event.key.as_ref().and_then(Value::as_str) == Some(lock);
+        let is_start = |it: &Event| &*it.function == TRIAL && has_key(it, locks[0]);
+        let inner = self.inner.lock();
+        let events = inner.events.iter().rev().take_while(|it| !is_start(it));
+        let events = events.filter(|it| locks.iter().any(|lock| has_key(it, lock)));
+        let events = Vec::from_iter(events.cloned());
         Ok(History::new(
             events.into_iter().rev(),
             FailMeaning::Observation,

@@ -193,6 +193,9 @@ pub(crate) struct Results {
     pub(crate) states: std::collections::BTreeMap<String, u64>,
     #[serde(default)]
     pub(crate) trials: TrialCount,
+    /// Set for a replay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) runs: Option<RunCount>,
     pub(crate) judged_ms: u64,
 }
 
@@ -205,6 +208,14 @@ pub(crate) struct TrialCount {
     pub(crate) covered_pairs: usize,
     #[serde(default)]
     pub(crate) total_pairs: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, derive_more::Display, PartialEq, Serialize, Deserialize)]
+#[display("{failed} of {total} runs of the trial failed")]
+pub(crate) struct RunCount {
+    pub(crate) failed: usize,
+    /// Without the runs that passed, but missed the moment of their fault.
+    pub(crate) total: usize,
 }
 
 impl Results {

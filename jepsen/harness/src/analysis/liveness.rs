@@ -22,17 +22,24 @@ struct Run<'r> {
     clients: u64,
     operations: Vec<LockOperation>,
     fault: Option<Range<EventIndex>>,
+    /// How long the lock was unavailable in this run's control, after the kill of its holder.
+    usual_takeover: Option<Duration>,
 }
 
-/// Returns the name of a check that this run of a trial has failed.
-pub(crate) fn check_trial(
+/// Returns for each run of a trial the name of a check that it has failed.
+pub(crate) fn check_each_run(
     history: &History,
-    played: &Played,
+    played: &[Played],
     clients: u64,
-) -> Result<Option<&'static str>, Malformed> {
-    let runs = read_runs(history, std::slice::from_ref(played), clients)?;
-    let loss = runs[0].find_loss().map(|_| "automatic renewal");
-    Ok(loss.or(runs[0].find_long_wait().map(|_| "handoff")))
+) -> Result<Vec<Option<&'static str>>, Malformed> {
+    let check = |run: &Run<'_>| {
+        let loss = run.find_loss().map(|_| "automatic renewal");
+        loss.or(run.find_long_wait().map(|_| "handoff"))
+    };
+    Ok(read_runs(history, played, clients)?
+        .iter()
+        .map(check)
+        .collect())
 }
 
 pub(super) fn check(
@@ -101,7 +108,7 @@ fn read_runs<'r>(
         .filter(|(_, it)| [FAULT_BEGINS, FAULT_ENDS].contains(&&*it.function))
         .filter_map(|(at, it)| Some((it.key.as_ref()?.as_str()?, at)))
         .into_group_map();
-    let read = |played: &'r Played| {
+    let mut read = |played: &'r Played| {
         // After the faults, clients probe these locks again.
         let operations = by_lock
             .get(&Some(&played.lock))
@@ -117,9 +124,17 @@ fn read_runs<'r>(
             clients,
             operations,
             fault,
+            usual_takeover: None,
         })
     };
-    played.iter().map(read).collect()
+    let read_with_control = |it: &'r Played| {
+        let control: Option<Run<'_>> = it.find_control(played).map(&mut read).transpose()?;
+        Ok(Run {
+            usual_takeover: control.and_then(|it| Some(it.find_takeover()?.1)),
+            ..read(it)?
+        })
+    };
+    played.iter().map(read_with_control).collect()
 }
 
 impl Run<'_> {
@@ -170,7 +185,7 @@ impl Run<'_> {
         let stall = self
             .find_stall()
             .filter(|_| self.played.trial.expects_handoff());
-        stall.or_else(|| {
+        stall.or_else(|| self.find_late_takeover()).or_else(|| {
             self.operations
                 .iter()
                 .find_map(|it| self.find_missed_turn(it))
@@ -265,6 +280,37 @@ impl Run<'_> {
         })
     }
 
+    /// Returns the first holder's kill, and the next grant or else the last acquire, with the time between them.
+    fn find_takeover(&self) -> Option<([&LockOperation; 2], Duration)> {
+        let kill = self.release_of(self.grants().next()?)?;
+        let later = self
+            .operations
+            .iter()
+            .filter(|it| it.function == LockFunction::Acquire);
+        let later = later.filter(|it| it.completed > Some(kill.invoked));
+        let grant = later
+            .clone()
+            .filter(|it| is_grant(it))
+            .min_by_key(|it| it.completed);
+        let last = grant.or(later.max_by_key(|it| it.completed))?;
+        Some(([kill, last], self.time(kill.invoked..last.completed?)))
+    }
+
+    /// Finds out whether renewals have delayed the expiry. A system may delay every expiry, so the control sets the limit.
+    fn find_late_takeover(&self) -> Option<Incident> {
+        let (usual, ([kill, last], time)) = (self.usual_takeover?, self.find_takeover()?);
+        let of_holder = self.operations.iter().filter(|it| it.holder == kill.holder);
+        let ttl = Duration::from_millis(of_holder.filter_map(|it| it.ttl_ms).max()?);
+        let words = format!(
+            "no client acquired {:?} for {:.1} s after the kill of a holder that had renewed it many times, and for only {:.1} s \
+             without those renewals. Likely cause: a renewal adds to the remaining time, instead of resetting it",
+            self.played.lock,
+            time.as_secs_f64(),
+            usual.as_secs_f64()
+        );
+        (time > usual + ttl + HANDOFF_LIMIT).then(|| (vec![kill.id, last.id], words))
+    }
+
     fn grants(&self) -> impl Iterator<Item = &LockOperation> {
         self.operations.iter().filter(|it| is_grant(it))
     }
@@ -356,6 +402,7 @@ mod tests {
                 lock: key,
                 disturbed_client,
                 end_ns: u64::MAX,
+                is_covered: true,
                 was_starved,
             });
         }

@@ -23,6 +23,7 @@ mod reach;
 mod recovery;
 mod releases;
 mod repeats;
+mod replay;
 mod search;
 #[cfg(test)]
 mod test_histories;
@@ -42,14 +43,14 @@ use crate::history::{Recorder, count_operations, indexed_events, workload_of};
 use crate::nemesis::Fault;
 use crate::run_directory::{
     ADAPTER_CHECK, COVERAGE_CHECK, CheckResult, ClusterSample, FaultCount, FaultOutcome,
-    FaultRecord, NODES_CHECK, Results, RunVerdict, TrialCount,
+    FaultRecord, NODES_CHECK, Results, RunCount, RunVerdict, TrialCount,
 };
 use crate::system::{Feature, LockEvent};
 use crate::workload::trials::{HANDOFFS, TRIALS};
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
 use catalog::Check;
 pub(crate) use catalog::check_names;
-pub(crate) use liveness::check_trial;
+pub(crate) use liveness::check_each_run;
 pub(crate) use quick::Scope;
 pub(crate) use reach::Reach;
 use search::Searches;
@@ -174,24 +175,24 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
         });
     }
     client_names::name_clients(history, scope.reach.clients, &mut checks);
+    let runs = scope
+        .is_replay
+        .then(|| replay::count_runs(scope, history, &checks))
+        .transpose()?;
     let survived = if scope.is_replay {
         " in this trial".to_owned()
     } else {
         describe_faults(faults, |fault| recorded.is_counted(fault))
     };
-    let (verdict, mut why) = combine_verdicts(&checks, &survived);
-    if let trials @ TrialCount { covered: 1.., .. } = recorded.trials
-        && !scope.is_replay
-    {
-        why += &format!(
-            "; covered {} of {} trials, and {} of {} pairs of cast, role, fault and duration",
-            trials.covered, trials.total, trials.covered_pairs, trials.total_pairs
-        );
-    }
-    let accepted = checks.iter().filter(|it| it.accepted && it.has_failed());
-    if let names @ [_, ..] = &accepted.map(|it| &it.check).collect_vec()[..] {
-        why += &format!("; accepted findings: {}", names.iter().join(", "));
-    }
+    let (verdict, why) = combine_verdicts(&checks, &survived);
+    let notes = [
+        describe_accepted(&checks),
+        describe_trials(recorded.trials, runs),
+    ];
+    let why = [why]
+        .into_iter()
+        .chain(notes.into_iter().flatten())
+        .join("; ");
     let results = Results {
         verdict,
         why,
@@ -200,6 +201,7 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
         faults: count_faults(recorded),
         states,
         trials: recorded.trials,
+        runs,
         judged_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
     };
     Ok(Analysis {
@@ -319,6 +321,23 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
         RunVerdict::Valid,
         format!("all {passed}{other} checks passed{survived}"),
     )
+}
+
+fn describe_accepted(checks: &[CheckResult]) -> Option<String> {
+    let accepted = checks.iter().filter(|it| it.accepted && it.has_failed());
+    let names = accepted.map(|it| &it.check).join(", ");
+    (!names.is_empty()).then(|| format!("accepted findings: {names}"))
+}
+
+fn describe_trials(trials: TrialCount, runs: Option<RunCount>) -> Option<String> {
+    match runs {
+        _ if trials.covered == 0 => None,
+        Some(runs) => Some(runs.to_string()),
+        None => Some(format!(
+            "covered {} of {} trials, and {} of {} pairs of cast, role, fault and duration",
+            trials.covered, trials.total, trials.covered_pairs, trials.total_pairs
+        )),
+    }
 }
 
 /// Says how many faults of a valid run have counted, and names the others.

@@ -110,6 +110,7 @@ mod tests {
         };
         let results = Results {
             trials: Default::default(),
+            runs: None,
             states: Default::default(),
             verdict: RunVerdict::Invalid,
             why: String::new(),

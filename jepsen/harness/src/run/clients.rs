@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::limits::{Limits, Phase, RECOVERY};
 use super::{Plan, limit_start};
-use crate::analysis::{Recorded, check_trial};
+use crate::analysis::{Recorded, check_each_run};
 use crate::cluster::Cluster;
 use crate::gap::{Gap, GapKind};
 use crate::history::{Invocation, Recorder};
@@ -98,7 +98,11 @@ impl Clients {
         Ok(Clients {
             shared,
             idle,
-            agenda: Agenda::new(&plan.trials),
+            agenda: if plan.is_replay {
+                Agenda::replay(plan.trials[0])
+            } else {
+                Agenda::new(&plan.trials)
+            },
             missing_search: None,
             tasks: JoinSet::new(),
             limits: plan.limits,
@@ -112,10 +116,13 @@ impl Clients {
         }
         let (clients, limits) = (std::mem::take(&mut self.idle), &self.limits);
         let time = (limits.search, limits.deadline(Phase::Trials, limits.began));
-        let check = |played: &trials::Played| {
+        let check = |runs: &[trials::Played]| {
+            let locks = runs.iter().map(|it| &*it.lock).collect_vec();
             // If the history is unusable, the checks say so at the end.
-            let history = self.shared.recorder.history_of_trial(&played.lock).ok()?;
-            check_trial(&history, played, plan.all_clients() as u64).ok()?
+            let history = self.shared.recorder.history_of_trials(&locks).ok()?;
+            check_each_run(&history, runs, plan.all_clients() as u64)
+                .ok()?
+                .pop()?
         };
         let began = Instant::now();
         self.idle = trials::search(&mut self.agenda, clients, cluster, time, check).await;

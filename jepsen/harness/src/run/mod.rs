@@ -93,6 +93,7 @@ async fn limit_start<T>(
     })
 }
 
+const DEFAULT_REPEAT: Duration = Duration::from_secs(30);
 const DEFAULT_NODES: usize = 3;
 /// So many clients of a workload are enough to cause conflicts.
 const CLIENTS_OF_WORKLOAD: usize = 3;
@@ -246,7 +247,11 @@ impl Plan {
         trials.shuffle(&mut StdRng::seed_from_u64(seed));
         let mut clients = (workloads.len() * CLIENTS_OF_WORKLOAD).max(10);
         if !trials.is_empty() {
-            limits.add_search(arguments.search.filter(|_| arguments.trial.is_none()));
+            let repeat = arguments
+                .trial
+                .as_ref()
+                .map(|_| arguments.repeat.unwrap_or(DEFAULT_REPEAT));
+            limits.add_search(repeat.or(arguments.search));
             clients = clients.max(CLIENTS_OF_SEARCH);
         }
         let clients = arguments.clients.unwrap_or(clients);
@@ -309,9 +314,14 @@ impl Plan {
 
     fn into_replay(mut self) -> Self {
         self.limits.time = Duration::ZERO;
+        let is_repeated = !self.limits.search.is_zero();
         Plan {
             is_replay: true,
-            clients: self.trials[0].clients(),
+            clients: if is_repeated {
+                self.clients
+            } else {
+                self.trials[0].clients()
+            },
             workloads: vec![Workload::Lock],
             faults: Vec::new(),
             expected_faults: Vec::new(),
@@ -418,7 +428,7 @@ impl Plan {
         if !self.is_replay {
             add("--time", &duration_argument(self.limits.time));
         }
-        if self.trials.len() > 1 || arguments.search.is_some() {
+        if !self.is_replay && (!self.trials.is_empty() || arguments.search.is_some()) {
             add("--search", &duration_argument(self.limits.search));
         }
         add("--rate", &self.rate);
@@ -439,6 +449,7 @@ impl Plan {
         // A story's command replaces everything from here on.
         if let Some(trial) = &arguments.trial {
             words.extend(["--trial".to_owned(), trial.clone()]);
+            words.extend(["--repeat".to_owned(), duration_argument(self.limits.search)]);
         }
         let mut command = environment::assignments(&self.system);
         command.extend(words.iter().map(|word| quote_for_shell(word)));
@@ -550,7 +561,7 @@ async fn run_and_check(arguments: &RunArguments, plan: &Plan) -> Result<Results>
         message(&format!("left out: {what}"));
     }
 
-    if plan.trials.len() > 1 {
+    if !plan.limits.search.is_zero() {
         message(&format!(
             "running trials for {} s",
             plan.limits.search.as_secs()

@@ -19,6 +19,7 @@ pub(crate) struct Agenda {
     /// These wait for their baseline.
     blocked: Vec<Trial>,
     repeats: Vec<Trial>,
+    is_replay: bool,
     uses: Uses,
     pub(crate) played: Vec<Played>,
     /// Each failure of a trial, and whether the tester was starved.
@@ -30,16 +31,28 @@ pub(crate) struct Agenda {
 }
 
 impl Agenda {
-    /// Of two trials that add equally much, the earlier one runs first. A single trial needs no baseline.
+    /// Of two trials that add equally much, the earlier one runs first.
     pub(crate) fn new(trials: &[Trial]) -> Self {
         let mut agenda = Agenda::default();
         for &trial in trials {
-            if trial.baseline().is_some() && trials.len() > 1 {
+            if trial.baseline().is_some() {
                 agenda.blocked.push(trial);
             } else {
                 agenda.ready.push((trial, agenda.uses.combinations(trial)));
             }
         }
+        agenda
+    }
+
+    /// Runs one trial at least once, and again until the time is over.
+    pub(crate) fn replay(trial: Trial) -> Self {
+        let control = trial.baseline().filter(|_| trial.has_old_holder());
+        let mut agenda = Agenda {
+            is_replay: true,
+            repeats: control.into_iter().chain([trial]).collect(),
+            ..Agenda::default()
+        };
+        agenda.ready.push((trial, agenda.uses.combinations(trial)));
         agenda
     }
 
@@ -95,14 +108,18 @@ impl Agenda {
         self.started.insert(trial);
         self.uses.add(trial);
         self.repeats.retain(|it| *it != trial);
-        self.ready.retain(|it| it.0 != trial);
+        self.ready.retain(|it| self.is_replay || it.0 != trial);
     }
 
     pub(super) fn finish(&mut self, outcome: Outcome, failed_check: Option<&'static str>) {
         let (trial, was_starved) = (outcome.played.trial, outcome.played.was_starved);
         self.played.retain(|it| it.lock != outcome.played.lock);
-        self.played.push(outcome.played);
-        if matches!(outcome.end, End::Covered) {
+        let is_covered = matches!(outcome.end, End::Covered);
+        self.played.push(Played {
+            is_covered,
+            ..outcome.played
+        });
+        if is_covered {
             self.covered.insert(trial);
         } else {
             self.uses.remove(trial);

@@ -65,6 +65,8 @@ pub(crate) struct Played {
     pub(crate) lock: String,
     pub(crate) disturbed_client: Option<u64>,
     pub(crate) end_ns: u64,
+    /// Whether it ran to its end, with its fault at the right moment.
+    pub(crate) is_covered: bool,
     /// Whether the tester itself, and so its proxies, got no CPU for long enough to make a client late.
     pub(crate) was_starved: bool,
 }
@@ -77,8 +79,18 @@ impl Played {
             lock,
             disturbed_client,
             end_ns: u64::MAX,
+            is_covered: false,
             was_starved: false,
         }
+    }
+
+    /// Finds the run whose dead holder shows how soon the lock of this run's old holder should become free.
+    pub(crate) fn find_control<'p>(&self, runs: &'p [Played]) -> Option<&'p Played> {
+        let baseline = self
+            .trial
+            .baseline()
+            .filter(|_| self.trial.has_old_holder())?;
+        runs.iter().find(|it| it.trial == baseline && it.is_covered)
     }
 
     pub(crate) fn disturbs(&self, client: u64) -> bool {
@@ -106,14 +118,14 @@ struct Search<'s> {
 type Batch = Vec<(Played, Vec<Client>)>;
 
 /// Starts trials for `time`, from the moment at which the first one has its clients. Returns the clients of the workloads
-/// by the `deadline`. `check` names a check that a run of a trial has failed, if that needs repetitions. If this is
-/// cancelled, the clients are killed.
+/// by the `deadline`. `check` gets a run of a trial after its control, and names a failed check that needs repetitions.
+/// If this is cancelled, the clients are killed.
 pub(crate) async fn search(
     agenda: &mut Agenda,
     clients: Vec<Client>,
     cluster: &mut Cluster,
     (time, deadline): (Duration, Instant),
-    check: impl Fn(&Played) -> Option<&'static str>,
+    check: impl Fn(&[Played]) -> Option<&'static str>,
 ) -> Vec<Client> {
     let mut pool = Pool::new(clients, deadline);
     let needed = agenda.peek(0.0, None).map_or(1, Trial::clients);
@@ -135,11 +147,7 @@ pub(crate) async fn search(
             pool.stop_idle_spares().await;
         }
         let may_start = Instant::now() < deadline && search.shared.failed_clients().is_none();
-        let elapsed = if agenda.played.is_empty() {
-            0.0
-        } else {
-            began.elapsed().div_duration_f64(time)
-        };
+        let elapsed = began.elapsed().div_duration_f64(time);
         let next = agenda.peek(elapsed, None).filter(|_| may_start);
         let is_gathered =
             running.is_empty() && (!pool.is_warming() || last_end.elapsed() > GATHERING);
@@ -160,7 +168,9 @@ pub(crate) async fn search(
         tokio::select! {
             Some((outcomes, clients)) = running.next() => {
                 for outcome in outcomes {
-                    let failed_check = check(&outcome.played);
+                    let control = outcome.played.find_control(&agenda.played);
+                    let runs = control.into_iter().chain([&outcome.played]).cloned();
+                    let failed_check = check(&Vec::from_iter(runs));
                     agenda.finish(outcome, failed_check);
                 }
                 pool.take_back(clients);

@@ -207,7 +207,9 @@ impl Trial {
                     _ if length == Length::Short => true,
                     Some(it) if it.kind.hits_server() => length == Length::Long,
                     Some(it) => matches!(it.kind, Pause | Delay | Disconnect),
-                    None => length == Length::Long && renews && cast.is_duel(),
+                    None => {
+                        length == Length::Long && renews && (cast.is_duel() || roles[0] == Dead)
+                    }
                 };
                 trials.extend(is_distinct.then_some(Trial {
                     cast,
@@ -256,10 +258,17 @@ impl Trial {
         !self.is_long() && self.cast.roles[0] != Dead && self.fault.is_none_or(is_harmless)
     }
 
-    /// The trial without a fault that counts the round trips for this one. Only a long hold has background renewals.
-    pub(super) fn baseline(self) -> Option<Trial> {
-        let length = match self.fault?.call {
-            Call::Renew => Length::Long,
+    /// Whether the dead holder first renews its lock many times.
+    pub(crate) fn has_old_holder(self) -> bool {
+        self.fault.is_none() && self.is_long() && self.cast.roles[0] == Dead
+    }
+
+    /// The trial without a fault that counts the round trips for this one, or with which its old holder is compared.
+    /// Only a long hold has background renewals.
+    pub(crate) fn baseline(self) -> Option<Trial> {
+        let length = match self.fault.map(|it| it.call) {
+            None if !self.has_old_holder() => return None,
+            Some(Call::Renew) => Length::Long,
             _ => Length::Short,
         };
         Some(Trial {

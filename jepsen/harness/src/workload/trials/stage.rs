@@ -18,6 +18,8 @@ use crate::workload::grant::Grant;
 /// Time for a running client to make a few round trips.
 pub(super) const MOMENT: Duration = Duration::from_millis(250);
 const QUITTER_WAIT: Duration = Duration::from_secs(1);
+/// How long an old holder renews its lock before it dies.
+const OLD_AGE: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,12 +80,23 @@ pub(super) async fn within(limit: Duration, is_so: impl Fn() -> bool) -> bool {
 impl Stage<'_> {
     pub(super) async fn act(&self, member: usize, client: &mut Client) {
         self.wait_for_arrivals(member).await;
+        if member > 0 && self.trial.has_old_holder() {
+            until(|| self.members[0].state.get() == State::Gone).await;
+        }
         let Some(grant) = self.acquire(member, client).await else {
             // If the lock is free, the member should have acquired it.
             self.intrude().await;
             return;
         };
         if self.trial.cast.roles[member] == Role::Dead {
+            let death = Instant::now() + OLD_AGE * u32::from(self.trial.has_old_holder());
+            while Instant::now() < death {
+                sleep(MOMENT).await;
+                if client.has(Feature::Renew) {
+                    // With the lock's name, the trial's history has the TTL of the renewal.
+                    client.renew_once(&grant, Some(&self.lock)).await;
+                }
+            }
             return client.crash().await;
         }
         self.hold(member, client, &grant).await;
@@ -157,7 +170,8 @@ impl Stage<'_> {
 
         let fault = self.fault_of(member);
         let was_disturbed = fault.is_some() && self.trial.hits_holder();
-        let is_long_hold = self.trial.fault.is_none() && self.trial.is_long();
+        let is_long_hold =
+            self.trial.fault.is_none() && self.trial.is_long() && !self.trial.has_old_holder();
         if is_long_hold {
             // A library may share one timer among its locks.
             try_other_lock(client).await;
