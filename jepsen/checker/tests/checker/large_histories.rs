@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use jepsen_checker::format::Format;
+use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::{
-    Event, EventIndex, EventKind, History, OperationId, OperationOutcome, Origin, Process, Value,
-    Verdict,
+    Budget, Event, EventIndex, EventKind, FailMeaning, History, OperationId, OperationOutcome,
+    Origin, Process, Value, Verdict,
 };
 use rand::rngs::StdRng;
 
@@ -34,6 +36,40 @@ fn check_proves_large_legal_histories() {
             assert_is_order(&history, &part.operations, order);
         }
     });
+}
+
+#[test]
+fn unknown_acquires_without_fencing_tokens_keep_the_search_small() {
+    let mut text = String::new();
+    for process in 0..32_u64 {
+        // The last two hold the lock at once, long after the others may have expired.
+        let (outcome, time) = if process < 30 {
+            ("info", process)
+        } else {
+            ("ok", 9_000_000_000 + process)
+        };
+        for kind in ["invoke", outcome] {
+            text += &format!(
+                r#"{{"process":{process},"type":"{kind}","f":"acquire","key":"a","value":{{"lease":"l{process}","ttl_ms":2000}},"time":{time}}}"#
+            );
+            text.push('\n');
+        }
+    }
+    let history = Format::JsonLines
+        .read(text.as_bytes(), FailMeaning::Observation)
+        .unwrap();
+    let budget = Budget {
+        steps: 1_000_000,
+        ..Budget::GENEROUS
+    };
+    let report = AnyModel::Locks(Locks::LeaseLock)
+        .check(&history, &budget)
+        .unwrap();
+    assert!(
+        matches!(report.verdict, Verdict::Invalid(_)),
+        "{:?}",
+        report.verdict
+    );
 }
 
 /// Asserts that the order respects real time, and contains every successful operation exactly once.

@@ -140,6 +140,7 @@ impl Model for Locks {
             last_acquire: FxHashMap::default(),
         };
         let mut calls = Vec::with_capacity(operations.len());
+        let mut has_tokens = false;
         for &id in operations {
             let operation = history.operation(id);
             let read = self.read(history, &mut reader, operation)?;
@@ -159,6 +160,7 @@ impl Model for Locks {
                 let problem = format!("a {} has no mode `{}`", self.name(), mode.into_str());
                 return Err(history.bad_request(operation, problem));
             }
+            has_tokens |= read.locks.iter().any(|lock| lock.token.is_some());
             let holder = translator.intern_holder(&read);
             let action = translator.translate_action(&read, has_failed, deadline_ns);
             if *self == Locks::FencedMutex
@@ -180,6 +182,8 @@ impl Model for Locks {
                 timed
             }));
         }
+        // Otherwise the state would count the grants, and the search would try each subset of the unknown acquires.
+        translator.specification.fenced &= has_tokens;
         if self.is_leased() {
             let expirations = expirations(history, operations, &calls);
             calls.extend(expirations);
