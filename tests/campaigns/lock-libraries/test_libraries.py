@@ -54,6 +54,7 @@ LIBRARIES = {
     "etcd": Library("{}", *ETCD_VERSIONS, "etcd_mutex.go", "automatic renewal"),
     "redsync": Library(REDSYNC, "4.12.0", "4.12.1", "redsync.go", "early expiry"),
     "pglock": Library("cirello.io/pglock@v{}", "1.8.0", "1.9.0", "pglock.go", "confirmed overlap"),
+    "tooz": Library("tooz=={} setuptools==69.5.1 " + REDIS, "2.0.0", "2.1.0", "tooz_lock.py", "handoff"),
 }
 
 
@@ -131,7 +132,7 @@ def test_fixed_version_passes(name: str, seed: int, tmp_path: Path) -> None:
     assert set(run(library.packages.format(library.fixed), library.adapter, seed, tmp_path)) <= library.unfixed
 
 
-@pytest.mark.parametrize("kind", ["plain", "correct", "connected"])
+@pytest.mark.parametrize("kind", ["plain", "correct", "connected", "multiplexed", "subscribing", "slow", "inaccurate"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_correct_lock_is_never_invalid(kind: str, seed: int, tmp_path: Path) -> None:
     """To overload the machine, run many seeds with a higher --numprocesses."""

@@ -249,8 +249,7 @@ impl Run<'_> {
         let trial = self.played.trial;
         let is_excused =
             (trial.is_long() || trial.hits_server()) && self.fault_of(waiter).is_some();
-        let waits = read_count(&self.history.operation(waiter.id).input, "wait_ms") > Some(0);
-        if !waits || is_grant(waiter) || is_excused {
+        if !self.waits(waiter) || is_grant(waiter) || is_excused {
             return None;
         }
         let others = self
@@ -280,7 +279,7 @@ impl Run<'_> {
         })
     }
 
-    /// Returns the first holder's kill, and the next grant or else the last acquire, with the time between them.
+    /// Returns the first holder's kill, and the next grant or else the last attempt, with the time between them.
     fn find_takeover(&self) -> Option<([&LockOperation; 2], Duration)> {
         let kill = self.release_of(self.grants().next()?)?;
         let later = self
@@ -292,7 +291,7 @@ impl Run<'_> {
             .clone()
             .filter(|it| is_grant(it))
             .min_by_key(|it| it.completed);
-        let last = grant.or(later.max_by_key(|it| it.completed))?;
+        let last = grant.or(later.max_by_key(|it| (self.waits(it), it.completed)))?;
         Some(([kill, last], self.time(kill.invoked..last.completed?)))
     }
 
@@ -309,6 +308,10 @@ impl Run<'_> {
             usual.as_secs_f64()
         );
         (time > usual + ttl + HANDOFF_LIMIT).then(|| (vec![kill.id, last.id], words))
+    }
+
+    fn waits(&self, operation: &LockOperation) -> bool {
+        read_count(&self.history.operation(operation.id).input, "wait_ms") > Some(0)
     }
 
     fn grants(&self) -> impl Iterator<Item = &LockOperation> {
@@ -362,15 +365,20 @@ mod tests {
     use crate::system::Feature;
     use trials::{FaultKind, Trial};
 
-    /// Checks runs of a trial. An operation is `FROM UNTIL LEASE MODE-OR-EVENT OUTCOME`, and the second one is disturbed.
     fn conclusions(name: &str, runs: &[&str], was_starved: bool) -> [Conclusion; 2] {
-        let trials = Trial::all(&[Feature::Wait], FaultKind::VARIANTS);
-        let trial = *trials
-            .iter()
-            .find(|it| it.to_string() == format!("holder,waiter/{name}"))
-            .unwrap();
+        let name = format!("holder,waiter/{name}");
+        conclusions_of_trials(
+            &runs.iter().map(|run| (&*name, *run)).collect_vec(),
+            was_starved,
+        )
+    }
+
+    /// Checks runs of trials. An operation is `FROM UNTIL LEASE MODE-OR-EVENT OUTCOME`, and the second one is disturbed.
+    fn conclusions_of_trials(runs: &[(&str, &str)], was_starved: bool) -> [Conclusion; 2] {
+        let trials = Trial::all(&[Feature::Wait, Feature::Renew], FaultKind::VARIANTS);
         let (mut operations, mut played) = (Vec::new(), Vec::new());
-        for (number, run) in runs.iter().enumerate() {
+        for (number, (name, run)) in runs.iter().enumerate() {
+            let trial = *trials.iter().find(|it| it.to_string() == *name).unwrap();
             let (key, disturbed_client) = (number.to_string(), Some(operations.len() as u64 + 1));
             for operation in format!("0 0 a write ok, {run}").split(", ") {
                 let (from, until, lease, what, outcome) =
@@ -465,6 +473,23 @@ mod tests {
             let run = format!("{rest}, 2 4 - fault -, {release} {release} a release ok");
             let found = conclusions(&format!("2.wait.1/{fault}"), &[&*run; 3], false);
             assert_eq!(found.map(|it| it != Conclusion::Pass), expected, "{run}");
+        }
+    }
+
+    #[test]
+    fn an_old_holder_may_block_its_lock_about_as_long_as_a_young_one() {
+        for (young, old, fails) in [
+            ("1 3 b write ok", "1 5 b write ok", false),
+            ("1 3 b write ok", "1 12 b write ok", true),
+            ("1 3 b write ok", "1 14 b write fail", true),
+            ("1 11 b write ok", "1 12 b write ok", false),
+            ("13 14 b try fail", "13 14 b try fail", false),
+        ] {
+            let [young, old] = [young, old].map(|it| format!("1 1 a kill info, {it}"));
+            let mut runs = vec![("dead,waiter,waiter/healthy-long", &*old); 3];
+            runs.push(("dead,waiter,waiter/healthy-short", &young));
+            let [_, handoff] = conclusions_of_trials(&runs, false);
+            assert_eq!(handoff != Conclusion::Pass, fails, "{young}; {old}");
         }
     }
 

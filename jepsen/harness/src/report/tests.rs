@@ -71,6 +71,32 @@ fn assert_order(page: &str, texts: &[&str]) {
 }
 
 #[test]
+fn each_violation_has_one_story_even_if_it_is_accepted() {
+    let folder = run_folder("invalid", 20);
+    let directory = RunDirectory::open(folder.path());
+    let mut results: Results = directory.read(RESULTS).unwrap();
+    for (name, lines, accepted) in [
+        ("early expiry", vec![38, 40], false),
+        ("handoff", vec![2, 4], true),
+    ] {
+        let mut check = results.checks[1].clone();
+        (check.check, check.findings[0].lines) = (name.to_owned(), lines);
+        results.checks.push(CheckResult {
+            accepted,
+            counts: !accepted,
+            ..check
+        });
+    }
+    directory.write(RESULTS, &results).unwrap();
+    let page = page(&folder);
+    assert_order(
+        &page,
+        &["(fencing)</h2>", "(handoff)</h2>", "Accepted with --accept"],
+    );
+    assert_eq!(page.matches("What happened").count(), 2);
+}
+
+#[test]
 fn page_begins_with_the_verdict() {
     let page = page(&run_folder("invalid", 20));
     assert_order(

@@ -7,13 +7,13 @@ fn run_library(library: &str, arguments: &str) -> Run {
     let adapter = project.path().join("adapter");
     let created = jepsen().args(["new", "--lock"]).arg(adapter).output();
     assert!(created.unwrap().status.success());
-    let nemesis = if arguments.contains("--trial") {
-        "all"
-    } else {
-        "none"
+    let options = match ["--trial", "--repeat"].map(|it| arguments.contains(it)) {
+        [true, true] => "--nemesis all",
+        [true, false] => "--nemesis all --repeat 0s",
+        [false, _] => "--nemesis none",
     };
     let arguments =
-        format!("--system tests/harness/lock_library.py --nemesis {nemesis} --seed 1 {arguments}");
+        format!("--system tests/harness/lock_library.py {options} --seed 1 {arguments}");
     let mut command = run_command(&arguments, folder.path());
     command.env("PYTHONPATH", project.path());
     let output = command.env("LIBRARY", library).output().unwrap();
@@ -31,6 +31,11 @@ fn a_correct_library_passes_a_sample_of_the_trials_and_is_told_its_share() {
     let trials = &run.json("results.json")["trials"];
     assert!(trials["covered"].as_u64() > Some(0), "{words}");
     assert!(words.contains("trials: they need a longer --search"));
+    assert!(
+        run.json("results.json")["why"]
+            .to_string()
+            .contains("pairs of cast, role, fault and duration")
+    );
     assert_eq!(words.matches("left out").count(), 1, "{words}");
     let log = std::fs::read_to_string(run.folder.path().join("clients/0.log")).unwrap();
     assert!(log.contains("this line belongs") && !words.contains("this line belongs"));
@@ -62,6 +67,30 @@ fn a_trial_hits_its_round_trip_and_tells_the_story() {
 }
 
 #[test]
+fn an_accepted_finding_is_reported_but_does_not_fail_the_run() {
+    let folder = temporary_folder();
+    let junit = folder.path().join("junit.xml");
+    let accept = "--accept linearizability,expiry";
+    let trial = "--trial holder,rival/1.hold.1/kill-short";
+    let run = run_library(
+        "stuck",
+        &format!("{trial} {accept} --junit {}", junit.display()),
+    );
+    run.must_end(
+        0,
+        "accepted findings: expiry; 1 of 1 runs of the trial failed",
+    );
+    run.must_end(0, "invalid  expiry (accepted)");
+    run.must_end(0, &format!("{accept} {trial}\n"));
+    let junit = std::fs::read_to_string(junit).unwrap();
+    assert!(
+        junit.contains(r#"name="expiry"><skipped message="accepted: "#),
+        "{junit}"
+    );
+    run_library("stuck", "--accept stuck").must_end(3, "one of these checks: holder overlap");
+}
+
+#[test]
 fn a_library_may_give_up_a_lock_if_it_tells_the_holder() {
     run_library("correct", "--trial holder,rival/1.renew.1/reset-short")
         .must_end(0, "1 of 1 trials");
@@ -89,8 +118,11 @@ fn a_lock_that_lasts_as_long_as_its_process_is_freed_by_killing_the_client() {
 
 #[test]
 fn a_stuck_lock_is_invalid_whatever_its_rejections_are_called() {
-    let run = run_library("stuck", "--trial holder,rival/1.hold.1/kill-short");
-    assert_eq!(run.check("expiry")["verdict"], "invalid", "{}", run.words());
+    let run = run_library(
+        "stuck",
+        "--trial holder,rival/1.hold.1/kill-short --accept handoff",
+    );
+    run.must_end(1, "failed: expiry");
 }
 
 #[test]
@@ -141,4 +173,42 @@ fn a_mistake_in_the_adapter_stops_the_run_and_is_quoted() {
     let run = run_library("misspelled", "--time 1s --clients 3");
     run.must_end(2, "of the adapter: AttributeError");
     run.must_end(2, "`acquire` never succeeded. Its first error");
+}
+
+mod real_time {
+    use super::*;
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn a_replay_counts_all_of_its_failed_runs() {
+        let run = run_library(
+            "two-steps",
+            "--trial holder,rival/1.release.2/delay-long --repeat 20s --clients 60",
+        );
+        let runs = &run.json("results.json")["runs"];
+        // A check keeps only 25 findings.
+        assert!(runs["failed"].as_u64() > Some(25), "{}", run.words());
+        assert_eq!(runs["failed"], runs["total"], "{}", run.words());
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn a_lock_fails_only_if_its_renewals_add_up() {
+        let trial = "--trial dead,waiter,waiter/healthy-long --repeat 2s";
+        run_library("adding", trial).must_end(1, "a renewal adds to the remaining time");
+        run_library("subscribing", trial).must_end(0, "; 0 of ");
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn a_search_waits_for_a_slow_start_or_says_why_it_could_not() {
+        run_library("slow", "--time 1s --search 5s --clients 6").must_end(0, "; covered ");
+        let run = run_library("rejecting", "--time 1s --clients 3");
+        assert!(
+            run.words().contains("the search could not start, because"),
+            "{}",
+            run.words()
+        );
+        assert!(!run.words().contains("longer --search"), "{}", run.words());
+    }
 }
