@@ -20,6 +20,7 @@ def acquire(client: Any, request: Request) -> Any:
 serve(
     features=["wait", "auto-renew", "shared"],
     faults=["clients"],
+    fixed_ttl=1,  # Others evict a holder that has not responded for this long.
     connect=lambda host, port: redis.Redis(host, port, socket_timeout=10, decode_responses=True),
     acquire=acquire,
     release=lambda lock: lock.release(),

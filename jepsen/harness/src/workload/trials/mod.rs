@@ -217,7 +217,7 @@ impl<'s> Search<'s> {
     ) -> Batch {
         let (mut batch, mut next) = (Batch::new(), Some(first));
         while let Some(trial) = next
-            && let Some(team) = pool.lend(trial.clients())
+            && let Some(team) = pool.lend(trial)
         {
             let prefix = if trial.expects_handoff() {
                 HANDOFFS

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 use itertools::Itertools;
 use tokio::time::{Instant, timeout_at};
 
-use super::try_other_lock;
+use super::{Trial, try_other_lock};
 use crate::workload::Client;
 use crate::workload::client::{START_TIMEOUT, TIMEOUT};
 
@@ -60,8 +60,10 @@ impl Pool {
         self.running_spares > 0
     }
 
-    pub(super) fn lend(&mut self, count: usize) -> Option<Vec<Client>> {
-        if count > self.idle.len() || self.lent + count > self.regular && !self.has_room {
+    /// Before an outage, the machine's load comes from the reconnections after the last one, so it does not count.
+    pub(super) fn lend(&mut self, trial: Trial) -> Option<Vec<Client>> {
+        let (count, has_room) = (trial.clients(), self.has_room || trial.hits_server());
+        if count > self.idle.len() || self.lent + count > self.regular && !has_room {
             return None;
         }
         self.lent += count;
