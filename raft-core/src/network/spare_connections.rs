@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -14,6 +15,9 @@ use super::channel::Stream;
 use super::tls::TlsError;
 use crate::types::NodeId;
 
+/// How often a spare connection is replaced. Replacing shows whether new connections can still be opened. It is also
+/// needed because firewalls forget idle connections.
+pub(super) const REPLACE_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of spare connections. Without it, a caller could add any number by using a new id each time.
 const MAX_HELD: usize = 64;
 

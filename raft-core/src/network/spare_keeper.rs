@@ -13,11 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::channel::Stream;
 use super::connection::Dialer;
 use super::server::{Acceptor, Caller, Handshaker};
+use super::spare_connections::REPLACE_INTERVAL;
 use crate::types::{Member, NodeId};
 
-/// How often a spare connection is replaced. Replacing shows whether new connections can still be opened. It is also
-/// needed because firewalls forget idle connections.
-pub(super) const REPLACE_INTERVAL: Duration = Duration::from_secs(3);
 /// The time until the next attempt if a connection could not be opened, or ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Faults that end within this time are not logged. The restart of a node takes less time.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::network::messages::{Process, ProcessId, Rejection};
-use crate::network::spare_keeper::REPLACE_INTERVAL;
+use crate::network::spare_connections::REPLACE_INTERVAL;
 use crate::timing::Timing;
 
 /// How many rejected processes are tracked for each member.
