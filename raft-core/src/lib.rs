@@ -62,7 +62,7 @@ mod types;
 
 pub use cluster::backup::{BackupInfo, Restored, restore, verify_backup};
 pub use cluster::bootstrap::{Bootstrapped, bootstrap_alone};
-pub use cluster::checkpoints::StateComparison;
+pub use cluster::comparisons::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;

@@ -130,8 +130,8 @@ pub(crate) struct Timing {
     pub spare_timeout: Duration,
     /// A member that does not answer within this time has not confirmed its command version.
     pub version_timeout: Duration,
-    /// How long the commit of a checkpoint may take.
-    pub checkpoint_timeout: Duration,
+    /// How long the commit of a comparison entry may take.
+    pub comparison_entry_timeout: Duration,
     /// How long a node waits for a change of its own membership.
     pub own_change_timeout: Duration,
     /// How long a node has to connect to the others, and to ask whether it was removed.
@@ -231,7 +231,7 @@ impl Timing {
             connect_step_timeout: ms(1_500).max(delay_cap),
             spare_timeout: ms(800) + round_trips,
             version_timeout: ms(1_000) + delays,
-            checkpoint_timeout: ms(2_000) + delays,
+            comparison_entry_timeout: ms(2_000) + delays,
             own_change_timeout: ms(10_000) + delays,
             removal_check_timeout: ms(1_000) + 2 * round_trips,
 

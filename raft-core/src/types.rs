@@ -180,12 +180,12 @@ impl Proposal {
     }
 
     /// An entry without commands, at which every node hashes its state. Its stamp is random and means nothing, so that
-    /// the checkpoints of two different histories differ.
-    pub fn checkpoint() -> Self {
+    /// the comparison entries of two different histories differ.
+    pub fn comparison() -> Self {
         Self::new(random(RngExt::random), Vec::new())
     }
 
-    pub fn is_checkpoint(&self) -> bool {
+    pub fn is_comparison(&self) -> bool {
         self.has_no_commands() && self.command.is_empty()
     }
 

@@ -153,7 +153,7 @@ impl MembershipCoordinator {
                 .iter()
                 .map(|(node, member)| self.check_understands(*node, member, version));
             try_join_all(asked).await?;
-            self.checkpoints.check_all_agree().await?;
+            self.comparisons.check_all_agree().await?;
             confirmed.extend(members.into_keys());
         }
     }

@@ -14,7 +14,7 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::checkpoints::Checkpoints;
+use super::comparisons::Comparisons;
 use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
 use crate::consensus::proposal_router::ProposalRouter;
@@ -48,7 +48,7 @@ pub(crate) struct MembershipCoordinator {
     pub refused_version: Mutex<Option<RefusedVersion>>,
     /// Locked while this node, as the leader, raises the version of commands.
     pub raising_version: Arc<Mutex<()>>,
-    pub checkpoints: Checkpoints,
+    pub comparisons: Comparisons,
     pub liveness: Arc<Liveness>,
 }
 

@@ -9,7 +9,7 @@
 //!   `snapshot_receiver` takes their snapshots, and `questions` serves the program on top. `moved_members` finds members
 //!   that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
-//!   `divergence` stops a node whose data contradicts the data of the others. `checkpoints` gets the hashes of their states.
+//!   `divergence` stops a node whose data contradicts the data of the others. `comparisons` gets the hashes of their states.
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
@@ -20,9 +20,9 @@
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod bootstrap_permission;
-pub(crate) mod checkpoints;
 pub(crate) mod clone_marker;
 mod command_version;
+pub(crate) mod comparisons;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
 pub(crate) mod failed_copies;

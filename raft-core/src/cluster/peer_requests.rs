@@ -132,12 +132,14 @@ impl PeerRequests {
                     Err(error) => Reply::Failed(error.to_string()),
                 },
             ),
-            Request::Checkpoint => Ok(match self.coordinator.checkpoints.append().await {
-                Ok(index) => Reply::Checkpoint { index },
-                Err(error) => Reply::Failed(error.to_string()),
-            }),
+            Request::ComparisonEntry => {
+                Ok(match self.coordinator.comparisons.append_entry().await {
+                    Ok(index) => Reply::ComparisonEntry { index },
+                    Err(error) => Reply::Failed(error.to_string()),
+                })
+            }
             Request::StateHash { index, build } => {
-                Ok(self.coordinator.checkpoints.answer_hash(index, build).await)
+                Ok(self.coordinator.comparisons.answer_hash(index, build).await)
             }
             // Otherwise the leader would wait for a hash that never comes.
             Request::CommandVersion if self.divergence.is_found() => {

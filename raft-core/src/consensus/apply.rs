@@ -374,7 +374,7 @@ async fn next_batch(
         let is_last = match &item.0.payload {
             EntryPayload::Normal(proposal) => {
                 bytes += proposal.command.len();
-                bytes >= MAX_BATCH_BYTES || proposal.is_checkpoint()
+                bytes >= MAX_BATCH_BYTES || proposal.is_comparison()
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };

@@ -1,8 +1,8 @@
-//! Hashes the state at each checkpoint, and remembers the newest hashes.
+//! Hashes the state at each comparison entry, and remembers the newest hashes.
 //!
-//! A checkpoint is a log entry without commands. Applying it only freezes the state, as for a snapshot. Another thread
-//! hashes the frozen state, so commands are not delayed. If checkpoints come faster than the state can be hashed, for
-//! example while a node replays its log, only the newest is hashed.
+//! A comparison entry has no commands. Applying it only freezes the state, as for a snapshot. Another thread hashes the
+//! frozen state, so commands are not delayed. If such entries come faster than the state can be hashed, for example
+//! while a node replays its log, only the newest is hashed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -23,7 +23,7 @@ const KEPT_HASHES: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct StateHashes {
-    /// The newest checkpoint that waits to be hashed.
+    /// The newest state that waits to be hashed, with the index of its comparison entry.
     frozen: Mutex<Option<(u64, SnapshotWriter)>>,
     has_frozen: Notify,
     progress: watch::Sender<Progress>,
@@ -31,11 +31,11 @@ pub(crate) struct StateHashes {
 
 #[derive(Default)]
 struct Progress {
-    /// The newest hashes, by the log index of their checkpoint.
+    /// The newest hashes, by the log index of their comparison entry.
     hashes: BTreeMap<u64, StateHash>,
-    /// The newest checkpoint that this node has applied.
+    /// The newest comparison entry that this node has applied.
     reached: u64,
-    /// No further hash will come for the checkpoints up to this one.
+    /// No further hash will come for the comparison entries up to this one.
     finished: u64,
 }
 
@@ -49,7 +49,7 @@ impl Drop for Hashing<'_> {
 }
 
 impl StateHashes {
-    /// Takes the state at the checkpoint `index`.
+    /// Takes the state at the comparison entry `index`.
     pub fn add(&self, index: u64, state: SnapshotWriter) {
         *self.frozen.lock() = Some((index, state));
         self.progress
@@ -83,8 +83,8 @@ impl StateHashes {
         progress.finished < progress.reached
     }
 
-    /// Returns the hash at the checkpoint `index`. `None` if it has failed, was skipped or forgotten, or if this node does
-    /// not apply the checkpoint within `limit`. Hashing has no limit, because its time grows with the state.
+    /// Returns the hash at the comparison entry `index`. `None` if it has failed, was skipped or forgotten, or if this
+    /// node does not apply the entry within `limit`. Hashing has no limit, because its time grows with the state.
     pub async fn wait_for(&self, index: u64, limit: Duration) -> Option<StateHash> {
         let mut progress = self.progress.subscribe();
         let reached = progress.wait_for(|it| it.reached >= index);
@@ -93,7 +93,7 @@ impl StateHashes {
         finished.hashes.get(&index).copied()
     }
 
-    /// The newest checkpoint's index and hash, if it comes after `index`.
+    /// The newest comparison entry's index and hash, if it comes after `index`.
     pub fn newest_after(&self, index: u64) -> Option<(u64, StateHash)> {
         let progress = self.progress.borrow();
         let (newest, hash) = progress.hashes.last_key_value()?;
@@ -141,7 +141,7 @@ mod tests {
     use crate::node::tests::LONG;
 
     #[tokio::test]
-    async fn limit_is_for_reaching_the_checkpoint_and_not_for_hashing() {
+    async fn limit_is_for_reaching_the_entry_and_not_for_hashing() {
         let (hashes, limit) = (Arc::<StateHashes>::default(), Duration::from_millis(1));
         tokio::spawn(hashes.clone().hash_states());
         assert_eq!(hashes.wait_for(7, limit).await, None);

@@ -174,7 +174,7 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         self.with_machine(|opened| {
             let responses = opened.apply(entries)?;
             let frozen = match entries.last().map(|entry| &entry.payload) {
-                Some(EntryPayload::Normal(it)) if it.is_checkpoint() => {
+                Some(EntryPayload::Normal(it)) if it.is_comparison() => {
                     opened.freeze_for_comparison()
                 }
                 _ => None,

@@ -163,9 +163,9 @@ pub(crate) enum Request {
         vote: Vote,
         index: u64,
     },
-    /// Asks the leader to commit a checkpoint, at which all members hash their states.
-    Checkpoint,
-    /// Asks for the hash of the state at the checkpoint `index`.
+    /// Asks the leader to commit a comparison entry, at which all members hash their states.
+    ComparisonEntry,
+    /// Asks for the hash of the state at the comparison entry `index`.
     StateHash {
         index: u64,
         /// The caller's. Older builds neither send nor read it.
@@ -230,7 +230,7 @@ pub(crate) enum Reply {
     DiskFull,
     HasSpace(bool),
     Entry(LeadersEntry),
-    Checkpoint {
+    ComparisonEntry {
         index: u64,
     },
     StateHash {

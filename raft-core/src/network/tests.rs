@@ -341,7 +341,7 @@ async fn long_call_lasts_as_long_as_the_peer_responds() {
     };
     let began = Instant::now();
     let reply = tokio::select! {
-        reply = connection.call_while_responsive(&Request::Checkpoint, SILENCE) => reply,
+        reply = connection.call_while_responsive(&Request::ComparisonEntry, SILENCE) => reply,
         ended = writer => panic!("{ended:?}"),
         never = serve => never,
     };

@@ -35,7 +35,7 @@ use tokio_util::sync::DropGuard;
 pub(crate) use self::state_changes::StateChanges;
 use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
-use crate::cluster::checkpoints::StateComparison;
+use crate::cluster::comparisons::StateComparison;
 use crate::cluster::divergence::{Divergence, Finding};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::questions::{Question, Questions};
@@ -416,7 +416,7 @@ impl RaftNode {
         &self,
         deadline: std::time::Instant,
     ) -> BoxFuture<'_, Result<StateComparison, CompareError>> {
-        Box::pin(self.coordinator.checkpoints.compare_states(deadline.into()))
+        Box::pin(self.coordinator.comparisons.compare_states(deadline.into()))
     }
 
     /// Whether this node is the leader, as far as it knows. To wait for that, see [`while_leader`](Self::while_leader).

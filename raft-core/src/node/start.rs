@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use super::RaftNode;
 use super::open::open;
 use super::tasks::Tasks;
-use crate::cluster::checkpoints::Checkpoints;
+use crate::cluster::comparisons::Comparisons;
 use crate::cluster::divergence::Divergence;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::self_membership::{SelfMembership, State};
@@ -167,7 +167,7 @@ async fn start_parts(
         opened.snapshots.clone(),
         batches,
     ));
-    let checkpoints = Checkpoints {
+    let comparisons = Comparisons {
         raft: raft.clone(),
         machine: opened.machine.clone(),
         links,
@@ -185,7 +185,7 @@ async fn start_parts(
         changing: Arc::default(),
         refused_version: Mutex::default(),
         raising_version: Arc::default(),
-        checkpoints,
+        comparisons,
         liveness: liveness.clone(),
     });
     let divergence = Divergence::new(coordinator.clone(), config.data_directory.clone());

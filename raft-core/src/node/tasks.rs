@@ -77,15 +77,15 @@ impl Tasks {
             serve_peers(self.acceptor, dialer, bootstrap(), spares, serve).boxed(),
             // Begins a new term when a follower has lost entries.
             watch_for_rollbacks(coordinator(), network.lost_entries).boxed(),
-            // Hashes the state at each checkpoint.
+            // Hashes the state at each comparison entry.
             node.coordinator
-                .checkpoints
+                .comparisons
                 .hashes
                 .clone()
                 .hash_states()
                 .boxed(),
-            // On the leader, appends the checkpoints.
-            divergence().append_checkpoints().boxed(),
+            // On the leader, appends the comparison entries.
+            divergence().append_comparison_entries().boxed(),
             // Compares each hash with those of the other members.
             divergence().check_hashes().boxed(),
             // Stops this node if it has diverged.

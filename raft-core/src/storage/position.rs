@@ -52,7 +52,7 @@ impl Position {
                 self.meta.last_membership = membership;
                 Work::Nothing
             }
-            EntryPayload::Normal(proposal) if proposal.is_checkpoint() => Work::Compare,
+            EntryPayload::Normal(proposal) if proposal.is_comparison() => Work::Compare,
             EntryPayload::Normal(proposal) => match proposal.raised_version() {
                 Some(version) => {
                     MachineFailure::check_version(version, understood)?;

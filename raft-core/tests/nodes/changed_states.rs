@@ -99,7 +99,7 @@ async fn assert_agrees(node: &RaftNode, nodes: usize) {
                 hashes.iter().all_equal() && hashes.len() <= nodes,
                 "{hashes:?}"
             );
-            // A node hashes only the newest checkpoint, and the leader may have appended another.
+            // A node hashes only the newest comparison entry, and the leader may have appended another.
             if hashes.len() == nodes {
                 break;
             }

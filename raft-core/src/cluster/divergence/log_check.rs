@@ -164,7 +164,7 @@ impl Divergence {
         vote: Vote,
         index: u64,
     ) -> io::Result<LeadersEntry> {
-        self.hasten_checkpoint();
+        self.hasten_comparison();
         let entry = hashed_entry(log, index).await?;
         // Check these after reading. A node changes its vote before it lets another leader remove entries. A leader that
         // has restarted still has its vote, but may have lost entries that only its followers had synced.

@@ -64,8 +64,8 @@ pub(crate) struct Divergence {
     finding: watch::Sender<Finding>,
     /// The other nodes that have said that they have diverged.
     peers: Mutex<BTreeSet<NodeId>>,
-    /// When this node, as the leader, appends the next checkpoint.
-    checkpoint_due: Mutex<Instant>,
+    /// When this node, as the leader, appends the next comparison entry.
+    comparison_due: Mutex<Instant>,
 }
 
 impl Divergence {
@@ -75,7 +75,7 @@ impl Divergence {
             data_directory,
             finding: watch::Sender::new(Finding::None),
             peers: Mutex::default(),
-            checkpoint_due: Mutex::new(Instant::now()),
+            comparison_due: Mutex::new(Instant::now()),
         }
     }
 

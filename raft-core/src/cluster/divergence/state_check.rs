@@ -1,7 +1,7 @@
 //! Stops this node if its state differs from that of the other members.
 //!
-//! The leader appends a checkpoint, regularly and on request. At each one, every node asks the other members for their
-//! hashes, and decides for itself whether it must stop.
+//! The leader appends a comparison entry, regularly and on request. At each one, every node asks the other members for
+//! their hashes, and decides for itself whether it must stop.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,18 +13,19 @@ use itertools::Itertools;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Divergence, Mark};
-use crate::cluster::checkpoints::{Answer, Checkpoints, HASH_TIMEOUT, StateComparison};
+use crate::cluster::comparisons::{Answer, Comparisons, HASH_TIMEOUT, StateComparison};
 use crate::failure::{NodeFailure, StartError, run_blocking};
 use crate::machine::MachineFailure;
 use crate::membership::{Membership, majority_of};
 use crate::storage::diverged_builds;
 use crate::types::{NodeId, StateHash};
 
-/// A checkpoint comes this long after an election, and after a member has connected again.
-const EARLY_CHECKPOINT: Duration = Duration::from_secs(10);
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+/// The states are compared this long after an election, and after a member has connected again.
+const EARLY_COMPARISON: Duration = Duration::from_secs(10);
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(300);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// While the leader hashes, only a tenth of the time counts. Otherwise a large state would be hashed all the time.
+/// Each second in which the leader hashes postpones the next comparison by this much. Otherwise a large state would be
+/// hashed all the time.
 const POSTPONEMENT_PER_CHECK: Duration = Duration::from_millis(900);
 /// How long a start waits for a leader that lets it compare a state which has differed before.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -78,12 +79,12 @@ impl StateComparison {
 }
 
 impl Divergence {
-    fn checkpoints(&self) -> &Checkpoints {
-        &self.coordinator.checkpoints
+    fn comparisons(&self) -> &Comparisons {
+        &self.coordinator.comparisons
     }
 
-    /// Appends a checkpoint now and then, while this node leads. Runs for the life of the node.
-    pub async fn append_checkpoints(self: Arc<Self>) {
+    /// Appends comparison entries periodically, while this node is the leader. Runs for the life of the node.
+    pub async fn append_comparison_entries(self: Arc<Self>) {
         let mut led_term = None;
         loop {
             sleep(LEADER_CHECK_INTERVAL).await;
@@ -91,49 +92,49 @@ impl Divergence {
                 continue;
             };
             if led_term.replace(leader.term()) != Some(leader.term()) {
-                *self.checkpoint_due.lock() = Instant::now() + EARLY_CHECKPOINT;
+                *self.comparison_due.lock() = Instant::now() + EARLY_COMPARISON;
             }
-            if self.checkpoints().hashes.is_hashing() {
-                *self.checkpoint_due.lock() += POSTPONEMENT_PER_CHECK;
+            if self.comparisons().hashes.is_hashing() {
+                *self.comparison_due.lock() += POSTPONEMENT_PER_CHECK;
             }
-            if Instant::now() >= *self.checkpoint_due.lock() {
-                *self.checkpoint_due.lock() = Instant::now() + CHECKPOINT_INTERVAL;
-                if let Err(error) = self.checkpoints().append().await {
-                    tracing::debug!(%error, "no checkpoint was appended");
-                    self.hasten_checkpoint();
+            if Instant::now() >= *self.comparison_due.lock() {
+                *self.comparison_due.lock() = Instant::now() + COMPARISON_INTERVAL;
+                if let Err(error) = self.comparisons().append_entry().await {
+                    tracing::debug!(%error, "no comparison entry was appended");
+                    self.hasten_comparison();
                 }
             }
         }
     }
 
-    /// Lets the next checkpoint come soon.
-    pub(super) fn hasten_checkpoint(&self) {
-        let mut due = self.checkpoint_due.lock();
-        *due = (Instant::now() + EARLY_CHECKPOINT).min(*due);
+    /// Schedules the next comparison within [`EARLY_COMPARISON`].
+    pub(super) fn hasten_comparison(&self) {
+        let mut due = self.comparison_due.lock();
+        *due = (Instant::now() + EARLY_COMPARISON).min(*due);
     }
 
     /// If this node's state has differed before, compares the state at once. The data may be to blame, and
-    /// the node must not serve it until the next regular checkpoint. Returns whether the state differs again.
+    /// the node must not serve it until the next regular comparison. Returns whether the state differs again.
     pub async fn recheck(&self) -> Result<bool, StartError> {
         let path = self.data_directory.clone();
         let has_differed = run_blocking(move || Ok(diverged_builds::has_any(&path)?)).await?;
         if !has_differed || !self.coordinator.machine.is_comparable() {
             return Ok(false);
         }
-        let checkpoint = async {
+        let appended = async {
             loop {
-                match self.checkpoints().request().await {
+                match self.comparisons().request_entry().await {
                     Ok(index) => return index,
                     Err(_) => sleep(RECHECK_PAUSE).await,
                 }
             }
         };
-        // The next leader appends a checkpoint of its own accord.
-        let Ok(index) = timeout_at(Instant::now() + RECHECK_TIMEOUT, checkpoint).await else {
+        // The next leader appends a comparison entry anyway.
+        let Ok(index) = timeout_at(Instant::now() + RECHECK_TIMEOUT, appended).await else {
             return Ok(false);
         };
-        let hashes = &self.checkpoints().hashes;
-        // A later checkpoint may replace this one.
+        let hashes = &self.comparisons().hashes;
+        // A later comparison entry may replace this one.
         hashes.wait_for(index, HASH_TIMEOUT).await;
         if let Some((index, own)) = hashes.newest_after(index.saturating_sub(1))
             && self.check_hash(index, own, true).await
@@ -149,7 +150,7 @@ impl Divergence {
         let mut checked = 0;
         loop {
             let (index, own) = self
-                .checkpoints()
+                .comparisons()
                 .hashes
                 .wait_for_newest_after(checked)
                 .await;
@@ -158,15 +159,15 @@ impl Divergence {
         }
     }
 
-    /// Stops this node if `own`, its hash at the checkpoint `index`, is wrong or may be. Returns whether a majority has
-    /// confirmed it. A node that `is_starting` waits for no further members then.
+    /// Stops this node if `own`, its hash at the comparison entry `index`, is wrong or may be. Returns whether a
+    /// majority has confirmed it. If `is_starting`, returns as soon as a majority has.
     async fn check_hash(&self, index: u64, own: StateHash, is_starting: bool) -> bool {
         let hashes = [(self.coordinator.identity.node, Some(own))].into();
         let mut comparison = StateComparison { index, hashes };
         let membership = self.coordinator.status().membership;
         // A member whose hashing hangs must not keep this node from its next comparison.
-        let next = self.checkpoints().hashes.wait_for_newest_after(index);
-        let answers = self.checkpoints().ask_for_hashes(index, Duration::MAX);
+        let next = self.comparisons().hashes.wait_for_newest_after(index);
+        let answers = self.comparisons().ask_for_hashes(index, Duration::MAX);
         let mut answers = pin!(answers.take_until(join(next, sleep(HASH_TIMEOUT))));
         let mut of_same_build = Vec::new();
         while let Some(Answer {
@@ -212,7 +213,7 @@ impl Divergence {
 
     /// Stops this node, whose state differs from that of the same build.
     fn report_state(&self, why: String, is_outvoted: bool) {
-        let (why, mark) = match self.checkpoints().build.code {
+        let (why, mark) = match self.comparisons().build.code {
             Some(code) => {
                 let why = format!("{why}. {SUSPECT_THE_CODE}");
                 (why.clone(), Mark::OneBuild(code, why))

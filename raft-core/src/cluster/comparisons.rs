@@ -1,6 +1,6 @@
 //! Gets the hashes of the states of all members at the same log index.
 //!
-//! The leader appends a *checkpoint*, and each node hashes its state at that entry (see `consensus::state_hashes`).
+//! The leader appends a *comparison entry*, and each node hashes its state at that entry (see `consensus::state_hashes`).
 //!
 //! A new version of the machine may have another type of state. So a node neither gives its hash to a member of another
 //! version, nor counts that member's hash.
@@ -27,7 +27,7 @@ use crate::network::{PeerLinks, Reply, Request};
 use crate::status::other_members;
 use crate::types::{NodeId, Proposal, StateHash, TypeConfig};
 
-/// How long a node waits for a member to apply a checkpoint, or to respond while it hashes its state.
+/// How long a node waits for a member to apply a comparison entry, or to respond while it hashes its state.
 pub(super) const HASH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of [`RaftNode::compare_states`](crate::RaftNode::compare_states).
@@ -48,7 +48,7 @@ pub(super) struct Answer {
     pub has_same_build: bool,
 }
 
-pub(crate) struct Checkpoints {
+pub(crate) struct Comparisons {
     pub raft: Raft<TypeConfig, Applier>,
     pub machine: Arc<dyn AnyMachine>,
     pub links: Arc<PeerLinks>,
@@ -59,26 +59,26 @@ pub(crate) struct Checkpoints {
     pub hashes: Arc<StateHashes>,
 }
 
-impl Checkpoints {
-    /// Commits a checkpoint and returns its index. Only for the leader.
-    pub async fn append(&self) -> Result<u64, CompareError> {
+impl Comparisons {
+    /// Commits a comparison entry and returns its index. Only for the leader.
+    pub async fn append_entry(&self) -> Result<u64, CompareError> {
         if !self.machine.is_comparable() {
             return Err(CompareError::Unsupported);
         }
-        let written = self.raft.client_write(Proposal::checkpoint());
-        let limit = self.links.timing().checkpoint_timeout;
+        let written = self.raft.client_write(Proposal::comparison());
+        let limit = self.links.timing().comparison_entry_timeout;
         match timeout(limit, written).await {
             Ok(Ok(written)) => Ok(written.log_id.index),
             Ok(Err(_)) | Err(_) => Err(CompareError::NoLeader),
         }
     }
 
-    /// Lets the leader append a checkpoint, and collects the hashes of all members.
+    /// Lets the leader append a comparison entry, and collects the hashes of all members.
     pub async fn compare_states(&self, deadline: Instant) -> Result<StateComparison, CompareError> {
         if !self.machine.is_comparable() {
             return Err(CompareError::Unsupported);
         }
-        let index = timeout_at(deadline, self.request())
+        let index = timeout_at(deadline, self.request_entry())
             .await
             .map_err(|_| CompareError::NoLeader)??;
         let limit = deadline.saturating_duration_since(Instant::now());
@@ -93,7 +93,7 @@ impl Checkpoints {
 
     /// Fails unless all members have the same state, or the machine has nothing to compare. Only for the leader.
     pub async fn check_all_agree(&self) -> Result<(), MembershipError> {
-        let index = match self.append().await {
+        let index = match self.append_entry().await {
             Ok(index) => index,
             Err(CompareError::Unsupported) => return Ok(()),
             Err(_) => return Err(MembershipError::NoLeader),
@@ -109,7 +109,7 @@ impl Checkpoints {
         }
     }
 
-    /// Returns each member's hash at the checkpoint `index`. `limit` is for the other members.
+    /// Returns each member's hash at the comparison entry `index`. `limit` is for the other members.
     async fn collect_hashes(
         &self,
         index: u64,
@@ -124,25 +124,25 @@ impl Checkpoints {
         hashes
     }
 
-    /// Lets the leader commit a checkpoint, and returns its index.
-    pub async fn request(&self) -> Result<u64, CompareError> {
+    /// Lets the leader commit a comparison entry, and returns its index.
+    pub async fn request_entry(&self) -> Result<u64, CompareError> {
         let leader = self.liveness.leader(&self.raft.metrics().borrow_watched());
         let leader = leader.ok_or(CompareError::NoLeader)?;
         if leader == *self.raft.node_id() {
-            return self.append().await;
+            return self.append_entry().await;
         }
-        let limit = 2 * self.links.timing().checkpoint_timeout;
+        let limit = 2 * self.links.timing().comparison_entry_timeout;
         match self
             .links
-            .call_apart(leader, &Request::Checkpoint, limit)
+            .call_apart(leader, &Request::ComparisonEntry, limit)
             .await
         {
-            Ok(Reply::Checkpoint { index }) => Ok(index),
+            Ok(Reply::ComparisonEntry { index }) => Ok(index),
             Ok(_) | Err(_) => Err(CompareError::NoLeader),
         }
     }
 
-    /// Answers a member with the build `caller`, which asks for the hash at the checkpoint `index`.
+    /// Answers a member with the build `caller`, which asks for the hash at the comparison entry `index`.
     pub async fn answer_hash(&self, index: u64, caller: Option<Build>) -> Reply {
         let hash = if self.build.can_agree_with(caller) {
             self.hashes.wait_for(index, HASH_TIMEOUT).await
@@ -153,7 +153,7 @@ impl Checkpoints {
         Reply::StateHash { hash, build }
     }
 
-    /// Asks the other members for their hashes at the checkpoint `index`. Yields the answers as they arrive.
+    /// Asks the other members for their hashes at the comparison entry `index`. Yields the answers as they arrive.
     pub(super) fn ask_for_hashes(&self, index: u64, limit: Duration) -> impl Stream<Item = Answer> {
         let (peers, own) = (&self.links, self.build);
         let ask = move |member| async move {
