@@ -14,8 +14,9 @@ use crate::machine::{
     Build, MachineFailure, StateMachine, decode_command, for_each_command, restore_machine,
 };
 use crate::membership::Membership;
-use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS};
+use crate::storage::data_directory::{LOG, SNAPSHOTS};
 use crate::storage::diverged_builds;
+use crate::storage::identity::Identity;
 use crate::storage::log::{Examined, check_snapshot, examine};
 use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
 use crate::types::{ClusterId, Entry, LogId, NodeId, SnapshotMeta};

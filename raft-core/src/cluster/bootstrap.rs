@@ -40,7 +40,8 @@ use crate::network::{
 };
 use crate::runtime::blocking;
 use crate::simulated_host::random;
-use crate::storage::data_directory::{Bootstrap, DataDirectory, Identity, InitialMember, Joined};
+use crate::storage::data_directory::DataDirectory;
+use crate::storage::identity::{Bootstrap, Identity, InitialMember, Joined};
 use crate::types::{ClusterId, Member, NodeId, TypeConfig};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);

@@ -20,7 +20,7 @@ use crate::membership::{
     Membership, MembershipChange, MembershipError, MembershipRequest, MembershipVersion,
 };
 use crate::network::LogThrottle;
-use crate::storage::data_directory::Joined;
+use crate::storage::identity::Joined;
 use crate::types::Member;
 
 /// How often the task checks whether there is something to request.

@@ -16,7 +16,8 @@ use crate::cluster::backup::{self, BackupInfo, Restored};
 use crate::cluster::survivor::backup_info;
 use crate::failure::StartError;
 use crate::inspection::{Inspection, inspect_from, list_divergence};
-use crate::storage::data_directory::{SNAPSHOTS, lock_shared};
+use crate::storage::data_directory::SNAPSHOTS;
+use crate::storage::directory_lock::lock_shared;
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, Entry, NodeId};
 

@@ -18,7 +18,7 @@ use super::{DiskError, DiskStateMachine, received};
 use crate::error::corrupt_data;
 use crate::failure::StartError;
 use crate::machine::{AnyMachine, Build, SnapshotWriter};
-use crate::storage::data_directory::open_locked;
+use crate::storage::directory_lock::open_locked;
 use crate::storage::erased_store::{ErasedStore, Responses, RestoredCopy};
 use crate::storage::log::LogStore;
 use crate::storage::partial_directory::{self, PartialDirectory};

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::{Build, Priority};
 use crate::membership::{ForwardedRequest, MembershipReply};
 use crate::status::NodeProgress;
-use crate::storage::data_directory::{Bootstrap, InitialMember};
+use crate::storage::identity::{Bootstrap, InitialMember};
 use crate::types::format::default_if_absent;
 use crate::types::{ClusterId, LogId, NodeId, ProposalId, StateHash, TypeConfig, Vote, format};
 

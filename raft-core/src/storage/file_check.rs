@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::data_directory::{IDENTITY, LOG, SNAPSHOTS};
+use super::data_directory::{LOG, SNAPSHOTS};
+use super::identity::IDENTITY;
 use super::log::{DATABASE, MARK};
 use crate::runtime::blocking;
 

@@ -6,15 +6,28 @@
 pub(crate) mod checksummed_file;
 pub(crate) mod codec;
 pub(crate) mod data_directory;
+pub(crate) mod directory_lock;
 pub(crate) mod diverged_builds;
 pub(crate) mod durable_fs;
 pub(crate) mod erased_store;
 pub(crate) mod file_check;
+pub(crate) mod identity;
 pub(crate) mod log;
 pub(crate) mod partial_directory;
 pub(crate) mod position;
 pub(crate) mod snapshots;
 pub(crate) mod unfinished_writes;
+
+use std::io;
+use std::path::Path;
+
+use crate::error::with_context;
+use crate::failure::StartError;
+
+/// Returns a function that adds the path of the data directory to an error.
+fn in_directory(path: &Path) -> impl Fn(io::Error) -> StartError {
+    move |error| with_context(format!("data directory {}", path.display()), error).into()
+}
 
 /// Flips every `step`-th bit of a file, one bit at a time. Yields the offset of the changed byte and the changed copy.
 #[cfg(test)]

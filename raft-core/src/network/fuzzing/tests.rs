@@ -11,7 +11,7 @@ use test_support::properties::{config, damaged, split};
 use tokio_util::io::StreamReader;
 
 use super::*;
-use crate::storage::data_directory::{Bootstrap, InitialMember};
+use crate::storage::identity::{Bootstrap, InitialMember};
 use crate::types::{ClusterId, Entry, LogId, Member, NodeId, Proposal, ProposalId, Vote};
 
 fn any_bytes() -> impl Strategy<Value = Bytes> {
