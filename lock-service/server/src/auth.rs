@@ -1,4 +1,4 @@
-//! Authentication and authorization: access tokens, each with a role and lock name prefixes.
+//! Authentication: [`Auth`] stores the access tokens, and finds the [`Caller`] for one. `roles` says what a caller may do.
 //!
 //! An access token is valid if its SHA-256 hash is in the lock table or in this node's --auth-file. Neither stores the
 //! access tokens themselves. The node reloads the file. If that fails, the old entries stay valid. Access tokens
@@ -17,6 +17,7 @@ mod file;
 mod issuers;
 mod jwt;
 mod keys;
+mod roles;
 mod signatures;
 mod workloads;
 
@@ -25,12 +26,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use derive_more::From;
 use lock_api::{Principal, TokenHash, Workload};
 pub use lock_model::Role;
 use lock_model::{AccessToken, AccessTokens, LockTable, TokenChange, TokenTerms};
 use parking_lot::Mutex;
-use serde::Deserialize;
 use tokio::sync::watch;
 use user_input::{Contents, Reload, Reloadable};
 
@@ -39,65 +38,16 @@ pub use self::file::make_token;
 use self::file::{FileTokens, load_file, read_file};
 pub use self::jwt::{MAX_CLAIM_BYTES, Rejection};
 pub use self::keys::KeySet;
+use self::roles::Trust;
+pub use self::roles::{Caller, FileRole, TokenOwner};
+use self::workloads::Verifier;
 pub use self::workloads::{FailingIssuer, VerifyError};
-use self::workloads::{Trust, Verified, Verifier};
 use crate::cluster_clock::unix_ms;
 use crate::files::{Trigger, is_stream};
 use crate::telemetry::metrics::auth_file_loaded;
 
 /// The name of a new cluster's first access token.
 const ADMIN: &str = "admin";
-/// The job with which `backup-palisade` records each verified backup.
-const BACKUP_JOB: &str = "palisade/backup";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, From)]
-#[serde(try_from = "String")]
-pub enum FileRole {
-    #[from]
-    OnLocks(Role),
-    /// May only read backups, and run the job [`BACKUP_JOB`].
-    Backup,
-}
-
-impl FileRole {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::OnLocks(role) => role.as_str(),
-            Self::Backup => "backup",
-        }
-    }
-
-    pub fn all() -> impl Iterator<Item = Self> {
-        Role::ALL
-            .into_iter()
-            .map(Self::OnLocks)
-            .chain([Self::Backup])
-    }
-}
-
-impl TryFrom<String> for FileRole {
-    type Error = &'static str;
-
-    fn try_from(name: String) -> Result<Self, Self::Error> {
-        Self::all()
-            .find(|role| role.as_str().eq_ignore_ascii_case(name.trim()))
-            .ok_or("unknown role, expected `read`, `lock`, `admin` or `backup`")
-    }
-}
-
-#[derive(Clone, Debug)]
-struct Grant {
-    role: Role,
-    prefix: String,
-}
-
-#[derive(Clone, Debug)]
-pub enum Caller {
-    /// This node requires no authentication: everything is allowed.
-    Anyone,
-    TokenOwner(Arc<TokenOwner>),
-    Workload(Arc<TokenOwner>, Arc<Verified>),
-}
 
 /// Why this token cannot acquire new locks.
 #[derive(Debug, thiserror::Error)]
@@ -108,84 +58,6 @@ pub enum Expiry {
     Signed { unix_ms: u64 },
     #[error("its issuer has withdrawn its key (`kid`)")]
     KeyWithdrawn,
-}
-
-#[derive(Debug)]
-pub struct TokenOwner {
-    pub name: Principal,
-    grants: Vec<Grant>,
-    /// Whether the owner may read backups without being an administrator.
-    reads_backups: bool,
-    hash: TokenHash,
-    expires_unix_ms: Option<u64>,
-    /// `None` unless the owner is a workload.
-    trust: Option<Trust>,
-}
-
-impl TokenOwner {
-    /// If `prefixes` is empty, the role applies to all lock names.
-    fn new(name: Principal, hash: TokenHash, role: FileRole, mut prefixes: Vec<String>) -> Self {
-        if prefixes.is_empty() {
-            prefixes.push(String::new());
-        }
-        let grant = |prefix| match role {
-            FileRole::OnLocks(role) => Grant { role, prefix },
-            FileRole::Backup => Grant {
-                role: Role::Lock,
-                prefix: BACKUP_JOB.to_owned(),
-            },
-        };
-        Self {
-            name,
-            grants: prefixes.into_iter().map(grant).collect(),
-            reads_backups: role == FileRole::Backup,
-            hash,
-            expires_unix_ms: None,
-            trust: None,
-        }
-    }
-
-    /// The prefixes of the lock names on which the owner has `role`.
-    pub fn prefixes(&self, role: Role) -> impl Iterator<Item = &str> {
-        self.grants
-            .iter()
-            .filter(move |grant| grant.role >= role)
-            .map(|grant| grant.prefix.as_str())
-    }
-}
-
-impl Caller {
-    /// `None` without authentication.
-    pub fn owner(&self) -> Option<&TokenOwner> {
-        match self {
-            Self::Anyone => None,
-            Self::TokenOwner(owner) | Self::Workload(owner, _) => Some(owner),
-        }
-    }
-
-    /// Whether the caller has `role` on the lock `name`. If so, it also has `role` on all locks that begin with `name`.
-    pub fn may(&self, role: Role, name: &str) -> bool {
-        self.owner()
-            .is_none_or(|owner| owner.prefixes(role).any(|prefix| name.starts_with(prefix)))
-    }
-
-    pub fn may_somewhere(&self, role: Role) -> bool {
-        self.owner()
-            .is_none_or(|owner| owner.prefixes(role).next().is_some())
-    }
-
-    pub fn may_read_backups(&self) -> bool {
-        self.owner().is_some_and(|owner| owner.reads_backups) || self.may(Role::Admin, "")
-    }
-
-    /// Returns the name whose quota the caller's requests use, or `None` without authentication.
-    pub fn principal(&self) -> Option<Principal> {
-        self.owner().map(|owner| owner.name.clone())
-    }
-
-    pub fn name(&self) -> &str {
-        self.owner().map_or("anyone", |owner| owner.name.as_str())
-    }
 }
 
 #[derive(Debug, Default)]

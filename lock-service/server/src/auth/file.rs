@@ -11,7 +11,8 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use user_input::{Contents, decode_text};
 
-use super::{FileRole, Owners, TokenOwner};
+use super::Owners;
+use super::roles::{FileRole, TokenOwner};
 use crate::files::toml_file;
 use crate::telemetry::metrics::auth_file_loaded;
 

@@ -14,29 +14,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::issuers::Issuer;
 use super::jwt::{Rejection, Unverified};
 use super::keys::{Key, KeySet};
-use super::{Auth, Caller, IssuerAccess, TokenOwner, Tokens};
+use super::roles::{Caller, TokenOwner, Trust, Verified};
+use super::{Auth, IssuerAccess, Tokens};
 
 /// How many verified tokens a node remembers. Each needs about 150 bytes.
 const MAX_VERIFIED: usize = 100_000;
 /// How long a token waits for the check of its signature.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An access token's workload, and where its keys come from.
-#[derive(Debug)]
-pub(super) struct Trust {
-    pub workload: Workload,
-    /// `None` if they are fetched from the issuer.
-    pub keys: Option<Arc<KeySet>>,
-}
-
-/// A token whose signature and claims are verified, except for its expiry.
-#[derive(Debug)]
-pub struct Verified {
-    /// [`Workload::hash`]
-    workload: TokenHash,
-    key: Arc<Key>,
-    pub(super) expires_unix_ms: u64,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
