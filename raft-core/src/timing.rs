@@ -264,7 +264,7 @@ impl Timing {
         on_fast_machines + ROUND_TRIPS_PER_ANSWER * self.delay.round_trip
     }
 
-    /// An election timeout that would do for this delay. `None` if the limits follow the delay as they are.
+    /// The election timeout that this delay needs. `None` if the delay is within `delay_cap`, up to which timeouts adapt.
     pub fn needed_election_timeout_ms(&self, usual: Delay) -> Option<u64> {
         let longest = usual.sync.max(usual.round_trip);
         let needed_ms = (longest.as_millis() as u64 * 3 / 2).next_multiple_of(100);

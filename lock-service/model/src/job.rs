@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, JobResult, Once, ResultMessage};
 
-/// How much a good clock can be ahead. This is a rule of model version 11, so it must not change.
+/// How far a correct wall clock may be ahead. This is a rule of model version 11, so it must not change.
 const CLOCK_TOLERANCE_MS: u64 = 15 * 60_000;
 
 /// Marks a request whose hold is recorded.
@@ -45,8 +45,8 @@ impl ScheduledStarts {
 }
 
 impl Schedule {
-    /// Whether this run comes after `other`, in the same schedule. A run far in the future does not count, because the
-    /// right clocks must be able to correct its due date.
+    /// Whether this run comes after `other`, in the same schedule. A run that skips ahead and starts far in the future
+    /// does not count: it comes from a wrong clock, and machines with correct clocks must be able to replace its due date.
     pub(crate) fn is_later_than(self, other: Self, now_unix_ms: u64) -> bool {
         match self.starts.zip(other.starts) {
             Some((own, other)) => match own.this_unix_ms.cmp(&other.next_unix_ms) {
@@ -54,12 +54,13 @@ impl Schedule {
                 Ordering::Equal => true,
                 Ordering::Greater => !own.is_from_wrong_clock(now_unix_ms),
             },
-            // Without scheduled times, only a date in the past tells an older run from a shorter schedule.
+            // An earlier due date can mean an older run or a shorter schedule. Assume an older run only if it has passed.
             None => other.next_due_unix_ms < self.next_due_unix_ms.min(now_unix_ms),
         }
     }
 
-    /// When this run's own success is due, if no earlier run has announced that. It gets as much time as the next run.
+    /// The due date of this run: that of the next run, minus the interval between their scheduled starts. So both runs
+    /// have the same time to succeed. Without scheduled starts, this is the next due date.
     pub(crate) fn due_unix_ms(self) -> u64 {
         let between = |it: ScheduledStarts| it.next_unix_ms.saturating_sub(it.this_unix_ms);
         let earlier_ms = self.starts.map_or(0, between);

@@ -1,7 +1,7 @@
-//! What a node reports about its health, and what follows from the reports.
+//! The health reports of nodes, and the rules that find an unhealthy member in them.
 //!
-//! A node can answer and still be of no use. It knows some of the causes itself, such as a disk that hangs. Others are
-//! seen only by the leader, such as entries that never arrive. [`NodeProgress::sickness`] joins both views.
+//! A node can be reachable and still make no progress. It detects some causes itself, such as a stalled disk. Only the
+//! leader detects others, such as entries that never arrive. [`NodeProgress::sickness`] combines both views.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -11,8 +11,8 @@ use crate::types::NodeId;
 
 /// What a node knows about its own health. Its encoding is part of the peer protocol, and must not change.
 ///
-/// A *stall* lasts for 3 s, or for twice the longest election timeout if that is more. While syncs or round trips
-/// are slow, replication gets longer than that.
+/// An operation has *stalled* after 3 s without progress, or after twice the longest election timeout if that is more.
+/// For replication, this timeout grows while syncs or round trips are slow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Health {
@@ -22,13 +22,15 @@ pub struct Health {
     pub snapshot_hangs: bool,
     /// Whether the node knows of committed entries, and has stalled in receiving or applying them.
     pub is_stuck: bool,
-    /// Whether the node leads and a quorum answers it, but its commits have stalled.
+    /// Whether the node is the leader and a quorum responds to it, but its commits have stalled.
     pub commits_nothing: bool,
-    /// The slowest of the last three syncs of the log and of the one that runs, in milliseconds.
+    /// The duration of the slowest recent log sync, in milliseconds. Counts the last three, and a write in progress.
     pub sync_ms: u64,
-    /// Set if this node's syncs, or its round trips to the nearest majority, are slower than the time limits follow: an
-    /// election timeout that would do, in milliseconds. Raise the timeout only on the advice of
-    /// [`ClusterView::needed_election_timeout_ms`](crate::ClusterView::needed_election_timeout_ms).
+    /// The election timeout that this node needs, in milliseconds, or `None` if the configured one is long enough.
+    ///
+    /// Timeouts adapt to slow syncs and round trips, but only up to a cap. This field is set if the node's syncs, or its
+    /// round trips to the nearest majority, exceed that cap. One slow node is no reason to change the setting: use
+    /// [`ClusterView::needed_election_timeout_ms`](crate::ClusterView::needed_election_timeout_ms) to decide that.
     pub needed_election_timeout_ms: Option<u64>,
     /// What the leader sees of each member, itself included. Empty on other nodes, and on leaders of older builds.
     pub members: Vec<MemberHealth>,
@@ -48,7 +50,7 @@ pub struct MemberHealth {
     pub drops_large_packets: bool,
 }
 
-/// Why a member is unhealthy: it answers, but is not reliable. The text continues the member's name.
+/// Why a member is unhealthy: it is reachable, but not reliable. Display it after the member's name, to form a sentence.
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sickness {
     /// See [`Health::log_hangs`] and [`Health::snapshot_hangs`].
@@ -74,7 +76,7 @@ impl Health {
         !self.log_hangs && !self.is_stuck && !self.commits_nothing
     }
 
-    /// The sickness that the node knows of itself.
+    /// Why the node is unhealthy, as far as it can detect that itself.
     pub fn sickness(&self) -> Option<Sickness> {
         if self.log_hangs || self.snapshot_hangs {
             Some(Sickness::DiskHangs)
@@ -92,8 +94,8 @@ impl Health {
 }
 
 impl NodeProgress {
-    /// Why the cluster cannot rely on `node`, which has reported this progress. `leader` is the health that the leader
-    /// has reported. Of several sicknesses, returns the one that causes the others.
+    /// Why `node`, which has reported this progress, is unhealthy. `leader` is the health that the leader has reported.
+    /// If there are several reasons, returns the one that causes the others.
     pub fn sickness(&self, node: NodeId, leader: &Health) -> Option<Sickness> {
         match (self.health.sickness(), leader.member(node)) {
             (Some(Sickness::DiskHangs), _) => Some(Sickness::DiskHangs),

@@ -83,8 +83,8 @@ impl ClusterView {
             .collect()
     }
 
-    /// Set if a majority of the voters is slower than the time limits follow: an election timeout for all nodes that
-    /// would do, in milliseconds.
+    /// The election timeout to configure on all nodes, in milliseconds. `None` unless a majority of the voters
+    /// [needs a longer one](crate::Health::needed_election_timeout_ms).
     pub fn needed_election_timeout_ms(&self) -> Option<u64> {
         let membership = &self.status.membership;
         let voters = self
