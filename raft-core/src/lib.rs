@@ -86,6 +86,9 @@ pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
 #[doc(hidden)]
 pub use released::{Founded, StatusWatch, check_start, found_alone, inspect};
+// For the background tasks of programs in this workspace.
+#[doc(hidden)]
+pub use runtime::NamedTasks;
 pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionResponse, Sessions};
 pub use status::{
     ClusterView, Health, MemberHealth, MemberStatus, NodeProgress, Report, Role, Sickness, Status,

@@ -1,11 +1,14 @@
-//! The tasks, timers and channels of openraft, and a place for blocking work.
+//! The tasks, timers and channels of openraft, named background tasks, and a place for blocking work.
 
+mod named_tasks;
 mod repeatable;
 
 use std::io::{self, Write};
 
 use tokio_util::sync::CancellationToken;
 
+pub use self::named_tasks::NamedTasks;
+pub(crate) use self::named_tasks::panic_message;
 use crate::simulated_host::spawn_blocking;
 
 pub(crate) type Runtime = repeatable::RepeatableTokio;

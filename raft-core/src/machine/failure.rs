@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 
 use super::EntryContext;
+use crate::runtime::panic_message;
 
 /// Why this node's state machine cannot continue. The node has stopped. Its data is intact, and a corrected build can
 /// start with it.
@@ -143,9 +144,5 @@ fn place(entry: &EntryContext) -> String {
 /// Calls code of the library's user. Returns the message if it panics, because the panic would otherwise end a task of
 /// openraft, which keeps no reason.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let formatted = panic.downcast_ref::<String>().map(String::as_str);
-        let message = formatted.or(panic.downcast_ref::<&str>().copied());
-        message.unwrap_or("a value that is not text").to_owned()
-    })
+    catch_unwind(AssertUnwindSafe(work)).map_err(panic_message)
 }

@@ -28,7 +28,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::DropGuard;
 
@@ -58,7 +57,7 @@ use crate::membership::{
 };
 use crate::metrics::count_outcome;
 use crate::network::Listener;
-use crate::runtime::blocking;
+use crate::runtime::{NamedTasks, blocking};
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::file_check::FileCheck;
@@ -113,7 +112,7 @@ pub struct RaftNode {
     files: Arc<FileCheck>,
     stops: DropGuard,
     /// Aborted when dropped.
-    tasks: tokio::sync::Mutex<JoinSet<()>>,
+    tasks: tokio::sync::Mutex<NamedTasks>,
 }
 
 impl<M: StateMachine> Node<M> {
@@ -370,12 +369,10 @@ impl RaftNode {
     }
 
     fn find_task_failure(&self) -> Option<String> {
-        if let Ok(mut tasks) = self.tasks.try_lock() {
-            while let Some(ended) = tasks.try_join_next() {
-                if let Some(error) = ended.err().filter(JoinError::is_panic) {
-                    self.task_failure.get_or_init(|| error.to_string());
-                }
-            }
+        if let Ok(mut tasks) = self.tasks.try_lock()
+            && let Some(panic) = tasks.take_panic()
+        {
+            self.task_failure.get_or_init(|| panic);
         }
         self.task_failure.get().cloned()
     }

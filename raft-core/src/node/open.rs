@@ -5,7 +5,6 @@ use std::fs::File;
 use std::sync::Arc;
 
 use rand::RngExt;
-use tokio::task::JoinSet;
 
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
@@ -18,6 +17,7 @@ use crate::error::{DataFault, with_context};
 use crate::failure::{NodeFailure, StartError, divergence_message, run_blocking};
 use crate::machine::{AnyMachine, Build, MachineFailure};
 use crate::network::{Acceptor, Channel, Dialer, Listener};
+use crate::runtime::NamedTasks;
 use crate::simulated_host::random;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::diverged_builds;
@@ -43,7 +43,7 @@ pub(super) struct Opened {
     pub pending: Arc<Pending>,
     /// The two tasks that must run during the rest of the start: they reload the certificates, and persist that this
     /// node is a clone.
-    pub tasks: JoinSet<()>,
+    pub tasks: NamedTasks,
 }
 
 pub(super) async fn open(
@@ -51,13 +51,13 @@ pub(super) async fn open(
     listener: Listener,
     machine: Machine,
 ) -> Result<Opened, StartError> {
-    let mut tasks = JoinSet::new();
+    let mut tasks = NamedTasks::default();
 
     // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.
     let (directory, permission, channel) = open_directory(config).await?;
     let build = check_build(config, machine.any()).await?;
     if let Channel::Tls(tls) = &channel {
-        tasks.spawn(tls.clone().watch_files());
+        tasks.spawn("certificate reload", tls.clone().watch_files());
     }
     let acceptor = Acceptor::new(listener, channel.clone());
     let node = directory.identity().node;
@@ -97,7 +97,7 @@ pub(super) async fn open(
     }
     let dialer = Dialer::with_timing(node, Some(cluster), channel, applier.timing.clone());
     let marker = check_for_original(config, &dialer, node, &memberships).await?;
-    tasks.spawn(marker.run());
+    tasks.spawn("clone marker", marker.run());
 
     Ok(Opened {
         identity: NodeIdentity { node, cluster },

@@ -232,8 +232,8 @@ async fn start_parts(
         leading_term,
         is_empty: opened.is_empty,
     };
-    for task in tasks.list(&node, config) {
-        node.tasks.get_mut().spawn(task);
+    for (name, task) in tasks.list(&node, config) {
+        node.tasks.get_mut().spawn(name, task);
     }
     Ok(node)
 }

@@ -28,6 +28,9 @@ use crate::network::{Acceptor, NetworkFactory, Silence, SpareKeeper, serve_peers
 use crate::storage::erased_store::ErasedStore;
 use crate::storage::snapshots::SnapshotStore;
 
+/// A task, and the name by which its panic is reported.
+type Task = (&'static str, BoxFuture<'static, ()>);
+
 /// What only the tasks need. They share the rest with the node.
 pub(super) struct Tasks {
     pub stamper: Box<dyn Stamper>,
@@ -46,7 +49,7 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    pub fn list(self, node: &RaftNode, config: Config) -> Vec<BoxFuture<'static, ()>> {
+    pub fn list(self, node: &RaftNode, config: Config) -> Vec<Task> {
         let (raft, coordinator) = (|| node.raft.clone(), || node.coordinator.clone());
         let (divergence, bootstrap) = (|| node.divergence.clone(), || node.bootstrap.clone());
         let (dialer, network) = (node.coordinator.dialer.clone(), self.network);
@@ -57,77 +60,105 @@ impl Tasks {
 
         let mut tasks = vec![
             // On the leader, turns the proposals into log entries.
-            proposer(node, self.proposals, self.stamper).run().boxed(),
+            task(
+                "proposer",
+                proposer(node, self.proposals, self.stamper).run(),
+            ),
             // Gets the read index for linearizable reads.
-            answer_reads(raft(), network.links, self.read_queue).boxed(),
+            task(
+                "read index",
+                answer_reads(raft(), network.links, self.read_queue),
+            ),
             // Starts snapshots, and purges the log.
-            limit_log(
-                raft(),
-                node.log.clone(),
-                self.applied_bytes,
-                network.transfers,
-                node.router.admission.clone(),
-                config.snapshot_after_bytes,
-                config.keep_entries,
-            )
-            .boxed(),
+            task(
+                "log retention",
+                limit_log(
+                    raft(),
+                    node.log.clone(),
+                    self.applied_bytes,
+                    network.transfers,
+                    node.router.admission.clone(),
+                    config.snapshot_after_bytes,
+                    config.keep_entries,
+                ),
+            ),
             // Keeps a spare connection to each member.
-            keeper.run().boxed(),
+            task("spare connections", keeper.run()),
             // Accepts the connections of peers, and serves their requests.
-            serve_peers(self.acceptor, dialer, bootstrap(), spares, serve).boxed(),
+            task(
+                "peer server",
+                serve_peers(self.acceptor, dialer, bootstrap(), spares, serve),
+            ),
             // Begins a new term when a follower has lost entries.
-            watch_for_rollbacks(coordinator(), network.lost_entries).boxed(),
+            task(
+                "rollback detection",
+                watch_for_rollbacks(coordinator(), network.lost_entries),
+            ),
             // Hashes the state at each comparison entry.
-            node.coordinator
-                .comparisons
-                .hashes
-                .clone()
-                .hash_states()
-                .boxed(),
+            task(
+                "state hashing",
+                node.coordinator.comparisons.hashes.clone().hash_states(),
+            ),
             // On the leader, appends the comparison entries.
-            divergence().append_comparison_entries().boxed(),
+            task(
+                "comparison entries",
+                divergence().append_comparison_entries(),
+            ),
             // Compares each hash with those of the other members.
-            divergence().check_hashes().boxed(),
+            task("hash check", divergence().check_hashes()),
             // Stops this node if it has diverged.
-            divergence().stop_when_found(bootstrap()).boxed(),
+            task("divergence stop", divergence().stop_when_found(bootstrap())),
             // Exports the results of the comparisons.
-            divergence().update_gauge().boxed(),
+            task("divergence gauge", divergence().update_gauge()),
             // Collects the health and the delay of each member.
-            node.coordinator.health.clone().run().boxed(),
+            task("health", node.coordinator.health.clone().run()),
             // Fails this node if openraft's main loop hangs.
-            watchdog(node).boxed(),
+            task("watchdog", watchdog(node)),
             // Joins the cluster, updates this node's addresses, and detects its removal.
-            self.member.run().boxed(),
+            task("own membership", self.member.run()),
             // Finds members that have moved while there is no leader.
-            follow_moved_members(coordinator(), bootstrap()).boxed(),
+            task(
+                "moved members",
+                follow_moved_members(coordinator(), bootstrap()),
+            ),
             // Rejects proposals while the disks are nearly full.
-            watch_free_space(
-                coordinator(),
-                config.data_directory,
-                config.free_space_floor_bytes,
-                self.snapshot_estimate,
-            )
-            .boxed(),
+            task(
+                "free space",
+                watch_free_space(
+                    coordinator(),
+                    config.data_directory,
+                    config.free_space_floor_bytes,
+                    self.snapshot_estimate,
+                ),
+            ),
             // Exports the node's state as metrics, and logs its changes.
-            update_gauges(node.router.clone(), node.log.backlog(), move || {
-                viewer.view()
-            })
-            .boxed(),
+            task(
+                "gauges",
+                update_gauges(node.router.clone(), node.log.backlog(), move || {
+                    viewer.view()
+                }),
+            ),
             // Starts elections, and lets an unhealthy leader step down.
-            liveness(node, network.silence, self.leading_term)
-                .run()
-                .boxed(),
+            task(
+                "liveness",
+                liveness(node, network.silence, self.leading_term).run(),
+            ),
         ];
         if let Some(store) = self.store {
             // Hands over the leadership while the machine cannot copy its state.
-            tasks.push(watch_copies(coordinator(), store).boxed());
+            tasks.push(task("failed copies", watch_copies(coordinator(), store)));
         }
         if self.is_empty && node.bootstrap.identity().joined.is_none() {
             // Lets a new cluster begin with the command version of its members, and then ends.
-            tasks.push(coordinator().raise_version_of_new_cluster().boxed());
+            let raise = coordinator().raise_version_of_new_cluster();
+            tasks.push(task("first command version", raise));
         }
         tasks
     }
+}
+
+fn task(name: &'static str, run: impl Future<Output = ()> + Send + 'static) -> Task {
+    (name, run.boxed())
 }
 
 fn proposer(

@@ -1,9 +1,11 @@
-//! The example of a `Stamper` in docs/library/state-machine.md.
+//! The example of a `Stamper` in docs/library/state-machine.md, and one that panics.
 
 use std::io::{self, Read};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use raft_core::{EntryContext, MachineError, Node, SnapshotWriter, Stamper, Start, StateMachine};
+use raft_core::{
+    EntryContext, MachineError, Node, NodeFailure, SnapshotWriter, Stamper, Start, StateMachine,
+};
 
 use crate::support::*;
 
@@ -57,4 +59,30 @@ async fn stamp_of_the_leader_is_kept_in_the_log() {
     let without_stamper = place.start::<Clock>().await;
     let applied = without_stamper.propose(&(), deadline()).await;
     assert_eq!(applied.unwrap().response, stamp);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_for_failure_names_the_task_that_panics() {
+    struct BrokenClock;
+    impl Stamper for BrokenClock {
+        fn rebase(&mut self) {}
+
+        fn stamp(&mut self) -> u64 {
+            panic!("the clock is broken")
+        }
+    }
+    let place = Place::new("n0", Start::Alone);
+    let (config, listener) = (place.config.clone(), place.listen());
+    let opening = Node::open(config, listener, Clock::default(), BrokenClock);
+    let node = in_time(opening).await.unwrap();
+    let proposing = async {
+        node.propose(&(), deadline()).await.unwrap_err();
+        std::future::pending().await
+    };
+    let failure = tokio::select! {
+        failure = in_time(node.wait_for_failure()) => failure,
+        never = proposing => never,
+    };
+    let expected = "the task `proposer` panicked: the clock is broken";
+    assert_eq!(failure, NodeFailure::Other(expected.to_owned()));
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use lock_api::END_EARLIER;
 use metrics::gauge;
-use raft_core::{Config, Node, Start, StartError};
+use raft_core::{Config, NamedTasks, Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::Signal;
-use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -220,8 +220,8 @@ pub(crate) async fn serve<P: Ports>(
         .memory_limit
         .map_or_else(machine_memory::available_bytes, Ok)?;
     // Start the tasks that need no cluster. They end when this function returns.
-    let mut background = JoinSet::new();
-    background.spawn(exposition.clone().upkeep());
+    let mut background = NamedTasks::default();
+    background.spawn("metrics upkeep", exposition.clone().upkeep());
     let traces = config.traces.as_ref();
     let exporter =
         traces.and_then(|traces| Exporter::start(traces, &config.node.member.name, recorder));
@@ -251,7 +251,10 @@ pub(crate) async fn serve<P: Ports>(
             config.issuer_access.clone(),
             config.node.data_directory.clone(),
         );
-        background.spawn(protection.auth.clone().keep_issuer_keys(access, folder));
+        background.spawn(
+            "issuer keys",
+            protection.auth.clone().keep_issuer_keys(access, folder),
+        );
         let serving = Serving::start(
             node.clone(),
             context,
@@ -262,7 +265,7 @@ pub(crate) async fn serve<P: Ports>(
             &stopping,
         )
         .await;
-        background.spawn(log_advice(node.clone()));
+        background.spawn("advice", log_advice(node.clone()));
         let service = serving.service.clone();
         if let Some(listen) = ports.take_redis()? {
             let (service, auth) = (service.clone(), protection.auth.clone());
@@ -296,7 +299,8 @@ pub(crate) async fn serve<P: Ports>(
         tokio::select! {
             () = &mut shutdown => tracing::info!("stopping"),
             why = node.wait_for_failure() => failure = Some(explain_failure(&why)),
-            why = wait_for_panic(&mut background) => failure = Some(why),
+            // Without one of its tasks, the node would serve wrongly or not at all.
+            why = background.wait_for_panic() => failure = Some(why),
         }
         ports.limit_stop();
         serving.stop(clients, failure.is_some()).await?;
@@ -314,16 +318,6 @@ pub(crate) async fn serve<P: Ports>(
     failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
 }
 
-/// Returns the message of the first task that panics. Without that task, the node would serve wrongly or not at all.
-async fn wait_for_panic(tasks: &mut JoinSet<()>) -> String {
-    while let Some(ended) = tasks.join_next().await {
-        if let Some(error) = ended.err().filter(JoinError::is_panic) {
-            return error.to_string();
-        }
-    }
-    std::future::pending().await
-}
-
 /// The lock service on a node that has started.
 struct Serving {
     service: Arc<Service>,
@@ -339,7 +333,7 @@ impl Serving {
         memory_limit: MemoryLimit,
         app: &Shared,
         exposition: Exposition,
-        background: &mut JoinSet<()>,
+        background: &mut NamedTasks,
         stopping: &CancellationToken,
     ) -> Self {
         let events = EventBroadcaster::new(
@@ -356,25 +350,34 @@ impl Serving {
             context.throttles,
             stop,
         ));
-        background.spawn(events.run(node.clone()));
-        background.spawn(app.last_hour.clone().record(node.clone(), exposition));
+        background.spawn("events", events.run(node.clone()));
+        background.spawn(
+            "last hour",
+            app.last_hour.clone().record(node.clone(), exposition),
+        );
         node.stop_counting_spare_voters();
-        background.spawn(app.verdicts.clone().run(service.clone()));
-        background.spawn(service.clone().renew_waiting_leases());
-        background.spawn(service.clone().report_ended_deliveries());
-        background.spawn(service.clone().report_lost_nodes());
-        background.spawn(service.clone().report_leftover_deliveries());
+        background.spawn("verdicts", app.verdicts.clone().run(service.clone()));
+        background.spawn("waiting leases", service.clone().renew_waiting_leases());
+        background.spawn(
+            "ended deliveries",
+            service.clone().report_ended_deliveries(),
+        );
+        background.spawn("lost nodes", service.clone().report_lost_nodes());
+        background.spawn(
+            "leftover deliveries",
+            service.clone().report_leftover_deliveries(),
+        );
         let ticker = Ticker {
             node: node.clone(),
             clock: context.clock,
             deadline_timer: context.deadline_timer,
             auth: context.auth,
         };
-        let ticker = background.spawn(ticker.run());
+        let ticker = background.spawn("expiry ticker", ticker.run());
         // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
         // fails: without a majority, nobody can change anything, and people want to see why.
         let caught_up = context.caught_up;
-        background.spawn(catch_up(node, caught_up.clone()));
+        background.spawn("catch-up", catch_up(node, caught_up.clone()));
         let _ = timeout(CATCH_UP_TIMEOUT, caught_up.cancelled()).await;
         app.serve(service.clone());
         Self {

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tokio::io::{AsyncReadExt, copy};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 use super::*;
 use crate::config::SyncPolicy;
