@@ -87,6 +87,21 @@ fn raft_core_imports_only_downwards() {
     }
 }
 
+/// rustdoc checks no links in the comments of private items.
+#[test]
+fn tour_links_to_modules_that_exist() {
+    let root = read_to_string("../raft-core/src/lib.rs").unwrap();
+    let links = root.split("[`").filter_map(|it| it.split_once("`]"));
+    let modules = links.filter(|(it, _)| it.contains("::") && !it.contains(char::is_uppercase));
+    let paths = Vec::from_iter(modules.map(|(it, _)| it.replace("::", "/")));
+    assert!(paths.len() > 20, "only {paths:?}");
+    for path in paths {
+        let path = Path::new("../raft-core/src").join(path);
+        let exists = path.is_dir() || path.with_extension("rs").exists();
+        assert!(exists, "the tour links to {}", path.display());
+    }
+}
+
 /// Without this feature, the tests of power cuts and of the parsers would silently be left out.
 #[test]
 fn tests_turn_on_all_tests_of_raft_core() {

@@ -1,13 +1,8 @@
-//! Writes a command to the log, and returns its response to the caller.
+//! Writes commands to the log, applies them, and makes reads linearizable. The [tour](crate::tour) follows a write, a read
+//! and a snapshot through these modules.
 //!
-//! 1. `proposal_router` takes an `admission` permit, registers the proposal in `pending`, and sends it to the leader.
-//! 2. On the leader, `leader_proposer` stamps the waiting commands, and passes them to openraft as one entry.
-//! 3. openraft replicates the entry through `network` and `storage::log`.
-//! 4. On every node, `apply` applies the committed entry to the state machine.
-//! 5. On the node that made the proposal, `pending` hands the response to the caller.
-//!
-//! `reads` makes reads linearizable without an entry. `snapshot_builder` makes the state durable, `log_retention` then
-//! purges old entries, and `gauges` updates metrics.
+//! Besides, `state_hashes` hashes the state for comparisons, `gauges` updates metrics, and `announcements` logs elections
+//! and changes of the members.
 
 pub(crate) mod admission;
 mod announcements;
