@@ -28,14 +28,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::DropGuard;
 
 pub(crate) use self::state_changes::StateChanges;
 use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
-use crate::cluster::checkpoints::StateComparison;
+use crate::cluster::comparisons::StateComparison;
 use crate::cluster::divergence::{Divergence, Finding};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::questions::{Question, Questions};
@@ -58,7 +57,7 @@ use crate::membership::{
 };
 use crate::metrics::count_outcome;
 use crate::network::Listener;
-use crate::runtime::blocking;
+use crate::runtime::{NamedTasks, blocking};
 use crate::simulated_host::SimulatedHost;
 use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::file_check::FileCheck;
@@ -113,7 +112,7 @@ pub struct RaftNode {
     files: Arc<FileCheck>,
     stops: DropGuard,
     /// Aborted when dropped.
-    tasks: tokio::sync::Mutex<JoinSet<()>>,
+    tasks: tokio::sync::Mutex<NamedTasks>,
 }
 
 impl<M: StateMachine> Node<M> {
@@ -370,12 +369,10 @@ impl RaftNode {
     }
 
     fn find_task_failure(&self) -> Option<String> {
-        if let Ok(mut tasks) = self.tasks.try_lock() {
-            while let Some(ended) = tasks.try_join_next() {
-                if let Some(error) = ended.err().filter(JoinError::is_panic) {
-                    self.task_failure.get_or_init(|| error.to_string());
-                }
-            }
+        if let Ok(mut tasks) = self.tasks.try_lock()
+            && let Some(panic) = tasks.take_panic()
+        {
+            self.task_failure.get_or_init(|| panic);
         }
         self.task_failure.get().cloned()
     }
@@ -416,7 +413,7 @@ impl RaftNode {
         &self,
         deadline: std::time::Instant,
     ) -> BoxFuture<'_, Result<StateComparison, CompareError>> {
-        Box::pin(self.coordinator.checkpoints.compare_states(deadline.into()))
+        Box::pin(self.coordinator.comparisons.compare_states(deadline.into()))
     }
 
     /// Whether this node is the leader, as far as it knows. To wait for that, see [`while_leader`](Self::while_leader).
