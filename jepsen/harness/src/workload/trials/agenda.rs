@@ -90,11 +90,15 @@ impl Agenda {
         };
         let ready = self.ready.iter().filter(|it| elapsed < 1.0 && fits(it.0));
         let best = ready.min_by_key(|(trial, combinations)| {
+            let [pairs, moments, triples] = self.uses.count_new(combinations);
             (
                 // The trials without a fault unblock the others.
                 trial.fault.is_some(),
                 trial.hits_server() != (elapsed > SHARE_OF_CLIENT_FAULTS),
-                Reverse(self.uses.count_new(combinations)),
+                Reverse(pairs),
+                // A short pause only reorders events, so only it shows a lost wake-up. It also takes the least time.
+                Reverse(moments > 0 && trial.expects_handoff()),
+                Reverse([moments, triples]),
                 trial.is_long(),
             )
         });

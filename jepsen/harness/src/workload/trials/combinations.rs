@@ -13,30 +13,54 @@ enum Part {
     Role(Role),
     Fault(FaultKind),
     Duration(Length),
-    /// The member, its call, and the round trip.
-    Moment(usize, Call, usize),
+    /// A call, and its round trip.
+    Moment(Call, usize),
+    /// Also has the member, because two with the same role can differ: only one of two waiters wins.
+    MomentOfMember(Call, usize, usize),
 }
 
-/// Returns all parts but the moment. A trial without a fault has none.
-fn main_parts(trial: Trial) -> Vec<Part> {
-    trial.fault.map_or_else(Vec::new, |fault| {
-        vec![
-            Part::Cast(trial.cast),
-            Part::Role(trial.cast.roles[fault.member]),
-            Part::Fault(fault.kind),
-            Part::Duration(trial.length),
-        ]
-    })
+/// Returns the cast, the role, the fault and the duration. A trial without a fault has no parts.
+fn main_parts(trial: Trial) -> Option<[Part; 4]> {
+    let fault = trial.fault?;
+    Some([
+        Part::Cast(trial.cast),
+        Part::Role(trial.cast.roles[fault.member]),
+        Part::Fault(fault.kind),
+        Part::Duration(trial.length),
+    ])
+}
+
+/// Groups the combinations of a trial by their priority.
+fn combine(trial: Trial) -> Option<[Vec<Vec<Part>>; 3]> {
+    let (main @ [.., kind, duration], fault) = (main_parts(trial)?, trial.fault?);
+    let moment = Part::Moment(fault.call, fault.round_trip);
+    let of_member = Part::MomentOfMember(fault.call, fault.round_trip, fault.member);
+    // Most bugs need a certain fault at a certain moment. The smallest casts are the quickest, and hide the least.
+    let mut in_duel = vec![
+        vec![moment, kind],
+        vec![moment, duration],
+        vec![moment, kind, duration],
+    ];
+    in_duel.retain(|_| trial.cast.is_duel());
+    Some([
+        main.into_iter().combinations(2).collect(),
+        in_duel,
+        main.into_iter()
+            .chain([of_member])
+            .combinations(3)
+            .collect(),
+    ])
 }
 
 /// Counts the different pairs of cast, role, fault and duration.
 pub(super) fn count_pairs(trials: impl Iterator<Item = Trial>) -> usize {
-    let pairs = trials.flat_map(|it| main_parts(it).into_iter().combinations(2));
+    let pairs = trials
+        .filter_map(main_parts)
+        .flat_map(|it| it.into_iter().combinations(2));
     pairs.unique().count()
 }
 
-/// The combinations of one trial, as indexes of [`Uses::counts`]. The groups are in the order of their priority: the pairs
-/// of the main parts, all pairs, and all triples.
+/// The result of [`combine`], as indexes of [`Uses::counts`].
 pub(super) struct Combinations([Vec<usize>; 3]);
 
 #[derive(Default)]
@@ -47,16 +71,8 @@ pub(super) struct Uses {
 
 impl Uses {
     pub(super) fn combinations(&mut self, trial: Trial) -> Combinations {
-        let main = main_parts(trial);
-        let moment = trial
-            .fault
-            .map(|it| Part::Moment(it.member, it.call, it.round_trip));
-        let all = main.iter().copied().chain(moment).collect_vec();
-        let groups = [(&main, 2), (&all, 2), (&all, 3)].map(|(parts, size)| {
-            let combinations = parts.iter().copied().combinations(size);
-            combinations.map(|it| self.index(it)).collect()
-        });
-        Combinations(groups)
+        let groups = combine(trial).unwrap_or_default();
+        Combinations(groups.map(|group| group.into_iter().map(|it| self.index(it)).collect()))
     }
 
     fn index(&mut self, combination: Vec<Part>) -> usize {

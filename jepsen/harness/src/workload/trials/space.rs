@@ -155,7 +155,7 @@ impl Cast {
     }
 
     /// Whether one member contends with the first holders.
-    fn is_duel(self) -> bool {
+    pub(super) fn is_duel(self) -> bool {
         self.roles.len() == self.holders() + 1
     }
 }
