@@ -144,14 +144,19 @@ def connect(host: str, port: int) -> tuple[str, int]:
 
 def respond_inaccurately(call: Any, respond: Any = lock_adapter._respond) -> None:
     def add_was_held(f: str, *arguments: Any) -> Any:
-        return {"value": {"was_held": random.random() < 0.5}, **call(f, *arguments)} if f == "release" else call(f, *arguments)
+        value = {"value": {"was_held": random.random() < 0.5}} if f == "release" else {}
+        return {**value, **call(f, *arguments)}
 
     respond(add_was_held)
 
 
 if LIBRARY == "inaccurate":
     lock_adapter._respond = respond_inaccurately
-ACQUIRES: dict[str, Any] = {"misspelled": acquire_misspelled, "connected": acquire_connected, "subscribing": acquire_subscribing}
+ACQUIRES: dict[str, Any] = {
+    "misspelled": acquire_misspelled,
+    "connected": acquire_connected,
+    "subscribing": acquire_subscribing,
+}
 RENEWALS: dict[str, Any] = {
     "stuck": lambda lock, ttl: lock.expire(ttl * 1000),
     "adding": lambda lock, ttl: lock.expire(lock.send(f"TTL {lock.name}") + ttl),

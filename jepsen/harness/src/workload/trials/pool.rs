@@ -126,6 +126,8 @@ impl Pool {
     /// Waits for the warm-ups, stops the spare clients, and returns the others in the order of their numbers.
     pub(super) async fn finish(mut self) -> Vec<Client> {
         while self.is_warming() {
+            // A client may be waiting for a connection that a spare one occupies.
+            self.stop_idle_spares().await;
             self.next_warm_up().await;
         }
         self.stop_idle_spares().await;
