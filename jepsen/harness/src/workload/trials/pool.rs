@@ -67,6 +67,7 @@ impl Pool {
             return None;
         }
         self.lent += count;
+        self.idle.sort_by_key(|it| it.number);
         Some(self.idle.drain(..count).collect())
     }
 
