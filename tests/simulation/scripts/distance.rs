@@ -64,6 +64,22 @@ fn near_node_wins_19_of_20_elections_after_a_crash() {
 }
 
 #[test]
+fn near_node_wins_in_a_cluster_that_has_just_started() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let [one, other] = others(leader);
+        // The follower with the lower id has the first turn, unless it is known to be distant.
+        let is_first = cluster.node_id(one).await.as_str() < cluster.node_id(other).await.as_str();
+        let (far, near) = if is_first { (one, other) } else { (other, one) };
+        let _far = cluster.slow_down(&[far], FAR);
+        sleep(millis(2_500)).await;
+        cluster.kill([leader]).await;
+        let new = within(seconds(3), "the election", cluster.leader_after(leader)).await;
+        assert_eq!(new, near);
+    });
+}
+
+#[test]
 fn near_node_takes_over_from_a_leader_that_hangs() {
     script(3, async |cluster| {
         // Voters take turns in the order of their ids, so each node is the distant one once.

@@ -68,19 +68,11 @@ impl<'a> Checks<'a> {
         log_changes(&health, status, &self.watch.snapshots);
         self.watch.findings.lock().health = health;
         let view = self.watch.view(self.watch.status());
-        self.check_distances(&view);
+        self.watch.update_distances(&view);
         set_voter_gauges(&view);
         if self.watch.counts_spare_voters.load(Ordering::Relaxed) {
             set_spare_voters(&view);
         }
-    }
-
-    fn check_distances(&self, view: &ClusterView) {
-        let (status, mut findings) = (&view.status, self.watch.findings.lock());
-        findings.distance = findings
-            .distances
-            .to_majority(status.node, &status.membership.goal());
-        findings.distant_voters = view.distant_voters();
     }
 
     /// Returns a longer election timeout, if this node's syncs, or its round trips to the nearest majority, are slower than

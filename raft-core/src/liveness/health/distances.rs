@@ -24,6 +24,11 @@ impl Distances {
         samples.truncate(SAMPLES);
     }
 
+    /// Whether `node` has responded before, but less often than a full measurement needs.
+    pub fn needs_samples(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|it| it.len() < SAMPLES)
+    }
+
     pub fn keep_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.0.retain(|node, _| is_member(*node));
     }

@@ -151,8 +151,8 @@ impl HealthWatch {
         view
     }
 
-    /// Asks a member for its report, and records the outcome. Returns `node`.
-    async fn ask(&self, node: NodeId) -> NodeId {
+    /// Asks a member for its report, and records the outcome. Returns `node`, and whether it has responded.
+    async fn ask(&self, node: NodeId) -> (NodeId, bool) {
         let began = Instant::now();
         let answer = async {
             // The time to connect is no round trip.
@@ -164,6 +164,7 @@ impl HealthWatch {
             }
         };
         let answer = answer.await;
+        let has_responded = answer.is_some();
         let (mut findings, now) = (self.findings.lock(), Instant::now());
         match answer {
             Some((progress, distance, asked_at)) => {
@@ -174,7 +175,15 @@ impl HealthWatch {
             }
             None => findings.peers.record_failure(node, began),
         }
-        node
+        (node, has_responded)
+    }
+
+    fn update_distances(&self, view: &ClusterView) {
+        let (status, mut findings) = (&view.status, self.findings.lock());
+        findings.distance = findings
+            .distances
+            .to_majority(status.node, &status.membership.goal());
+        findings.distant_voters = view.distant_voters();
     }
 
     /// Runs for the life of the node.
@@ -191,8 +200,14 @@ impl HealthWatch {
         loop {
             tokio::select! {
                 biased;
-                Some(node) = questions.next() => {
-                    asked.remove(&node);
+                Some((node, has_responded)) = questions.next() => {
+                    // The first round trips follow each other at once, because the leader can fail soon after a start.
+                    if has_responded && self.findings.lock().distances.needs_samples(node) {
+                        self.update_distances(&self.view(self.status()));
+                        questions.push(self.ask(node));
+                    } else {
+                        asked.remove(&node);
+                    }
                 }
                 _ = ticks.tick() => {
                     let others = other_members(&self.metrics.borrow_watched());
