@@ -62,6 +62,8 @@ pub(crate) struct Follower {
     /// Its place among the voters that do not lead. `None` if it has no vote.
     pub turn: Option<u32>,
     pub is_only_voter: bool,
+    /// Whether another follower is much nearer to a majority.
+    pub is_distant: bool,
     /// Whether a near candidate needs the vote of a distant follower.
     pub needs_distant_voter: bool,
     /// Its term, if it knows no winner of that term's election.
@@ -238,6 +240,12 @@ impl Rules {
                 gone_at + timing.plus_round_trips(wait_for_turn)
             }
             (Some(gone_at), _) => gone_at + wait_for_turn,
+            // Each voter derives its lease from its own measurements, so with jitter they differ by more than a turn.
+            (None, Some(end)) if follower.is_distant => {
+                end + timing.election_timeout.0
+                    + wait_for_turn
+                    + timing.plus_round_trips(timing.election_timeout.1)
+            }
             (None, Some(end)) => end + timing.election_timeout.0 + wait_for_turn,
             // It has just started.
             (None, None) => contact.at + patience,

@@ -255,6 +255,7 @@ fn facts_of_follower(
     Follower {
         turn: turn.map(|turn| turn as u32),
         is_only_voter,
+        is_distant: distant.contains(&me),
         needs_distant_voter: near < followers.len() && near < majority_of(voters().count()),
         open_election: is_open.then_some(metrics.current_term),
         patience,

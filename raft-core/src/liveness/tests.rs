@@ -51,6 +51,7 @@ enum Event {
     Votes,
     Turn(Option<u32>),
     IsOnlyVoter,
+    IsDistant,
     NeedsDistantVoter,
     // On a leader.
     QuorumAnswers(bool),
@@ -68,6 +69,7 @@ fn follower() -> Role {
     Role::Follower(Follower {
         turn: Some(0),
         is_only_voter: false,
+        is_distant: false,
         needs_distant_voter: false,
         open_election: None,
         patience: ms(PATIENCE),
@@ -119,6 +121,7 @@ fn play(role: Role, story: Story, is_wanted: impl Fn(&Decision) -> bool) -> Vec<
                 (Votes, Role::Follower(it)) => it.open_election = Some(2),
                 (Turn(turn), Role::Follower(it)) => it.turn = turn,
                 (IsOnlyVoter, Role::Follower(it)) => it.is_only_voter = true,
+                (IsDistant, Role::Follower(it)) => it.is_distant = true,
                 (NeedsDistantVoter, Role::Follower(it)) => it.needs_distant_voter = true,
                 (QuorumAnswers(answers), _) => is_answered = answers,
                 (Applies, Role::Leader(it)) => it.is_ready = true,
@@ -181,6 +184,8 @@ fn voter_runs_for_election_after_the_lease_of_a_silent_leader() {
         (&[(0, LeaderSends)], &repeated(wait, PATIENCE)),
         // Each message renews the lease.
         (&[(0, LeaderSends), (500, LeaderSends)], &repeated(500 + wait, PATIENCE)),
+        // A distant voter leaves a near candidate time for a second attempt.
+        (&[(0, LeaderSends), (0, IsDistant)], &repeated(wait + LEASE, PATIENCE)),
         // Neither heartbeats nor pre-votes wait for a disk.
         (&[(0, LeaderSends), (0, SlowDisks)], &repeated(wait, PATIENCE)),
         // The lease gets four round trips more. The first voter's turn gets two, as does each request for pre-votes.
