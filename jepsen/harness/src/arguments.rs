@@ -13,8 +13,6 @@ use jepsen_checker::format::{Format, Order, TimeUnit};
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::transactions::{ASK_ELLE, Isolation};
 
-use crate::analysis::check_names;
-
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = option_env!("PALISADE_COMMIT").unwrap_or("built from source");
@@ -93,7 +91,7 @@ pub(crate) struct RunArguments {
     pub(crate) repeat: Option<Duration>,
 
     /// Checks with a known finding, separated by commas. They are still reported, but do not affect the verdict
-    #[arg(long, value_name = "CHECK,…", value_delimiter = ',', value_parser = parse_check)]
+    #[arg(long, value_name = "CHECK,…", value_delimiter = ',', value_parser = trim)]
     pub(crate) accept: Vec<String>,
 
     /// The timeout for the whole run: startup, faults, recovery and checking
@@ -427,18 +425,6 @@ fn parse_number_up_to(most: usize) -> impl Fn(&str) -> Result<usize> + Clone {
 
 fn trim(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
-}
-
-fn parse_check(text: &str) -> Result<String> {
-    let names = check_names();
-    if names.contains(&text.trim()) {
-        Ok(text.trim().to_owned())
-    } else {
-        Err(anyhow!(
-            "expected one of these checks: {}",
-            names.join(", ")
-        ))
-    }
 }
 
 fn parse_rate(text: &str) -> Result<f64> {

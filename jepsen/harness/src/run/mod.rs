@@ -28,7 +28,7 @@ use rand::seq::SliceRandom;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::analysis::{Reach, Recorded, RunRecord, Scope, analyze};
+use crate::analysis::{Reach, Recorded, RunRecord, Scope, analyze, check_names};
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
 use crate::command::{duration_argument, message, random_seed};
@@ -54,6 +54,17 @@ pub(crate) const PLANTED_BUG: &str = "PALISADE_PLANTED_BUG";
 pub(crate) async fn run(arguments: &RunArguments) -> Result<u8> {
     if let Some(file) = &arguments.junit {
         report::check_junit(file)?;
+    }
+    let checks = check_names();
+    if let Some(name) = arguments
+        .accept
+        .iter()
+        .find(|it| !checks.contains(&it.as_str()))
+    {
+        bail!(
+            "--accept: {name:?} is not one of these checks: {}",
+            checks.join(", ")
+        );
     }
     let limits = Limits::new(arguments)?;
     let watchdog = limits.start_watchdog();
