@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>palisade</groupId>
   <artifactId>palisade-client</artifactId>
-  <version>0.7.0</version>
+  <version>0.8.0</version>
   <name>Palisade's client for Java</name>
   <description>Distributed locks, leader election and jobs that run once, with fencing tokens.</description>
   <url>https://example.invalid/palisade</url>

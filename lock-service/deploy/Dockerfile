@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # From the repository's root:
-#   docker build -f lock-service/deploy/Dockerfile --build-arg PALISADE_COMMIT=$(git rev-parse --short=12 HEAD) -t palisade:0.7.0 .
-# With `--target cli -t palisade-cli:0.7.0` instead of this tag, the image has only a static `palisade`.
+#   docker build -f lock-service/deploy/Dockerfile --build-arg PALISADE_COMMIT=$(git rev-parse --short=12 HEAD) -t palisade:0.8.0 .
+# With `--target cli -t palisade-cli:0.8.0` instead of this tag, the image has only a static `palisade`.
 
 FROM rust:1.95-bookworm AS build-cli
 # For the licence notices.

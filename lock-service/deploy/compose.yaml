@@ -7,7 +7,7 @@
 name: palisade
 
 x-node: &node
-  image: palisade:0.7.0
+  image: palisade:0.8.0
   pull_policy: never
   restart: on-failure
   stop_grace_period: 30s

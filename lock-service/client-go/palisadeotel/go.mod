@@ -3,7 +3,7 @@ module example.invalid/palisade/lock-service/client-go/palisadeotel
 go 1.19
 
 require (
-	example.invalid/palisade/lock-service/client-go v0.7.0
+	example.invalid/palisade/lock-service/client-go v0.8.0
 	go.opentelemetry.io/otel v1.1.0
 	go.opentelemetry.io/otel/sdk v1.1.0
 	go.opentelemetry.io/otel/trace v1.1.0

@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>palisade</groupId>
   <artifactId>palisade-shedlock</artifactId>
-  <version>0.7.0</version>
+  <version>0.8.0</version>
   <name>Palisade's lock provider for ShedLock</name>
   <description>Runs Spring's scheduled jobs on one instance at a time, with locks that are renewed.</description>
   <url>https://example.invalid/palisade</url>

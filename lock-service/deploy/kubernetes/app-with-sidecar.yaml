@@ -73,7 +73,7 @@ spec:
       # An init container that always restarts: it starts before the app and stops after it (Kubernetes 1.29 or later).
       initContainers:
         - name: palisade
-          image: palisade:0.7.0
+          image: palisade:0.8.0
           restartPolicy: Always
           command: [palisade]
           args:

@@ -248,7 +248,7 @@ spec:
               app.kubernetes.io/name: palisade
       containers:
         - name: palisaded
-          image: palisade:0.7.0
+          image: palisade:0.8.0
           imagePullPolicy: IfNotPresent
           # The first pods begin the cluster. Those that are added later join it.
           command: [sh, -c]

@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>palisade.tests</groupId>
   <artifactId>spring</artifactId>
-  <version>0.7.0</version>
+  <version>0.8.0</version>
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>

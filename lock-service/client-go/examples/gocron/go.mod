@@ -3,7 +3,7 @@ module example.invalid/palisade/lock-service/client-go/examples/gocron
 go 1.22
 
 require (
-	example.invalid/palisade/lock-service/client-go v0.7.0
+	example.invalid/palisade/lock-service/client-go v0.8.0
 	github.com/go-co-op/gocron/v2 v2.23.2
 )
 
