@@ -22,7 +22,7 @@ macro_rules! checks {
         impl Check {
             const NAMES: &[&str] = &[$($text,)*];
 
-            fn name(self) -> &'static str {
+            pub(super) fn name(self) -> &'static str {
                 Self::NAMES[self as usize]
             }
 

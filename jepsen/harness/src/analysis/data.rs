@@ -82,7 +82,7 @@ fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, 
     let verdict = RunVerdict::from(&report.conclusion(isolation));
     let promise = "transactions that run at the same time disturb each other no more than their isolation allows";
     let explanation = transactions_text(history, &report, isolation);
-    let mut checked = CheckResult::new("transactions", promise, verdict, explanation);
+    let mut checked = CheckResult::new(Check::Transactions.name(), promise, verdict, explanation);
     let findings = forbidden
         .take(CheckReport::MOST_FINDINGS)
         .map(|anomaly| new_finding(history, anomaly_text(history, anomaly), &anomaly.operations));

@@ -10,7 +10,7 @@ use jepsen_checker::lock_operation::{LockAnswer, LockFunction, LockOperation, Lo
 use jepsen_checker::{CheckReport, Conclusion, EventIndex, History, Malformed, OperationId, Value};
 
 use crate::history::indexed_events;
-use crate::system::read_count;
+use crate::system::may_wait;
 use crate::workload::trials::{self, FAULT_BEGINS, FAULT_ENDS, HANDOFF_LIMIT, Played, REPETITIONS};
 
 type Incident = (Vec<OperationId>, String);
@@ -311,7 +311,7 @@ impl Run<'_> {
     }
 
     fn waits(&self, operation: &LockOperation) -> bool {
-        read_count(&self.history.operation(operation.id).input, "wait_ms") > Some(0)
+        may_wait(&self.history.operation(operation.id).input)
     }
 
     fn grants(&self) -> impl Iterator<Item = &LockOperation> {

@@ -282,7 +282,7 @@ fn search_locks(
     }
     let shown = "as acquires that fail with already_held".to_owned();
     let facts = [("reads of holders", shown)];
-    let searched = searches.run(&model, "linearizability", promise, &locks, &facts)?;
+    let searched = searches.run(&model, Check::Locks.name(), promise, &locks, &facts)?;
     let successes = locks.operations().iter().filter_map(|it| it.answer());
     let check = Check::Locks.conclude(searched, successes.count(), &[]);
     Ok((scope.excuse_drift(check), locks))

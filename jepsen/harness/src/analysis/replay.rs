@@ -33,7 +33,7 @@ pub(super) fn count_runs(
     let replayed = played
         .iter()
         .map(|it| it.trial)
-        .max_by_key(|it| it.has_old_holder());
+        .max_by_key(|it| it.control().is_some());
     let mut count = RunCount::default();
     for (run, late) in played
         .iter()

@@ -67,7 +67,6 @@ impl Limits {
             ("--time", arguments.time),
             ("--within", arguments.within.unwrap_or_default()),
             ("--search", arguments.search.unwrap_or_default()),
-            ("--repeat", arguments.repeat.unwrap_or_default()),
             ("--fault-time", remote.fault_time),
             ("--command-timeout", remote.command_timeout),
         ];

@@ -24,7 +24,7 @@ use adapter::Adapter;
 use palisade::Palisade;
 pub(crate) use protocol::{
     HeldLock, Lease, LockEvent, LockRequest, NOT_SERVED, RENEW_HAS_NO_KEY, WatchEnd, Watched,
-    held_locks, read_answer, read_count, request_line,
+    held_locks, may_wait, read_answer, read_count, request_line,
 };
 
 macro_rules! features {

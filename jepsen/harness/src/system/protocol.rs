@@ -81,6 +81,11 @@ pub(crate) fn read_count(value: &Value, name: &str) -> Option<u64> {
     u64::try_from(value.field(name)?.as_integer()?).ok()
 }
 
+/// Whether an acquire with this input waits for a held lock.
+pub(crate) fn may_wait(input: &Value) -> bool {
+    read_count(input, "wait_ms") > Some(0)
+}
+
 /// A lease, whose secret the client chooses. Like the system's logs, the history contains only the id.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lease {

@@ -19,7 +19,7 @@ use jepsen_checker::{EventIndex, History, Operation, OperationId, Value, operati
 use super::{duration_text, shorten};
 use crate::history::{TRIAL, locks_of};
 use crate::run_directory::{CheckResult, FaultOutcome, FaultRecord, FindingRecord};
-use crate::system::read_count;
+use crate::system::may_wait;
 use leases::Leases;
 use overlap::Overlap;
 
@@ -231,7 +231,7 @@ impl<'l> Narrator<'l> {
 
     /// The step of a successful acquire only shows when its wait ended.
     fn start_of_wait(&self, acquire: &Operation) -> Option<Step> {
-        let has_waited = acquire.answer().is_some() && read_count(&acquire.input, "wait_ms")? > 0;
+        let has_waited = acquire.answer().is_some() && may_wait(&acquire.input);
         has_waited.then(|| Step {
             time_ns: self.leases.time_ns(acquire.invocation),
             actor: self.actor(acquire.id),

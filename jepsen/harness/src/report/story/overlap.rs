@@ -10,7 +10,7 @@ use super::leases::{Leases, names_lock};
 use super::{client_fault_steps, client_name, faults_during, last_event, operations_of};
 use crate::report::duration_text;
 use crate::run_directory::{CheckResult, FaultRecord, FindingRecord};
-use crate::system::read_count;
+use crate::system::may_wait;
 use crate::workload::trials::SERVER_FAULT;
 
 /// The checks whose findings name two grants that exclude each other.
@@ -216,8 +216,7 @@ impl<'l> Overlap<'l> {
     }
 
     fn may_have_waited(&self, grant: &Grant) -> bool {
-        let acquire = self.leases.history().operation(grant.operation);
-        read_count(&acquire.input, "wait_ms") > Some(0)
+        may_wait(&self.leases.history().operation(grant.operation).input)
     }
 
     /// Finds the first successful renewal of an expired grant, if it was sent after the lock had been granted again.

@@ -46,10 +46,9 @@ impl Agenda {
 
     /// Runs one trial at least once, and again until the time is over.
     pub(crate) fn replay(trial: Trial) -> Self {
-        let control = trial.baseline().filter(|_| trial.has_old_holder());
         let mut agenda = Agenda {
             is_replay: true,
-            repeats: control.into_iter().chain([trial]).collect(),
+            repeats: trial.control().into_iter().chain([trial]).collect(),
             ..Agenda::default()
         };
         agenda.ready.push((trial, agenda.uses.combinations(trial)));

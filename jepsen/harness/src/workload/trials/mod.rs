@@ -84,13 +84,10 @@ impl Played {
         }
     }
 
-    /// Finds the run whose dead holder shows how soon the lock of this run's old holder should become free.
+    /// Finds a complete run of this trial's [control](Trial::control).
     pub(crate) fn find_control<'p>(&self, runs: &'p [Played]) -> Option<&'p Played> {
-        let baseline = self
-            .trial
-            .baseline()
-            .filter(|_| self.trial.has_old_holder())?;
-        runs.iter().find(|it| it.trial == baseline && it.is_covered)
+        let control = self.trial.control()?;
+        runs.iter().find(|it| it.trial == control && it.is_covered)
     }
 
     pub(crate) fn disturbs(&self, client: u64) -> bool {

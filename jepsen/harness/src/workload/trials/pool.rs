@@ -36,12 +36,9 @@ impl Pool {
         let regular = clients.first().map_or(0, |it| it.shared.workload_clients);
         let (spares, others): (Vec<_>, Vec<_>) =
             clients.into_iter().partition(|it| it.number >= regular);
-        let warming = others
-            .into_iter()
-            .map(|it| warm_up(it, deadline).boxed_local());
-        Pool {
+        let mut pool = Pool {
             idle: Vec::new(),
-            warming: warming.collect(),
+            warming: FuturesUnordered::new(),
             stopped: spares.into_iter().rev().collect(),
             unusable: Vec::new(),
             regular,
@@ -49,7 +46,9 @@ impl Pool {
             running_spares: 0,
             has_room: false,
             deadline,
-        }
+        };
+        pool.warm_up(others);
+        pool
     }
 
     pub(super) fn is_warming(&self) -> bool {

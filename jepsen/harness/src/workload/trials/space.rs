@@ -263,6 +263,11 @@ impl Trial {
         self.fault.is_none() && self.is_long() && self.cast.roles[0] == Dead
     }
 
+    /// The trial whose dead holder shows how soon the lock of this one's old holder should become free.
+    pub(crate) fn control(self) -> Option<Trial> {
+        self.baseline().filter(|_| self.has_old_holder())
+    }
+
     /// The trial without a fault that counts the round trips for this one, or with which its old holder is compared.
     /// Only a long hold has background renewals.
     pub(crate) fn baseline(self) -> Option<Trial> {
