@@ -1,10 +1,10 @@
-//! Upgrades `kv` to this build of the library, and to `kv-2`.
+//! Upgrades `kv` and `sqlite` to this build of the library, and `kv` to `kv-2`.
 
 use std::cell::Cell;
 
 use hyper::Method;
 use nix::sys::signal::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use tests::{Authority, Http, eventually, run_to_end, until};
 use tokio::process::Command;
 
@@ -39,19 +39,59 @@ async fn restart_as(node: &mut Node, program: &'static str) {
     node.start("");
 }
 
+async fn unpack(archive: &str, node: &Node) {
+    let mut tar = Command::new("tar");
+    let archive = in_repository("tests/black_box/kv").join(archive);
+    tar.arg("-xzf").arg(archive).current_dir(node.folder());
+    run_to_end(&mut tar, 0).await;
+}
+
 /// `kv` of 0.3.0 has written the archive: one key, a snapshot, and another key.
 #[tokio::test]
 async fn data_of_the_released_library_opens() {
     let authority = Authority::create();
     let mut node = Node::new("a", &authority);
-    let archive = in_repository("tests/black_box/kv/data-8dfe91c.tar.gz");
-    let mut unpack = Command::new("tar");
-    unpack.arg("-xzf").arg(archive).current_dir(node.folder());
-    run_to_end(&mut unpack, 0).await;
+    unpack("data-8dfe91c.tar.gz", &node).await;
     node.start("");
     assert_eq!(node.get("in-snapshot").await, "red");
     assert_eq!(node.get("in-log").await, "blue");
     node.put("new", "green").await;
+}
+
+/// `sqlite` of 0.7.0 has written the archive: the key `color`, an append to `log` in a session, a backup, and the key `late`.
+#[tokio::test]
+async fn state_on_disk_of_the_released_library_opens() {
+    let authority = Authority::create();
+    let [mut node, mut joiner, mut restored] = ["a", "b", "c"].map(|name| {
+        let mut node = Node::new(name, &authority);
+        node.program = "sqlite";
+        node
+    });
+    unpack("sqlite-18ba1e85.tar.gz", &node).await;
+    let session = std::fs::read_to_string(node.folder().join("session")).unwrap();
+    let append = async |node: &Node, sequence: u64, text: &str| {
+        let path = format!("/append/log?session={}&sequence={sequence}", session.trim());
+        node.post(&path, json!({ "text": text })).await.expect(200);
+    };
+
+    node.start("");
+    assert_eq!(node.get("color").await, "Grün");
+    assert_eq!(node.get("late").await, "after the snapshot");
+    append(&node, 1, "once").await;
+    append(&node, 2, " more").await;
+    assert_eq!(node.get("log").await, "once more");
+
+    joiner.start(&format!("--join {}", node.peer));
+    joiner.wait_for_voters(&["a", "b"]).await;
+    assert_eq!(joiner.get("log").await, "once more");
+
+    let backup = node.folder().join("sqlite.backup");
+    let restore = format!("restore {} --data data", backup.display());
+    run_to_end(&mut restored.command(&restore), 0).await;
+    restored.start("");
+    assert_eq!(restored.get("color").await, "Grün");
+    assert_eq!(restored.get("log").await, "once");
+    assert_eq!(restored.get("late").await, Value::Null);
 }
 
 #[tokio::test]
