@@ -145,6 +145,7 @@ class Nodes:
         self.tunnels: list[str] = []
         self.connect_status = 200
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        """Replacing it is like a restart: the next request on an older connection closes that connection."""
         self.folder = tempfile.TemporaryDirectory()
         self.mutex = threading.Lock()
         self.servers: list[Server] = []
@@ -263,6 +264,8 @@ class Handler(BaseHTTPRequestHandler):
         if self.path.startswith("http:") and self.headers["proxy-authorization"] != PROXY_LOGIN:
             return self.send_error(407)
         nodes = self.server.nodes
+        if isinstance(self.request, ssl.SSLSocket) and self.request.context is not nodes.tls:
+            raise ConnectionError
         path = urlsplit(self.path).path.removeprefix(nodes.prefix)
         timeout_ms = int(self.headers.get("palisade-timeout-ms", 0))
         request = Request(self.server.number, self.number, path, body, timeout_ms, self.headers, self.path)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import ssl
@@ -10,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from scripted_nodes import Answer, Json, Nodes, Request, problem
+from scripted_nodes import Json, Nodes, problem
 from users import ACQUIRE, LONG_TTL_MS, User, healthy, proxy, reply
 
 PROXIES = ["a:1", "me:sesame@a:1", "https://me:sesame@a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x"]
@@ -88,10 +87,6 @@ def test_ca_file_is_read_again_if_a_certificate_is_not_accepted(user: User, tmp_
         user.nodes.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         return Path(user.nodes.use_tls(names)[0]).read_text(), user.nodes.tls
 
-    def respond_and_close(request: Request, answer: Json) -> Answer:
-        body = json.dumps(answer).encode()
-        return Answer(raw=[b"HTTP/1.0 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body)])
-
     def is_accepted(node: ssl.SSLContext) -> bool:
         user.nodes.tls = node
         answer = user.program.ask("holders", name="a")
@@ -102,7 +97,7 @@ def test_ca_file_is_read_again_if_a_certificate_is_not_accepted(user: User, tmp_
     file = tmp_path / "ca.crt"
     for route in ({}, {"proxy": proxy(user)}):
         file.write_text(old_ca)
-        user.open(respond_and_close, endpoints=user.nodes.urls[0].replace("http:", "https:"), ca=str(file), **route)
+        user.open(healthy, endpoints=user.nodes.urls[0].replace("http:", "https:"), ca=str(file), **route)
         assert is_accepted(old) and not is_accepted(new)
         file.unlink()
         assert not is_accepted(new) and is_accepted(old)
