@@ -4,6 +4,7 @@ A node's port also serves HTTPS after `use_tls`, and acts as a proxy that answer
 
 from __future__ import annotations
 
+import _thread
 import base64
 import contextlib
 import hashlib
@@ -202,7 +203,7 @@ class Nodes:
 class Server(ThreadingHTTPServer):
     """It refuses connections until `start`."""
 
-    request_queue_size = 128
+    request_queue_size = socket.SOMAXCONN
 
     def __init__(self, nodes: Nodes, number: int) -> None:
         super().__init__(("127.0.0.1", 0), Handler, bind_and_activate=False)
@@ -213,6 +214,10 @@ class Server(ThreadingHTTPServer):
         self.server_activate()
         self.nodes.servers.append(self)
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """`Thread.start` waits until its thread runs. On a busy machine, a burst would time out in the backlog."""
+        _thread.start_new_thread(self.process_request_thread, (request, client_address))
 
 
 class Handler(BaseHTTPRequestHandler):
