@@ -287,6 +287,11 @@ impl Cluster {
         self.disturb(&[(a, b), (b, a)], disturbance)
     }
 
+    /// Resets all connections of a node. Data in flight is lost.
+    pub fn reset_connections(&self, node: usize) {
+        self.world.testbed.network.reset(Host::Node(node));
+    }
+
     /// Links stay slow until the result is dropped, and disks until they are set again.
     #[must_use]
     pub fn slow_down(&self, nodes: &[usize], slow: Slow) -> Vec<DisturbedLink> {

@@ -53,6 +53,35 @@ fn client_that_dies_before_its_grant_leaves_no_lock() {
 }
 
 #[test]
+fn lost_report_does_not_hold_up_the_next_reports() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let ([follower, _], client) = (others(leader), cluster.at(leader));
+        let held = client.granted(&Acquire::new("job")).await;
+        let through = cluster.at(follower);
+        let first = through.queue_once(&Acquire::waiting("job")).await;
+        let partition = cluster.disturb_from(follower, Disturbance::HoldsBack);
+        first.abort();
+        sleep(millis(100)).await;
+        cluster.reset_connections(follower);
+        drop(partition);
+        sleep(seconds(3)).await;
+
+        // The follower cannot report this client before it gets the lock.
+        let second = cluster
+            .at(follower)
+            .queue_once(&Acquire::waiting("job"))
+            .await;
+        let partition = cluster.disturb_from(follower, Disturbance::HoldsBack);
+        second.abort();
+        client.release(&held).await;
+        drop(partition);
+        let freed = until("the lock is free", async || client.is_free("job").await);
+        within(seconds(3), "the grant ends", freed).await;
+    });
+}
+
+#[test]
 fn dead_clients_leave_the_queue() {
     script(3, async |cluster| {
         let client = cluster.at(0);

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use lock_model::{Command, Delivery, DeliveryState, LeaseId, LockTable, Operation};
 use parking_lot::Mutex;
+use raft_core::ProposeError;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -23,6 +24,9 @@ use crate::throttle::MAX_WORK_AT_ONCE;
 pub(super) const TIME_TO_RETURN: Duration = Duration::from_millis(1_500);
 /// How long this node tries to report deliveries. After that, the leases of clients that are away have ended anyway.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit of a report's first proposal. A proposal that is lost with its connection has no outcome before its
+/// limit, and the next reports wait for it. The limit doubles after each timeout, in case the cluster is only slow.
+const FIRST_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// After an outage, all parts that are in flight can end up in one entry.
 const MAX_PARTS_IN_FLIGHT: usize = 64;
@@ -130,11 +134,16 @@ impl Service {
     async fn propose_report(&self, deliveries: Vec<Delivery>, state: DeliveryState) {
         let command = Command::from(Operation::ReportDeliveries { deliveries, state });
         let deadline = Instant::now() + REPORT_TIMEOUT;
-        // A retry is safe: applying this command twice has the same effect as applying it once.
-        while let Err(error) = self.node.propose(&command, deadline).await {
+        let mut limit = self.node.time_limit(FIRST_PROPOSAL_TIMEOUT);
+        let deadline_in = |limit| deadline.min(Instant::now() + limit);
+        // A retry is safe: a late or repeated report closes only its own deliveries.
+        while let Err(error) = self.node.propose(&command, deadline_in(limit)).await {
             if Instant::now() + RETRY_PAUSE > deadline {
                 tracing::info!(%error, "cannot tell the cluster that clients have disconnected");
                 return;
+            }
+            if matches!(error, ProposeError::Unknown) {
+                limit = REPORT_TIMEOUT.min(2 * limit);
             }
             sleep(RETRY_PAUSE).await;
         }
