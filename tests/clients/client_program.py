@@ -9,6 +9,7 @@ import os
 import shlex
 import signal
 import subprocess
+import tempfile
 import threading
 from pathlib import Path
 from typing import Any
@@ -27,8 +28,10 @@ def cpu_time_of(pid: int) -> float:
 class Program:
     def __init__(self, command: str, **variables: str) -> None:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PALISADE_", "XDG_"))}
+        # A full pipe would block a program that logs many warnings.
+        self.errors = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115
         self.process = subprocess.Popen(
-            shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+            shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.errors,
             text=True, cwd=ROOT, env={**inherited, **variables}, start_new_session=True,
         )  # fmt: skip
         self.command, self.log = command, ""
@@ -68,5 +71,8 @@ class Program:
     def close(self) -> str:
         """Closes the program's input and waits for its end. Returns what it wrote to standard error."""
         if self.process.returncode is None:
-            self.log = self.process.communicate()[1]
+            self.process.communicate()
+            with self.errors:
+                self.errors.seek(0)
+                self.log = self.errors.read()
         return self.log
