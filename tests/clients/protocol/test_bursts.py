@@ -61,7 +61,7 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
     is_slow = False
     answer = user.program.read_answer(3)
     assert answer["ok"]["errors"] == 0, answer
-    assert len(set(burst)) >= count
+    assert user.count_held() == count
 
 
 def test_lost_response_does_not_fail_a_burst_that_outlasts_the_request_timeout(user: User) -> None:
