@@ -71,6 +71,27 @@ fn stopping_node_ends_no_grant_of_a_repeat() {
 }
 
 #[test]
+fn late_copies_of_a_report_do_not_end_the_hold_of_a_client_that_has_returned() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let ([follower, _], client) = (others(leader), cluster.at(leader));
+        let held = client.granted(&Acquire::new("job")).await;
+        let request = Acquire::waiting("job");
+        let first = cluster.at(follower).queue_once(&request).await;
+        let partition = cluster.disturb_from(follower, Disturbance::HoldsBack);
+        first.abort();
+        client.release(&held).await;
+        let grant = client.granted(&request).await;
+
+        // The follower repeats its report after 2 s, and both copies arrive when the partition ends.
+        sleep(seconds(3)).await;
+        drop(partition);
+        sleep(REPORT_TIME).await;
+        client.assert_holds(&grant).await;
+    });
+}
+
+#[test]
 fn disconnect_ends_no_grant_that_a_renewal_named() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;
