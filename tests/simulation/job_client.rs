@@ -37,7 +37,7 @@ impl JobClient {
     }
 
     pub async fn run(mut self) {
-        for run in 0.. {
+        for run in 0..u64::MAX {
             while !self.try_run(run).await {
                 sleep(self.habits.rest_time()).await;
             }

@@ -29,6 +29,27 @@ class Outages(unittest.TestCase):
             list(threads.map(lambda _: client.lock("a").acquire().release(), range(2 * TASKS)))
         self.assertLessEqual(nodes.connections, 64)
 
+    def test_connections_are_kept_when_all_turns_end_at_once(self) -> None:
+        def answer(*_: object) -> tuple[int, object]:
+            if is_full:
+                all_turns.wait(PATIENCE)
+            return 200, GRANT
+
+        all_turns, is_full = threading.Barrier(2 * _call.PARALLEL_REQUESTS), False
+        nodes = Nodes(self, 1, answer)
+        client = palisade.Client(nodes.urls, timeout=PATIENCE)
+        locks = [client.lock("a").acquire() for _ in range(_call.PARALLEL_REQUESTS)]
+        patience, is_full = mock.patch.object(_call, "ATTEMPT", PATIENCE), True
+        with patience, mock.patch("palisade._lease.LONGEST_RELEASE", PATIENCE), ThreadPoolExecutor(TASKS) as threads:
+            for _ in range(2):
+                releases = threads.map(palisade.Lock.release, locks)
+                locks = list(threads.map(lambda _: client.lock("a").acquire(), locks))
+                list(releases)
+        is_full = False
+        self.assertEqual(nodes.connections, all_turns.parties)
+        for lock in locks:
+            lock.release()
+
     def test_a_client_recovers_at_once_after_an_outage(self) -> None:
         """The retry budget must not keep calls waiting that a node would answer."""
         is_back = threading.Event()

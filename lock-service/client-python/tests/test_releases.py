@@ -109,6 +109,7 @@ class Releases(unittest.TestCase):
 
         for module in (_tasks, _threads):
             self.patch(module, "PARALLEL_REQUESTS", 1)
+        self.client = palisade.Client(self.nodes.urls, timeout=LONG)
         with self.assert_prompt(), self.client.lock("a", ttl=TTL) as lock:
             threading.Thread(target=lambda: self.client.lock("b", ttl=TTL).acquire().release(), daemon=True).start()
             eventually("it has the turn", lambda: self.nodes.bodies(REVOKE))

@@ -201,6 +201,19 @@ class Retries(unittest.TestCase):
             thread.join(PATIENCE)
         self.assertEqual(order, list(range(10)))
 
+    def test_only_one_thread_replaces_a_lost_turn(self) -> None:
+        def switch_threads() -> _threads.Turn:
+            with mock.patch.object(_threads, "Turn", new_turn):
+                rivals.append(turns.take(0))
+            return new_turn()
+
+        turns, rivals, new_turn = _threads.Turns(), list[object](), _threads.Turn
+        taken = [turns.take(0) for _ in range(_call.PARALLEL_REQUESTS)]
+        del taken[0]
+        with mock.patch.object(_threads, "Turn", switch_threads):
+            self.assertIsNone(turns.take(0))
+        self.assertIsInstance(rivals[0], _threads.Turn)
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -160,15 +160,15 @@ void test("work that tests `aborted` and `error` on its lock, as with node-redlo
   assert.ok(lost.aborted && lost.error instanceof LockLostError);
 });
 
-void test("a loss aborts a function that got the lock in place of its signal", async () => {
+void test("a function that gets the lock in place of its signal rejects it, or sees its loss", async () => {
   const cluster = new FakeCluster();
   const signal = (await cluster.client({ timeout: TEST_TIMEOUT }).lock("a")) as never;
+  assert.throws(() => new Request("http://127.0.0.1", { signal }), { name: "TypeError", message: /AbortSignal/ });
+  assert.throws(() => AbortSignal.any([signal]), { name: "TypeError", message: /AbortSignal/ });
   await sleep(1, undefined, { signal });
   const sleeping = sleep(TEST_TIMEOUT, undefined, { signal });
-  const request = new Request("http://127.0.0.1", { signal });
   cluster.lose("a");
   await assert.rejects(sleeping, (error: Error) => error.cause instanceof LockLostError);
-  assert.ok(request.signal.reason instanceof LockLostError);
 });
 
 void test("a bound call ignores the argument of its scheduler", async () => {

@@ -100,7 +100,7 @@ impl Healthy {
 async fn cycle_regularly(client: Client, seen: Arc<Mutex<Seen>>) {
     let mut ticks = interval(Duration::from_secs(1) / CYCLES_PER_SECOND);
     let mut cycles = JoinSet::new();
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let due = ticks.tick().await;
         let (client, seen) = (client.clone(), seen.clone());
         cycles.spawn(async move {

@@ -188,7 +188,7 @@ pub async fn create_histories(target: Target, clients: usize) -> JoinSet<()> {
         let node = target.node(client);
         async move {
             let mut connection = RawConnection::open(node).await.expect("a connection");
-            for job in 0_u64.. {
+            for job in 0..u64::MAX {
                 // Once the histories are full, the nodes refuse, and the client goes on.
                 let _ = run_job(&mut connection, format!("jobs/{client}/{job}")).await;
             }

@@ -8,7 +8,6 @@ use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 
 /// The first seed of a random test: `PALISADE_SEED`, or else 1. Prints it.
-#[expect(clippy::print_stdout, reason = "only tests call this")]
 pub fn seed() -> u64 {
     let seed = read_number("PALISADE_SEED").unwrap_or(1);
     println!("repeat with PALISADE_SEED={seed}");

@@ -7,7 +7,7 @@ use super::recorded::Recorded;
 use crate::value::is_same_name;
 use crate::{Malformed, Value};
 
-pub(super) const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+pub(super) const DELIMITERS: [u8; 3] = *b",;\t";
 /// As many as spreadsheets allow.
 const MOST_COLUMNS: usize = 16_384;
 /// Names are compared in every row, so a very long name would take a long time.

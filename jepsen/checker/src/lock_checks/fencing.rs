@@ -81,7 +81,7 @@ fn check_tokens_rise(record: &GrantHistory<'_>, scope: TokenScope, report: &mut 
             }
         }
         let may_join = grant.mode == Mode::Shared;
-        let place = scope_key(scope, grant).or(Some(&grant.lock).filter(|_| may_join));
+        let place = scope_key(scope, grant).or(may_join.then_some(&grant.lock));
         let Some(&(largest, before)) = largest.get(&place) else {
             continue;
         };

@@ -153,7 +153,7 @@ pub(super) async fn election(client: &mut Client) {
     }
     let lease = Lease::random(&mut client.rng);
     let value = format!("candidate-{}", client.shared.unique_value());
-    let value = Some(&*value).filter(|_| client.has(Feature::Update));
+    let value = client.has(Feature::Update).then_some(&*value);
     let request = [LockRequest::exclusive(&lock)];
     let Some(grant) = client.acquire(&request, &lease, 2_000, value).await else {
         return;

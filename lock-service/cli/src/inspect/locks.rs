@@ -190,7 +190,7 @@ pub(crate) async fn check_fencing_token(
         format!("{} ({meaning})\n", answer.verdict)
     });
     // The exit status tells the result, even if the text could not be written.
-    shown.unwrap_or_else(Failure::report);
+    let _ = shown.map_err(Failure::report);
     Ok(ExitCode::from(match answer.verdict {
         FenceVerdict::Current => 0,
         FenceVerdict::Superseded => SUPERSEDED,

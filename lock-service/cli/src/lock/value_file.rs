@@ -52,7 +52,7 @@ pub(super) async fn follow(path: &Path, held: &LockGuard, value: Option<LockValu
                 confirmed = sent.is_ok().then_some(value);
                 match sent {
                     // The supervisor reports the loss.
-                    Err(Error::Lost(_)) => return std::future::pending().await,
+                    Err(Error::Lost(_)) => std::future::pending().await,
                     sent => sent.context("cannot change the lock's value"),
                 }
             }

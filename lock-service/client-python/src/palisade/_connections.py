@@ -24,6 +24,8 @@ from ._route import LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT
 from ._sockets import open_socket
 
 ERRORS = (OSError, http.client.HTTPException, zlib.error, UnicodeError)
+# How many idle connections to keep for each node: one for each turn, including the urgent ones.
+MAX_IDLE = 2 * PARALLEL_REQUESTS
 # Connections, each with the generation of its node and the time of its last use.
 Idle = deque[tuple[socket.socket, int, float]]
 
@@ -59,7 +61,7 @@ class Connections:
             raise_if_interrupted(error)
             raise (no_answer(describe_error(error)) if connection else delivery.not_connected(error)) from None
         is_reusable = response.is_own and "connection" not in headers and not exchange.response.will_close
-        if is_reusable and pools is self._idle and len(idle) < PARALLEL_REQUESTS:
+        if is_reusable and pools is self._idle and len(idle) < MAX_IDLE:
             idle.append((connection, generation, now()))
         else:
             connection.close()

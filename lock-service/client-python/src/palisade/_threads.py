@@ -111,10 +111,10 @@ class Turns:
     """Gives the next turn to the thread that has waited longest. Otherwise, fast callers would starve the others."""
 
     def __init__(self) -> None:
-        self._free: list[Turn] = []
+        self._free = [Turn() for _ in range(PARALLEL_REQUESTS)]
         self._waiting: deque[Mailbox[Turn]] = deque()
         # An interrupted thread may never give its turn back. Python then deletes the turn, and `take` creates another.
-        self._all: list[weakref.ref[Turn]] = []
+        self._all = [weakref.ref(turn) for turn in self._free]
 
     def take(self, until: float) -> Turn | None:
         """Returns None if no turn is free in time."""
@@ -134,12 +134,14 @@ class Turns:
     def _take_spare(self) -> Turn | None:
         with contextlib.suppress(IndexError):
             return self._free.pop()
-        self._all = [turn for turn in self._all if turn() is not None]
-        if len(self._all) >= PARALLEL_REQUESTS:
-            return None
-        turn = Turn()
-        self._all.append(weakref.ref(turn))
-        return turn
+        for index, old in enumerate(self._all):
+            if old() is None:
+                new = weakref.ref(turn := Turn())
+                # Another thread may have replaced it by now. Call nothing here: CPython switches threads at calls.
+                if self._all[index] is old:
+                    self._all[index] = new
+                    return turn
+        return None
 
     def give(self, turn: Turn) -> None:
         if self._waiting:

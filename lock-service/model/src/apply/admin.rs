@@ -137,8 +137,7 @@ impl Transition<'_> {
             for lock in &locks {
                 self.table.end_delay(lock);
             }
-            let until = now.plus_ms(hold_ms);
-            let until = Some(until).filter(|_| hold_ms > 0);
+            let until = (hold_ms > 0).then(|| now.plus_ms(hold_ms));
             self.table.set_restore_hold(until);
         }
         let restore_hold_until = self.table.restore_hold_until();

@@ -30,12 +30,12 @@ impl AppliedRecord {
             .append(true)
             .open(path)?;
         // If the node was killed while writing, the last line is incomplete. End it.
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if file.metadata()?.len() > 0 {
             file.seek(SeekFrom::End(-1))?;
             file.read_exact(&mut last)?;
         }
-        if last != [b'\n'] {
+        if last != *b"\n" {
             file.write_all(b"\n")?;
         }
         Ok(Self(Arc::new(Mutex::new(file))))

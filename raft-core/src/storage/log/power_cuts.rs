@@ -174,7 +174,7 @@ async fn use_log_until_power_cut() {
     let mut state = read_state(&mut log).await;
     print_line(&Line::Found(state.clone()));
     let room = Arc::new(tokio::sync::Semaphore::new(APPENDS_IN_FLIGHT));
-    for done in 1.. {
+    for done in 1..usize::MAX {
         let mut commands = Vec::new();
         let step = state.random_step(&mut random, &mut commands);
         state.apply(&step);

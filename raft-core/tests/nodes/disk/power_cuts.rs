@@ -58,7 +58,7 @@ async fn run_round(learner: &mut Victim, leader: &TestNode, with_copy: bool) -> 
 
 async fn count(leader: &TestNode) -> Result<()> {
     let session = leader.open_session(deadline()).await?;
-    for sequence in 1.. {
+    for sequence in 1..u64::MAX {
         let increment = || Command::CompareAndSet {
             key: COUNTER.to_owned(),
             old: (sequence > 1).then(|| (sequence - 1).to_string()),

@@ -138,6 +138,7 @@ impl Pool {
 }
 
 /// Returns `Ok` once the client has no leases, and is connected to a node that grants locks.
+#[expect(clippy::result_large_err, reason = "both variants are the client")]
 async fn warm_up(mut client: Client, deadline: Instant) -> Result<Client, Client> {
     if client.is_waiting() || client.shared.open_leases.lock().has_any(client.number) {
         client.crash().await;
