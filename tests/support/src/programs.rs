@@ -51,9 +51,10 @@ fn build_once(result: &Build, targets: &str) -> PathBuf {
 
 /// Returns the directory of the executables. Cargo prints its progress and the compiler's errors.
 fn build(targets: &str) -> Result<PathBuf, String> {
-    // This process is TARGET/PROFILE/deps/TEST, or TARGET/PROFILE/examples/EXAMPLE.
+    // This process is below TARGET/PROFILE/build, or in TARGET/PROFILE/examples.
     let own = env::current_exe().expect("this executable has a path");
-    let profile_dir = own.ancestors().nth(2).expect("cargo has built this test");
+    let profile_dir = own.ancestors().find(|it| it.join("build").is_dir());
+    let profile_dir = profile_dir.expect("cargo has built this test");
     let (target_dir, profile) = (profile_dir.parent(), profile_dir.file_name());
     let (target_dir, profile) = target_dir.zip(profile).expect("cargo has built this test");
 
