@@ -225,8 +225,8 @@ mod tests {
             cannot_connect_to: Vec::new(),
             health: Health::default(),
         };
-        let bytes = postcard::to_allocvec(&report).unwrap();
-        let health_bytes = postcard::to_allocvec(&report.health).unwrap().len();
+        let bytes = postcard::to_vec(&report).unwrap();
+        let health_bytes = postcard::to_vec(&report.health).unwrap().len();
         for missing_fields in 0..=2 {
             let older = &bytes[..bytes.len() - health_bytes - missing_fields];
             assert_eq!(postcard::from_bytes(older).as_ref(), Ok(&report));

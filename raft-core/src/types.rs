@@ -3,6 +3,7 @@
 //! Proposals carry commands as bytes, so that the log, the network and openraft are not generic
 //! over the state machine.
 
+pub(crate) mod encoding_errors;
 pub(crate) mod format;
 mod serialization;
 

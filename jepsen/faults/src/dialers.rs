@@ -12,7 +12,7 @@ use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use nix::libc::NETLINK_SOCK_DIAG;
 
 /// The two ports of a connection. The port of the end that opened the connection comes first.
 type Ports = (u16, u16);
@@ -50,7 +50,7 @@ fn ask_for_inode(from: SocketAddr, to: SocketAddr) -> Result<u64> {
     request.serialize(&mut bytes);
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     // The kernel has answered when `send` returns.
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     socket.send(&bytes, 0)?;
     let (answer, _) = socket.recv_from_full()?;
     match NetlinkMessage::deserialize(&answer)?.payload {

@@ -437,7 +437,7 @@ mod tests {
     #[test]
     fn lock_name_is_checked_in_binary_formats() {
         for (text, is_valid) in [("a\nb", false), ("ab", true)] {
-            let bytes = postcard::to_stdvec(text).unwrap();
+            let bytes = postcard::to_vec(text).unwrap();
             assert_eq!(postcard::from_bytes::<LockName>(&bytes).is_ok(), is_valid);
         }
     }
@@ -453,7 +453,7 @@ mod tests {
         let text = serde_json::to_string(&metadata).unwrap();
         assert_eq!(text, r#"{"host":"a"}"#);
         assert_eq!(serde_json::from_str::<Metadata>(&text).unwrap(), metadata);
-        let bytes = postcard::to_stdvec(&metadata).unwrap();
+        let bytes = postcard::to_vec(&metadata).unwrap();
         assert_eq!(postcard::from_bytes::<Metadata>(&bytes).unwrap(), metadata);
     }
 }

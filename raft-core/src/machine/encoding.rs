@@ -8,19 +8,17 @@ use serde::de::DeserializeOwned;
 
 use super::skipped_fields::{SkippedField, find_skipped_field};
 use crate::error::ProposeError;
+use crate::types::encoding_errors::{
+    describe_decoding_error, describe_encoding_error, needs_self_description,
+};
 
-/// Encodes `value` with postcard, and decodes it again as a check.
+/// Encodes `value` with postcard, and decodes it again as a check. Sessions store the texts of its errors, so never
+/// change them.
 pub(crate) fn encode_readable<T: Serialize + DeserializeOwned>(
     value: &T,
 ) -> Result<Vec<u8>, ProposeError> {
-    let bytes = postcard::to_allocvec(value).map_err(|error| {
-        ProposeError::Encoding(match error {
-            postcard::Error::SerializeSeqLengthUnknown => {
-                "it has a list or map of unknown length, as `#[serde(flatten)]` makes".to_owned()
-            }
-            error => error.to_string(),
-        })
-    })?;
+    let bytes = postcard::to_vec(value)
+        .map_err(|error| ProposeError::Encoding(describe_encoding_error(error).to_owned()))?;
     let left_over = postcard::take_from_bytes::<T>(&bytes).map(|(_, rest)| rest.len());
     let cause = match (left_over, find_skipped_field(value)) {
         // The type's own `Deserialize` may expect that the last field is missing.
@@ -29,12 +27,12 @@ pub(crate) fn encode_readable<T: Serialize + DeserializeOwned>(
         (_, Some(SkippedField { name, .. })) => format!(
             "`skip_serializing_if` leaves out the field `{name}`, and the encoding does not store field names"
         ),
-        (Err(postcard::Error::WontImplement), None) => {
+        (Err(error), None) if needs_self_description(&error) => {
             "it has a type that needs a self-describing format, such as `serde_json::Value` or an enum with \
              `#[serde(untagged)]` or `#[serde(tag)]`; put JSON into a `String`"
                 .to_owned()
         }
-        (Err(error), None) => format!("its `Deserialize` rejects what its `Serialize` writes: {error}"),
+        (Err(error), None) => format!("its `Deserialize` rejects what its `Serialize` writes: {}", describe_decoding_error(error)),
         (Ok(bytes), None) => format!("its `Deserialize` leaves {bytes} of its bytes unread"),
     };
     Err(ProposeError::Unreadable(cause))
@@ -43,6 +41,8 @@ pub(crate) fn encode_readable<T: Serialize + DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::num::NonZeroU8;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use serde::Deserialize;
     use serde_json::json;
@@ -105,7 +105,7 @@ mod tests {
             *number == 0
         }
         let pay = |tip, amounts| Pay { tip, amounts };
-        let bytes = postcard::to_allocvec(&pay(0, vec![1, 5])).unwrap();
+        let bytes = postcard::to_vec(&pay(0, vec![1, 5])).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(pay(2, vec![5])));
         assert!(refusal(pay(0, vec![1, 5])).contains("the field `tip`"));
     }
@@ -136,6 +136,70 @@ mod tests {
         struct NotRead(#[serde(skip_deserializing)] u8, u8);
         assert!(refusal(NotWritten(1, 2)).contains("rejects what"));
         assert!(refusal(NotRead(1, 2)).contains("leaves 1 of its bytes"));
+    }
+
+    /// The texts are those of 0.8.0.
+    #[test]
+    fn encode_readable_keeps_the_causes_that_sessions_store() {
+        /// Writes these bytes, and reads a `T`.
+        #[derive(Serialize, Deserialize)]
+        struct Misread<const N: usize, T>(
+            #[serde(
+                skip_deserializing,
+                default = "zeros",
+                bound(serialize = "[u8; N]: Serialize")
+            )]
+            [u8; N],
+            #[serde(skip_serializing)] T,
+        );
+        fn zeros<const N: usize>() -> [u8; N] {
+            [0; N]
+        }
+        fn cause<T: Serialize + DeserializeOwned>(value: T) -> String {
+            let Err(ProposeError::Encoding(cause) | ProposeError::Unreadable(cause)) =
+                encode_readable(&value)
+            else {
+                panic!("it is accepted");
+            };
+            cause
+        }
+        for (cause, expected) in [
+            (
+                cause(Misread([], 0u8)),
+                "Hit the end of buffer, expected more data",
+            ),
+            (
+                cause(Misread([255; 3], 0u16)),
+                "Found a varint that didn't terminate. Is the usize too big for this platform?",
+            ),
+            (
+                cause(Misread([2], false)),
+                "Found a bool that wasn't 0 or 1",
+            ),
+            (
+                cause(Misread([2], Some(0u8))),
+                "Found an Option discriminant that wasn't 0 or 1",
+            ),
+            (
+                cause(Misread([1, 255], String::new())),
+                "Tried to parse invalid utf-8",
+            ),
+            (
+                cause(Misread([1, 255], 'a')),
+                "Found an invalid unicode char",
+            ),
+            (
+                cause(Misread([0], NonZeroU8::MIN)),
+                "Serde Deserialization Error",
+            ),
+        ] {
+            assert_eq!(
+                cause,
+                format!("its `Deserialize` rejects what its `Serialize` writes: {expected}")
+            );
+        }
+        let before_1970 = UNIX_EPOCH - Duration::from_secs(1);
+        assert_eq!(cause(before_1970), "Serde Serialization Error");
     }
 
     #[test]

@@ -14,6 +14,7 @@ use super::{
     Build, EntryContext, MachineError, SnapshotWriter, StateMachine, freeze_machine,
     restore_machine,
 };
+use crate::types::encoding_errors::describe_decoding_error;
 use crate::types::{LogId, Proposal, ProposalId};
 
 /// Calls `each` for every command of an entry, in order.
@@ -56,7 +57,7 @@ pub(crate) fn decode_unless_skipped<C: DeserializeOwned>(
     let (command, unread) =
         postcard::take_from_bytes(command).map_err(|error| MachineFailure::Unreadable {
             entry,
-            message: error.to_string(),
+            message: describe_decoding_error(error).to_owned(),
         })?;
     // This cannot stop the node: a program that has removed a last field still has such commands in its log.
     if !unread.is_empty() {

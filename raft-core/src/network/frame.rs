@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::error::corrupt_data;
 use crate::trace::TraceContext;
 use crate::types::GROUP;
+use crate::types::encoding_errors::{describe_decoding_error, describe_encoding_error};
 
 /// The maximum size of a frame. An append needs less: about 1 MiB of entries, plus one more entry.
 pub(crate) const MAX_FRAME_BYTES: usize = 16 << 20;
@@ -25,8 +26,8 @@ pub(super) fn encode<T: Serialize>(number: u64, body: &T) -> io::Result<Bytes> {
     bytes.put_u32(0);
     bytes.put_u32(GROUP);
     bytes.put_u64(number);
-    let mut bytes =
-        postcard::to_extend(body, bytes).map_err(|error| corrupt_data(error.to_string()))?;
+    postcard::to_extend(body, &mut bytes)
+        .map_err(|error| corrupt_data(describe_encoding_error(error)))?;
     let length = bytes.len() - 4;
     if length > MAX_FRAME_BYTES {
         return Err(corrupt_data(format!(
@@ -73,7 +74,8 @@ pub(super) async fn read<T: DeserializeOwned>(
         )));
     }
     let (body, rest) = postcard::take_from_bytes(fields).map_err(|error| {
-        corrupt_data(format!("a peer sent a frame that cannot be read: {error}"))
+        let cause = describe_decoding_error(error);
+        corrupt_data(format!("a peer sent a frame that cannot be read: {cause}"))
     })?;
     let trace = postcard::from_bytes(rest).ok();
     if buffer.capacity() > KEPT_BUFFER_BYTES {

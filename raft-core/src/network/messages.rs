@@ -272,7 +272,7 @@ mod tests {
         parts: &[&[u8]],
     ) {
         let bytes = parts.concat();
-        assert_eq!(postcard::to_allocvec(&message).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&message).unwrap(), bytes);
         let read: T = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(format!("{read:?}"), format!("{message:?}"));
     }
@@ -376,13 +376,13 @@ mod tests {
     #[test]
     fn status_only_appends_the_distance() {
         let progress = crate::status::view::tests::progress();
-        let old = [vec![7], postcard::to_allocvec(&progress).unwrap()].concat();
+        let old = [vec![7], postcard::to_vec(&progress).unwrap()].concat();
         assert!(matches!(
             postcard::from_bytes(&old),
             Ok(Reply::Status { progress: read, distance: None }) if read == progress
         ));
         let distance = Some(Duration::from_millis(140));
-        let new = postcard::to_allocvec(&Reply::Status { progress, distance });
+        let new = postcard::to_vec(&Reply::Status { progress, distance });
         assert!(new.unwrap().starts_with(&old));
     }
 
@@ -405,8 +405,8 @@ mod tests {
             version: 1,
             code: None,
         });
-        let request = postcard::to_allocvec(&Request::StateHash { index: 9, build });
-        let reply = postcard::to_allocvec(&Reply::StateHash { hash, build });
+        let request = postcard::to_vec(&Request::StateHash { index: 9, build });
+        let reply = postcard::to_vec(&Reply::StateHash { hash, build });
         assert!(request.unwrap().starts_with(&old_request));
         assert!(reply.unwrap().starts_with(&old_reply));
     }

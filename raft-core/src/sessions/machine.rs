@@ -17,6 +17,7 @@ use crate::machine::{
     EntryContext, MachineError, Priority, SnapshotWriter, StateMachine, encode_readable,
 };
 use crate::types::FIRST_COMMAND_VERSION;
+use crate::types::encoding_errors::describe_decoding_error;
 
 const SNAPSHOT_MARK: &[u8] = b"raft-core sessions 1";
 const COMMAND_MARK: [u8; 4] = *b"SES1";
@@ -260,7 +261,9 @@ fn repeat_response<R: DeserializeOwned>(command: &AppliedCommand) -> SessionResp
     command
         .response
         .clone()
-        .and_then(|bytes| postcard::from_bytes(&bytes).map_err(|error| error.to_string()))
+        .and_then(|bytes| {
+            postcard::from_bytes(&bytes).map_err(|error| describe_decoding_error(error).to_owned())
+        })
         .map_or_else(
             |cause| {
                 SessionResponse::Refused(match cause.as_str() {
@@ -334,7 +337,8 @@ where
             snapshot.read_exact(&mut length)?;
             let sessions = read_up_to(snapshot, u64::from_le_bytes(length))?;
             let sessions: Vec<Session> = postcard::from_bytes(&sessions)
-                .map_err(|error| corrupt_data(format!("the sessions cannot be read: {error}")))?;
+                .map_err(describe_decoding_error)
+                .map_err(|cause| corrupt_data(format!("the sessions cannot be read: {cause}")))?;
             (sessions, self.machine.restore(snapshot)?)
         } else {
             // The snapshot was written without sessions.
@@ -357,7 +361,7 @@ fn write_both(
     machine: SnapshotWriter,
 ) -> SnapshotWriter {
     Box::new(move |out| {
-        let sessions = postcard::to_allocvec(&sessions).map_err(io::Error::other)?;
+        let sessions = postcard::to_vec(&sessions).map_err(io::Error::other)?;
         out.write_all(SNAPSHOT_MARK)?;
         out.write_all(&(sessions.len() as u64).to_le_bytes())?;
         out.write_all(&sessions)?;

@@ -85,7 +85,7 @@ fn note_skipped_keeps_the_response_of_an_applied_command() {
         let session = SessionId(1);
         // No build can read this command as a number.
         let command = SessionCommand::in_session(CommandId { session, sequence }, ());
-        machine.note_skipped(&postcard::to_allocvec(&command).unwrap());
+        machine.note_skipped(&postcard::to_vec(&command).unwrap());
     };
     for sequence in [4, 5] {
         skip(&mut machine, sequence);
@@ -137,7 +137,7 @@ fn restore_reads_a_snapshot_without_sessions() {
 
 #[test]
 fn command_without_the_mark_is_unreadable() {
-    let plain = postcard::to_allocvec(&[0u8; 16]).unwrap();
+    let plain = postcard::to_vec(&[0u8; 16]).unwrap();
     assert!(postcard::from_bytes::<SessionCommand<u8>>(&plain).is_err());
 }
 
@@ -148,10 +148,7 @@ fn formats_stay_as_they_are() {
         sequence: 6,
     };
     let command = SessionCommand::in_session(id, 7u64);
-    assert_eq!(
-        postcard::to_allocvec(&command).unwrap(),
-        b"SES1\x01\x05\x06\x07"
-    );
+    assert_eq!(postcard::to_vec(&command).unwrap(), b"SES1\x01\x05\x06\x07");
     let mut machine = Counted::default();
     open(&mut machine, 5, 9);
     machine.apply(ENTRY, command).unwrap();

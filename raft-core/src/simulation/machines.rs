@@ -10,6 +10,7 @@ use super::violation::{Cause, Violation, catch, check};
 use crate::machine::{EntryContext, SnapshotWriter, StateMachine, encode_readable};
 use crate::node::MAX_COMMAND_BYTES;
 use crate::types::NodeId;
+use crate::types::encoding_errors::describe_decoding_error;
 
 /// A value that the user has taken from a state, without its type.
 pub(super) trait View: Any + Debug {
@@ -108,7 +109,7 @@ pub(super) fn decode<M: StateMachine>(bytes: &[u8]) -> Result<M::Command, Violat
     check(
         Cause::Command,
         "decoding it",
-        || match postcard::take_from_bytes(bytes).map_err(|error| error.to_string())? {
+        || match postcard::take_from_bytes(bytes).map_err(describe_decoding_error)? {
             (command, []) => Ok(command),
             (_, unread) => Err(format!("its last {} bytes are ignored", unread.len())),
         },

@@ -108,7 +108,7 @@ impl StateMachine for ObservedMachine {
         let (seen, frozen) = (self.seen.clone(), self.replica.freeze());
         let (world, at) = (self.world.clone(), self.node);
         Box::new(move |out| {
-            let seen = postcard::to_allocvec(&seen).map_err(io::Error::other)?;
+            let seen = postcard::to_vec(&seen).map_err(io::Error::other)?;
             out.write_all(&seen)?;
             let state = frozen.and_then(write);
             out.write_all(&state.map_err(|wrong| stop(&world, at, wrong))?)

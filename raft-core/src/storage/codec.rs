@@ -5,6 +5,7 @@ use std::io;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::corrupt_data;
+use crate::types::encoding_errors::{describe_decoding_error, describe_encoding_error};
 
 /// The version of log records and snapshot headers. Network frames carry no version, because the handshake agrees on a
 /// version for the whole connection.
@@ -28,16 +29,18 @@ pub(crate) fn unknown_version(
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(128);
     bytes.push(FORMAT_VERSION);
-    postcard::to_extend(value, bytes)
-        .map_err(|error| corrupt_data(format!("cannot encode: {error}")))
+    postcard::to_extend(value, &mut bytes)
+        .map_err(describe_encoding_error)
+        .map_err(|cause| corrupt_data(format!("cannot encode: {cause}")))?;
+    Ok(bytes)
 }
 
 /// Decodes the output of [`encode`]. `what` names the record in errors.
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Result<T> {
     match bytes.split_first() {
-        Some((&FORMAT_VERSION, body)) => {
-            postcard::from_bytes(body).map_err(|error| corrupt_data(format!("{what}: {error}")))
-        }
+        Some((&FORMAT_VERSION, body)) => postcard::from_bytes(body)
+            .map_err(describe_decoding_error)
+            .map_err(|cause| corrupt_data(format!("{what}: {cause}"))),
         Some((&other, _)) => Err(unknown_version(what, other, FORMAT_VERSION)),
         None => Err(corrupt_data(format!("{what}: empty record"))),
     }

@@ -224,8 +224,8 @@ mod tests {
         let (_folder, identity) = create_directory();
         let bootstrap = identity.bootstrap.unwrap();
         let members = [(identity.node, Member::new("a", "host:1"))];
-        let plain = postcard::to_allocvec(&(bootstrap.cluster, members.to_vec())).unwrap();
-        assert_eq!(postcard::to_allocvec(&bootstrap).unwrap(), plain);
+        let plain = postcard::to_vec(&(bootstrap.cluster, members.to_vec())).unwrap();
+        assert_eq!(postcard::to_vec(&bootstrap).unwrap(), plain);
         assert_eq!(postcard::from_bytes(&plain), Ok(bootstrap));
     }
 

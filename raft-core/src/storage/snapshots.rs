@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(members.log_id().unwrap().index, 4);
         assert_eq!(members.nodes().next().unwrap().1.to_string(), "n@a");
         assert_eq!(header.command_version, Some(3));
-        assert_eq!(postcard::to_allocvec(&header).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&header).unwrap(), bytes);
     }
 
     fn meta(index: u64) -> SnapshotMeta {

@@ -289,8 +289,8 @@ mod tests {
         for number in numbers() {
             let plain = (number as u64, number, number.to_be_bytes());
             let ids = (NodeId(plain.0), ClusterId(plain.1), StateHash(plain.2));
-            let bytes = postcard::to_allocvec(&plain).unwrap();
-            assert_eq!(postcard::to_allocvec(&ids).unwrap(), bytes);
+            let bytes = postcard::to_vec(&plain).unwrap();
+            assert_eq!(postcard::to_vec(&ids).unwrap(), bytes);
             assert_eq!(postcard::from_bytes(&bytes), Ok(ids));
         }
     }

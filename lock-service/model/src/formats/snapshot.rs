@@ -265,8 +265,7 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn record(&mut self, value: &impl Serialize) -> io::Result<()> {
         self.record.clear();
-        self.record = postcard::to_extend(value, std::mem::take(&mut self.record))
-            .map_err(io::Error::other)?;
+        postcard::to_extend(value, &mut self.record).map_err(io::Error::other)?;
         let bytes = u32::try_from(self.record.len())
             .ok()
             .filter(|bytes| *bytes <= RECORD_MAX_BYTES)
@@ -362,7 +361,9 @@ impl Reader<'_> {
         match postcard::take_from_bytes(&self.record) {
             Ok((value, [])) => Ok(value),
             Ok(_) => Err(damage_error(format!("{what} with extra bytes"))),
-            Err(error) => Err(damage_error(format!("{what}: {error}"))),
+            Err(error) => Err(damage_error(format!(
+                "{what} that cannot be decoded: {error:?}"
+            ))),
         }
     }
 

@@ -84,20 +84,20 @@ fn encoding_of_commands_does_not_change() {
     for row in COMMANDS.trim().lines() {
         let (line, expected) = row.split_once(" | ").unwrap();
         let command = command(&mut Words::of(line)).unwrap();
-        let bytes = postcard::to_stdvec(&command).unwrap();
+        let bytes = postcard::to_vec(&command).unwrap();
         assert_eq!(HEXLOWER.encode(&bytes), written(expected), "{line}");
         assert_eq!(
             postcard::from_bytes::<StoredCommand>(&bytes).unwrap(),
             command
         );
         let working: Command = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(postcard::to_stdvec(&working).unwrap(), bytes, "{line}");
+        assert_eq!(postcard::to_vec(&working).unwrap(), bytes, "{line}");
         variants = variants.max(bytes[0] + 1);
     }
     // Decoding the next variant number must fail as "unknown variant". Missing bytes would be a different error.
     let next = postcard::from_bytes::<StoredCommand>(&[variants]);
-    let unknown = Err(postcard::Error::SerdeDeCustom);
-    assert_eq!(next, unknown, "a command has no line in COMMANDS");
+    let is_unknown = matches!(next, Err(postcard::DeserializerError::Custom(_)));
+    assert!(is_unknown, "a command has no line in COMMANDS: {next:?}");
 }
 
 #[test]

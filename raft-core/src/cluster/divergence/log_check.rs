@@ -185,7 +185,7 @@ async fn hashed_entry(log: &LogStore, index: u64) -> io::Result<Option<(LogId, [
     let Some(entry) = log.entry(index).await? else {
         return Ok(None);
     };
-    let bytes = postcard::to_allocvec(&entry.to_format()).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(&entry.to_format()).map_err(io::Error::other)?;
     Ok(Some((entry.log_id, Sha256::digest(bytes).into())))
 }
 

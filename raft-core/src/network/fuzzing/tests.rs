@@ -89,7 +89,7 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn any_body() -> impl Strategy<Value = Vec<u8>> {
-    any_request().prop_map(|request| postcard::to_allocvec(&request).unwrap())
+    any_request().prop_map(|request| postcard::to_vec(&request).unwrap())
 }
 
 proptest! {

@@ -41,7 +41,7 @@ impl StateMachine for Register {
     fn freeze(&self) -> SnapshotWriter {
         let (seen, padding) = (self.seen.clone(), vec![0x5a; self.padding_bytes]);
         Box::new(move |out| {
-            let bytes = postcard::to_allocvec(&seen).map_err(io::Error::other)?;
+            let bytes = postcard::to_vec(&seen).map_err(io::Error::other)?;
             out.write_all(&bytes)?;
             out.write_all(&padding)
         })
