@@ -3,7 +3,7 @@
 #   docker build -f lock-service/deploy/Dockerfile --build-arg PALISADE_COMMIT=$(git rev-parse --short=12 HEAD) -t palisade:0.8.0 .
 # With `--target cli -t palisade-cli:0.8.0` instead of this tag, the image has only a static `palisade`.
 
-FROM rust:1.95-bookworm AS build-cli
+FROM rust:1.100-bookworm AS build-cli
 # For the licence notices.
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install -y --no-install-recommends python3 && rm -rf /var/lib/apt/lists/*
@@ -20,7 +20,7 @@ COPY --from=build-cli /usr/share/doc/ca-certificates/copyright /licenses/ca-cert
 USER 65532:65532
 ENTRYPOINT ["/palisade"]
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG PALISADE_COMMIT

@@ -130,7 +130,6 @@ fn java(mut reader: Reader) {
     use_client(&mut reader, "docs/reference/java.md");
     let version = env!("CARGO_PKG_VERSION");
     let client = format!("palisade-client-{version}");
-    reader.enter("sudo apt-get install -y maven");
     reader.enter(&match reader.source {
         "git" => "(cd palisade/lock-service/client-java && mvn install -DskipTests)".to_owned(),
         _ => format!(
@@ -139,7 +138,7 @@ fn java(mut reader: Reader) {
     });
     reader.save("pom.xml", &POM.replace("VERSION", version));
     reader.deploy(&format!(
-        r#"mvn org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DincludeScope=runtime
+        r#"mvn org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DincludeScope=runtime
         test "$(ls target/dependency)" = {client}.jar
         java -cp 'target/dependency/*' First.java"#
     ));
@@ -163,7 +162,7 @@ fn python(mut reader: Reader) {
         _ => format!("cp {RELEASE}/*.whl ."),
     });
     reader.enter(
-        "pip install pip-tools==7.5.2
+        "pip install pip-tools==7.7.0
         rm requirements.txt
         ls ./*.whl >requirements.in
         pip-compile --generate-hashes",
@@ -181,8 +180,6 @@ fn rust(mut reader: Reader) {
 }
 
 fn typescript(mut reader: Reader) {
-    // The page asks for a later Node.js than Debian 12 has.
-    reader.enter(". /opt/use-node");
     use_client(&mut reader, "docs/reference/typescript.md");
     let install = |command| {
         format!(
@@ -206,7 +203,7 @@ fn typescript(mut reader: Reader) {
     reader.deploy(&install("npm ci --omit=dev --ignore-scripts"));
     reader.enter(
         "npm config delete ignore-scripts
-        npm install --global --prefix ~/pnpm pnpm@10.34.11
+        npm install --global --prefix ~/pnpm pnpm@12.31.0
         PATH=~/pnpm/bin:$PATH
         rm -r node_modules package-lock.json
         pnpm add ./*.tgz",

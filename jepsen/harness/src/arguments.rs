@@ -201,13 +201,13 @@ pub(crate) struct NewArguments {
 /// A language in which `new` writes adapters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Language {
-    /// Python 3.9 or later
+    /// Python 3.15 or later
     Python,
-    /// Node.js 20 or later. Implies --lock
+    /// Node.js 26 or later. Implies --lock
     Node,
-    /// Go. PATH becomes a directory. Implies --lock
+    /// Go 1.27 or later. PATH becomes a directory. Implies --lock
     Go,
-    /// Java 17 or later, with Maven. PATH becomes a directory. Implies --lock
+    /// Java 25 or later, with Maven 3.10. PATH becomes a directory. Implies --lock
     Java,
 }
 

@@ -43,7 +43,7 @@ const NODE_LOCK: Template = Template {
         PLUMBING,
         include_str!("../templates/node/lock-adapter.cjs"),
     ],
-    next_steps: "Replace the adapter's calls with your library's, or try it as it is:\n  npm install ioredis@5 redis-semaphore",
+    next_steps: "Replace the adapter's calls with your library's, or try it as it is:\n  npm install ioredis redis-semaphore",
 };
 
 /// The names and texts of a project's files, starting with the one to edit.

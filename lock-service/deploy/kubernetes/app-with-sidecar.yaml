@@ -130,7 +130,7 @@ spec:
             - {name: palisade, mountPath: /etc/palisade/client, readOnly: true}
       containers:
         - name: app
-          image: node:22-slim
+          image: node:26-slim
           command: [node, /app/server.js]
           ports:
             - name: http
