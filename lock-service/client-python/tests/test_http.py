@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 import http.client
-import importlib.util
 import json
 import logging
 import os
@@ -370,7 +369,6 @@ class Threads(Both, unittest.TestCase):
         modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
         self.assertEqual({"palisade", "httpx", "aiohttp"} & set(modules), {"palisade"})
 
-    @unittest.skipUnless(importlib.util.find_spec("gevent"), "only the environment of the tools has gevent")
     def test_https_works_if_gevent_patches_after_the_client_was_created(self):
         self.assertEqual(run_program("gevent_after_fork.py", self.serve_https(), folder), "[]\n")
 

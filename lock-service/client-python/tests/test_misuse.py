@@ -6,7 +6,7 @@ import _thread
 import asyncio
 import contextlib
 import functools
-import importlib.util
+import importlib
 import inspect
 import math
 import subprocess
@@ -216,12 +216,10 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             self.client.record(self.name, work, lost=make(spec=lambda _: None), stop=stop)
             work.assert_called_once()
 
-    @unittest.skipIf(sys.version_info < (3, 14), "older Pythons evaluate annotations at once")
     async def test_annotations_may_name_types_that_do_not_exist(self) -> None:
         command = [sys.executable, PROGRAMS / "deferred_annotations.py", test_testing.node.endpoint]
         self.assertEqual(subprocess.check_output(command, text=True, timeout=PATIENCE).split(), ["ran"] * 5)
 
-    @unittest.skipUnless(importlib.util.find_spec("Cython"), "only the environment of the newest Python has Cython")
     def test_compiled_callers_work(self) -> None:
         with tempfile.TemporaryDirectory() as folder, mock.patch.object(sys, "path", [folder, *sys.path]):
             translate = [sys.executable, "-m", "cython", PROGRAMS / "compiled.py", "-o", "compiled.c"]

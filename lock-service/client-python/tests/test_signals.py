@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import signal
 import subprocess
 import sys
@@ -115,7 +114,6 @@ class Interrupted(unittest.TestCase):
             threading.Thread(target=interrupt_the_wait).start()
             self.client.lock(self.name, ttl=3600, timeout=PATIENCE).acquire()
 
-    @unittest.skipUnless(importlib.util.find_spec("gevent"), "only the environment of the tools has gevent")
     def test_an_exception_of_another_greenlet_is_not_taken_for_that_of_a_socket(self) -> None:
         program = Path(__file__).with_name("programs") / "killed_greenlet.py"
         with self.client.lock(self.name, ttl=3600):
