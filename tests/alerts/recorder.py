@@ -5,7 +5,7 @@ backups have real timestamps, which do not depend on the machine's speed. Leases
 """
 
 import os
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from lab.node import Node
@@ -14,7 +14,7 @@ from lab.shell import retry
 from promtool import Samples, series
 from scrapes import JOBS, STARTED, UPTIME, scrape
 
-START = datetime(2027, 3, 15, tzinfo=timezone.utc)
+START = datetime(2027, 3, 15, tzinfo=UTC)
 # The test has its own network namespace, so the default ports are free.
 HOSTS = {name: f"127.0.0.{number}" for number, name in enumerate("abcde", 1)}
 DUE = "palisade_job_due_timestamp_seconds"

@@ -57,11 +57,12 @@ def play(*phases: tuple[int, State], interval: int = MINUTE, ever: bool = False,
     """Plays each state for its minutes. Returns the alerts at the end of each phase, or with `ever`, during it."""
     lengths = [minutes * MINUTE // interval for minutes, _ in phases]
     scrapes: list[Samples] = []
-    for length, (_, state) in zip(lengths, phases):
+    for length, (_, state) in zip(lengths, phases, strict=True):
         for _ in range(length):
             now = len(scrapes) * interval
             scrapes.append({name: value(now) if callable(value) else value for name, value in state.items()})
-    spans = [range(end - (length if ever else 1), end) for length, end in zip(lengths, accumulate(lengths))]
+    ends = accumulate(lengths)
+    spans = [range(end - (length if ever else 1), end) for length, end in zip(lengths, ends, strict=True)]
     return [" ".join(sorted(alerts)) for alerts in firing(scrapes, interval, spans, labels=by)]
 
 

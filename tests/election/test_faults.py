@@ -41,7 +41,7 @@ def test_faults_end_with_exactly_one_working_leader(election: Election, seed: in
     election.wait_for_leader()
     for _ in range(STEPS):
         hooks = [choices.choices(HOOKS, k=2) for _ in candidates]
-        for candidate, scripts in zip(candidates, hooks):
+        for candidate, scripts in zip(candidates, hooks, strict=True):
             assert not candidate.read("status"), f"{candidate.name} has left the election"
             candidate.set_hooks(*scripts)
         owners_first = sorted(candidates, key=Candidate.has_resource, reverse=True)

@@ -14,11 +14,10 @@ import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Callable, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 PALISADED = os.environ.get("PALISADED") or shutil.which("palisaded") or "palisaded"
 # Only a test that has failed waits this long.
 PATIENCE = 60.0
@@ -43,7 +42,7 @@ def skip(what: str, why: str) -> None:
     print(f"SKIPPED  {what}: {why}")
 
 
-def eventually(promise: str, condition: Callable[[], T], limit: float = PATIENCE) -> T:
+def eventually[T](promise: str, condition: Callable[[], T], limit: float = PATIENCE) -> T:
     """Waits until `condition` returns a true value, and returns this value. Ignores network errors."""
     until = time.monotonic() + limit
     while True:
@@ -124,7 +123,9 @@ class Cluster:
         ports = free_ports(3) * nodes if hosts else free_ports(3 * nodes)
         self.hosts = list(hosts) or [f"10.9.0.{node + 1}" if apart else "127.0.0.1" for node in range(nodes)]
         self.redis_ports = ports[2::3]
-        http, peers, redis = ([f"{host}:{port}" for host, port in zip(self.hosts, ports[n::3])] for n in range(3))
+        http, peers, redis = (
+            [f"{host}:{port}" for host, port in zip(self.hosts, ports[n::3], strict=True)] for n in range(3)
+        )
         self.urls = [f"{'https' if '--http-cert' in options else 'http'}://{address}" for address in http]
         start = ["--alone"] if nodes == 1 else ["--initial-peers", ",".join(peers)]
         timing = [] if real_time else ["--election-timeout-ms", "2000"]
@@ -170,7 +171,7 @@ class Cluster:
         """Waits until a running node is the leader, and returns its number."""
 
         def find() -> list[int]:
-            running = [url for url, process in zip(self.urls, self.processes) if process.poll() is None]
+            running = [url for url, process in zip(self.urls, self.processes, strict=True) if process.poll() is None]
             leader = get(f"{running[0]}/v1/cluster")["leader"]
             node = int(leader["name"][1:]) if leader else None
             return [] if node is None or self.processes[node].poll() is not None else [node]

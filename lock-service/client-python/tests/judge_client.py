@@ -17,19 +17,17 @@ import queue
 import sys
 import threading
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any, Callable, TypeVar
+from typing import Any
 
 import palisade
 from palisade import _delivery, _lease, _renewal
 from palisade._background import now
 from palisade._lease import Lease
 from palisade._settings import tls_context
-
-T = TypeVar("T")
 
 
 class WorkFailed(Exception):
@@ -69,7 +67,7 @@ class Tally:
         self.longest = 0.0
         self.messages: list[str] = []
 
-    async def count(self, call: Awaitable[T], is_timed: bool = True) -> T | None:
+    async def count[T](self, call: Awaitable[T], is_timed: bool = True) -> T | None:
         """Returns the result of the call, or None if it has failed."""
         begin = now()
         self.calls += 1

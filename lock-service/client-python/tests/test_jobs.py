@@ -8,14 +8,14 @@ import contextlib
 import functools
 import pickle
 import sqlite3
-import sys
 import threading
 import time
 import unittest
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import date, datetime
 from multiprocessing.pool import ThreadPool
-from typing import Any, Callable
+from typing import Any
 
 import anyio
 
@@ -217,13 +217,12 @@ class Agreement:
             with self.assertRaisesRegex(Exception, "TaskGroup"):
                 async with anyio.create_task_group() as group:
                     group.start_soon(asyncio.to_thread, fail, lock)
-            if sys.version_info >= (3, 11):
-                with self.assertRaises(TimeoutError):
-                    async with asyncio.timeout(0.01):
-                        await asyncio.sleep(PATIENCE)
-                with self.assertRaisesRegex(Exception, "TaskGroup"):
-                    async with asyncio.TaskGroup() as group:
-                        group.create_task(asyncio.to_thread(fail, lock))
+            with self.assertRaises(TimeoutError):
+                async with asyncio.timeout(0.01):
+                    await asyncio.sleep(PATIENCE)
+            with self.assertRaisesRegex(Exception, "TaskGroup"):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(asyncio.to_thread(fail, lock))
             asyncio.get_running_loop().call_later(0.01, asyncio.current_task().cancel)
             with self.assertRaises(asyncio.CancelledError):
                 await asyncio.sleep(PATIENCE)

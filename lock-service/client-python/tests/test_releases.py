@@ -8,9 +8,9 @@ import json
 import threading
 import time
 import unittest
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent import futures
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 import palisade

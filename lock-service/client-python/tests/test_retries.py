@@ -13,8 +13,9 @@ import ssl
 import threading
 import time
 import unittest
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 import palisade

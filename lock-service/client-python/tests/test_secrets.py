@@ -13,7 +13,8 @@ import sys
 import threading
 import traceback
 import unittest
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 from unittest import mock
 
 import httpx

@@ -9,10 +9,10 @@ import threading
 import time
 import traceback
 import unittest
+from collections.abc import Callable
 from concurrent import futures
 from pathlib import Path
 from types import FrameType
-from typing import Callable
 
 import palisade
 from cluster import PATIENCE, eventually, get, seeded_random

@@ -101,10 +101,10 @@ class Trial:
         before, accepted = [cpu_time_of(it) for it in pids], tcp_counter("PassiveOpens")
         seconds = windows * WINDOW_SECONDS
         time.sleep(seconds)
-        cpu = [(cpu_time_of(it) - used) * 100 / seconds for it, used in zip(pids, before)]
+        cpu = [(cpu_time_of(it) - used) * 100 / seconds for it, used in zip(pids, before, strict=True)]
         # Both ends of each connection are on this machine.
         connections = tcp_counter("PassiveOpens") - accepted, tcp_counter("CurrEstab") // 2
-        return Load(dict(zip(nodes, cpu)), sum(cpu[len(nodes) :]), *connections)
+        return Load(dict(zip(nodes, cpu, strict=False)), sum(cpu[len(nodes) :]), *connections)
 
     def fail_leader(self, fault: str) -> list[Load]:
         """Returns the load in each window after the fault. A killed or frozen node stays down for all of them."""

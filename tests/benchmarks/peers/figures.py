@@ -5,12 +5,9 @@ from __future__ import annotations
 import math
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def alternate(rounds: int, measurements: Mapping[str, Callable[[], T]]) -> dict[str, list[T]]:
+def alternate[T](rounds: int, measurements: Mapping[str, Callable[[], T]]) -> dict[str, list[T]]:
     """Takes each measurement once in each round. Every second round has the reverse order."""
     results: dict[str, list[T]] = {name: [] for name in measurements}
     order = list(measurements)

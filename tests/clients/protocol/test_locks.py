@@ -20,7 +20,7 @@ def test_held_lock_keeps_the_program_out_until_it_is_free(user: User, world: Wor
     holder = "held by somebody else"
     # Some fakes do not name the holder.
     reasons = (f"{holder}.*lock_held", holder) if isinstance(world, RealWorld) else ("held by.*lock_held", "")
-    for timeout_ms, reason in zip((0, 300), reasons):
+    for timeout_ms, reason in zip((0, 300), reasons, strict=True):
         answer = user.lock(name=world.b, timeout_ms=timeout_ms, **{"and": [world.a]})
         assert answer.get("error") == "held", answer
         assert re.search(f"{world.a} .*{reason}", answer["message"]), answer

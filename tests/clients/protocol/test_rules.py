@@ -213,7 +213,8 @@ def test_error_explains_a_wrong_port(user: User) -> None:
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         urls = [*user.nodes.urls, f"http://127.0.0.1:{refusing.getsockname()[1]}"]
-        pattern = "".join(f"(?=.*{url}: {why})" for url, why in zip(urls, [*reasons, "(cannot connect|dial)"]))
+        failures = zip(urls, [*reasons, "(cannot connect|dial)"], strict=True)
+        pattern = "".join(f"(?=.*{url}: {why})" for url, why in failures)
         user.expect_unavailable(pattern, lambda request, answer: answers[request.node], endpoints=",".join(urls))
 
 

@@ -98,5 +98,5 @@ def start_proxies(folder: Path, nodes: list[str]) -> Iterator[Proxies]:
         serving(["haproxy", "-db", "-f", f"{folder}/haproxy.cfg"], folder / "haproxy.log", ports[-1]),
         serving(["tinyproxy", "-d", "-c", f"{folder}/tinyproxy.conf"], folder / "tinyproxy.log", egress),
     ):
-        urls = (f"{scheme}://127.0.0.1:{port}" for scheme, port in zip(schemes, ports))
+        urls = (f"{scheme}://127.0.0.1:{port}" for scheme, port in zip(schemes, ports, strict=True))
         yield Proxies(*urls, egress=f"http://me:secret@127.0.0.1:{egress}")

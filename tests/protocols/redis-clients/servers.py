@@ -62,7 +62,7 @@ class RedisWithReplica:
         self.link = Link(self.hosts[0], self.port)
         of_primary = f"{self.hosts[0]} {self.link.port}"
         self.nodes = []
-        for host, options in zip(self.hosts, [[], ["--replicaof", of_primary]]):
+        for host, options in zip(self.hosts, [[], ["--replicaof", of_primary]], strict=True):
             data = folder / f"redis-{host}"
             data.mkdir()
             arguments = [

@@ -9,7 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import takewhile
 from random import Random
 from zoneinfo import ZoneInfo
@@ -49,7 +49,7 @@ def generate_moment(random: Random, zone: ZoneInfo) -> int:
     year = random.randint(2026, 2045)
     if random.random() < 0.25:
         return int(datetime(year, random.randint(1, 12), 1, tzinfo=zone).timestamp())
-    moment = int(datetime(year, random.choice([1, 7]), 1, tzinfo=timezone.utc).timestamp())
+    moment = int(datetime(year, random.choice([1, 7]), 1, tzinfo=UTC).timestamp())
     offset = datetime.fromtimestamp(moment, zone).utcoffset()
     for step in (DAY, 30 * MINUTE):
         while datetime.fromtimestamp(moment + step, zone).utcoffset() == offset:
@@ -127,7 +127,7 @@ def ask_cronsim(case: Case) -> list[str]:
     latest, coming, later = times[-3:]
     is_early = coming - case.start <= min(30, (coming - latest) / 10)
     run, following = (coming, later) if is_early else (latest, coming)
-    return [f"{datetime.fromtimestamp(run, timezone.utc):%Y-%m-%dT%H:%MZ}", show(run, case), show(following, case)]
+    return [f"{datetime.fromtimestamp(run, UTC):%Y-%m-%dT%H:%MZ}", show(run, case), show(following, case)]
 
 
 def ask_palisade(case: Case, lock: str, palisade: str, url: str, faketime: str) -> list[str]:

@@ -320,7 +320,7 @@ def test_pool_of_redis_py_keeps_its_lock_and_gets_new_ones_after_an_expiry(lab: 
     assert all(lock.reacquire() for lock in locks)
 
     lab.workload_token.write_text(lab.issuer.issue())
-    for pool, lock in zip(pools, locks):
+    for pool, lock in zip(pools, locks, strict=True):
         assert pool.lock(f"{lock.name}/next", timeout=600).acquire(blocking=False)
         assert not pool.lock(lock.name, timeout=600).acquire(blocking=False)
         assert lock.reacquire()

@@ -25,7 +25,7 @@ import socket
 import threading
 import time
 import uuid
-from typing import Any, Optional
+from typing import Any
 
 import lock_adapter
 from lock_adapter import Request, serve
@@ -92,7 +92,7 @@ class Lock:
                 self.expire(0)
 
 
-def acquire(address: tuple[str, int], request: Request) -> Optional[Lock]:
+def acquire(address: tuple[str, int], request: Request) -> Lock | None:
     print("this line belongs in the client's log")
     lock, deadline = Lock(address, request.name), time.monotonic() + request.wait
     ttl = 1000 if LIBRARY == "stuck-long" else request.ttl
@@ -109,7 +109,7 @@ def acquire(address: tuple[str, int], request: Request) -> Optional[Lock]:
     return lock
 
 
-def acquire_subscribing(address: tuple[str, int], request: Request) -> Optional[Lock]:
+def acquire_subscribing(address: tuple[str, int], request: Request) -> Lock | None:
     lock, deadline = Lock(address, request.name), time.monotonic() + request.wait
     with socket.create_connection(address, TIMEOUT) as subscription:
         subscription.sendall(f"SUBSCRIBE {request.name}\r\n".encode())
@@ -124,7 +124,7 @@ def acquire_subscribing(address: tuple[str, int], request: Request) -> Optional[
     return lock
 
 
-def acquire_connected(address: tuple[str, int], request: Request) -> Optional[socket.socket]:
+def acquire_connected(address: tuple[str, int], request: Request) -> socket.socket | None:
     """The only subscriber of a channel holds the lock."""
     with socket.create_connection(address, 10) as connection, socket.create_connection(address, 10) as other:
         connection.sendall(f"SUBSCRIBE {request.name}\r\n".encode())

@@ -11,7 +11,7 @@ import asyncio
 import math
 import os
 import random
-from typing import Callable
+from collections.abc import Callable
 
 from ._background import CHECK_INTERVAL, now, warn
 from ._call import ATTEMPT

@@ -10,9 +10,9 @@ import atexit
 import contextlib
 import functools
 import os
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextvars import ContextVar
-from typing import Any, Callable
+from typing import Any
 
 import aiohttp
 import yarl
@@ -54,7 +54,7 @@ class Sessions:
         self._pools: dict[Node, _Pool] = {}
         # For long requests, whose connections may be idle only for a moment.
         self._long: list[aiohttp.ClientSession] = []
-        self._closer: AsyncGenerator[None, None] | None = None
+        self._closer: AsyncGenerator[None] | None = None
 
     async def send(self, delivery: Delivery, target: Target) -> Response:
         """The caller must limit the time of a long request."""
@@ -104,7 +104,7 @@ async def _send(
     _used.set(used)
     try:
         response = await _exchange(session, delivery, target, timeout)
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         # A connection that aiohttp has not closed has had its response, and may already serve another request.
         await _reset([each for each in used if each.is_closing()])
         raise
@@ -169,7 +169,7 @@ async def _read_body(response: aiohttp.ClientResponse) -> bytearray:
     return body
 
 
-async def _read_events(delivery: Delivery, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+async def _read_events(delivery: Delivery, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes]:
     transport = response.connection and response.connection.transport
     try:
         while piece := await response.content.readany():
@@ -240,7 +240,7 @@ async def _close_session(session: aiohttp.ClientSession) -> None:
         await session.close()
 
 
-async def _close_with_loop(pools: dict[Node, _Pool], long: list[aiohttp.ClientSession]) -> AsyncGenerator[None, None]:
+async def _close_with_loop(pools: dict[Node, _Pool], long: list[aiohttp.ClientSession]) -> AsyncGenerator[None]:
     """Closes the connections when `asyncio.run` ends, or the client is deleted.
 
     This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop.

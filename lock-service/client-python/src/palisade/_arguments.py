@@ -7,9 +7,9 @@ import inspect
 import math
 import numbers
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
-from typing import Any, Callable
+from typing import Any
 
 from ._background import warn
 from ._request import Json

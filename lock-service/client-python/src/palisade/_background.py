@@ -21,9 +21,8 @@ import sys
 import threading
 import time
 from collections import deque
-from typing import Any, Callable, Generic, TypeVar
-
-T = TypeVar("T")
+from collections.abc import Callable
+from typing import Any
 
 log = logging.getLogger("palisade")
 
@@ -117,7 +116,7 @@ def wait_for_threads() -> bool:
     return not _overdue
 
 
-def call_safely(name: str, callback: Callable[[T], object], argument: T) -> None:
+def call_safely[T](name: str, callback: Callable[[T], object], argument: T) -> None:
     """Calls an application's callback, and logs its exception."""
     try:
         if inspect.iscoroutine(callback(argument)):
@@ -159,7 +158,7 @@ def call_in_thread_and_wait(name: str, function: Callable[..., object], *argumen
     returned.get()
 
 
-class Mailbox(Generic[T]):
+class Mailbox[T]:
     """A queue for one reader.
 
     Not a `SimpleQueue`: in some Pythons, its `get` waits forever if a signal or a busy machine makes it overdue.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import annotationlib
 import asyncio
 import contextlib
 import functools
@@ -9,24 +10,10 @@ import inspect
 import math
 import os
 import socket
-import sys
-from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Callable,
-    Generic,
-    Literal,
-    NoReturn,
-    Optional,
-    TypedDict,
-    TypeVar,
-    Union,
-    cast,
-    overload,
-)
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, TypedDict, Unpack, cast, overload
 from urllib.parse import urlencode
 
 from ._arguments import (
@@ -68,12 +55,9 @@ from ._work import refuse_coroutine
 
 if TYPE_CHECKING:
     import httpx
-    from typing_extensions import Self, Unpack
 
     from ._types import AsyncDecorator, Decorator, JobOptions, LockOptions
 
-T = TypeVar("T")
-L = TypeVar("L", bound=BaseLock)
 # A host name can contain bytes that are not valid UTF-8.
 HOST = os.fsencode(socket.gethostname()).decode(errors="replace")
 
@@ -92,11 +76,11 @@ class Holder(TypedDict, total=False):
     ttl_ms: int
 
 
-OnLeader = Callable[[Optional[Holder]], object]
-LockName = Union[str, Callable[..., str], None]
+OnLeader = Callable[[Holder | None], object]
+LockName = str | Callable[..., str] | None
 
 
-class BaseClient(Generic[L]):
+class BaseClient[L: BaseLock]:
     """What `Client` and `AsyncClient` have in common."""
 
     _lock_type: type[L]
@@ -351,7 +335,7 @@ class Client(BaseClient[Lock]):
         return decorate
 
     @overload
-    def lead(
+    def lead[T](
         self,
         name: str,
         work: Callable[[Lock], T],
@@ -365,7 +349,7 @@ class Client(BaseClient[Lock]):
     ) -> T: ...
 
     @overload
-    def lead(
+    def lead[T](
         self,
         name: str,
         work: Callable[[Lock], T],
@@ -379,7 +363,7 @@ class Client(BaseClient[Lock]):
         stop: Stop | None,
     ) -> T | None: ...
 
-    def lead(
+    def lead[T](
         self,
         name: str,
         work: Callable[[Lock], T],
@@ -472,7 +456,7 @@ class Client(BaseClient[Lock]):
             lock._do_job(work)
         return bool(lock._lease.tokens)
 
-    def record(
+    def record[T](
         self, name: str, work: Callable[[Lock], T], *, next_due: datetime | None = None, **options: Unpack[JobOptions]
     ) -> T:
         """Like `once` without a run: always calls `work`, records how it has ended, and returns its result."""
@@ -570,7 +554,7 @@ class AsyncClient(BaseClient[AsyncLock]):
 
         return decorate
 
-    async def lead(
+    async def lead[T](
         self,
         name: str,
         work: Callable[[AsyncLock], Coroutine[Any, Any, T]],
@@ -631,7 +615,7 @@ class AsyncClient(BaseClient[AsyncLock]):
             await lock._do_job(work)
         return bool(lock._lease.tokens)
 
-    async def record(
+    async def record[T](
         self,
         name: str,
         work: Callable[[AsyncLock], Coroutine[Any, Any, T]],
@@ -697,19 +681,15 @@ def _decorator_options(name: object, skip: bool, options: Mapping[str, Any]) -> 
     return {"timeout": 0, **options} if skip else options
 
 
-def _hide_lock_parameter(
+def _hide_lock_parameter[T](
     function: Callable[..., T], call: Callable[..., object]
 ) -> Callable[[BaseLock, tuple[Any, ...], Json], T]:
     """Removes the parameter `lock` from the signature of the wrapper `call`, because Celery checks arguments.
 
     Returns what calls `function` with the arguments of `call`, and with the lock if it has this parameter.
     """
-    if sys.version_info >= (3, 14):  # An annotation may name a type that does not exist yet, or only for type checkers.
-        import annotationlib
-
-        signature = inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
-    else:
-        signature = inspect.signature(function)
+    # An annotation may name a type that does not exist yet, or only for type checkers.
+    signature = inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
     seen = [parameter for parameter in signature.parameters.values() if parameter.name != "lock"]
     call.__signature__ = signature.replace(parameters=seen)  # type: ignore[attr-defined]
     positional = [each.name for each in signature.parameters.values() if each.kind <= each.POSITIONAL_OR_KEYWORD]

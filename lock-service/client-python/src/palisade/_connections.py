@@ -102,7 +102,7 @@ def _is_silent(connection: socket.socket) -> bool:
     try:
         connection.settimeout(0)
         connection.recv(1)
-    except (BlockingIOError, ssl.SSLWantReadError):
+    except BlockingIOError, ssl.SSLWantReadError:
         return True
     except OSError as error:
         raise_if_interrupted(error)

@@ -8,15 +8,14 @@ import os
 import re
 import socket
 import ssl
-from typing import Any, Callable, NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from ._background import CHECK_INTERVAL, Mailbox, now
 from ._nodes import Address, NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request, is_answer_to, is_from_palisade
 from ._secret import Secret
 from ._settings import why_not_trusted
-
-T = TypeVar("T")
 
 MAX_ANSWER = 16 * 1024 * 1024
 # Nodes refuse a longer timeout.
@@ -167,7 +166,7 @@ def append_piece(body: bytearray, piece: bytes) -> None:
         raise no_answer("the response is too long")
 
 
-def wait_for_result(results: Mailbox[T | Exception], seconds: float, check: Callable[[], object]) -> T:
+def wait_for_result[T](results: Mailbox[T | Exception], seconds: float, check: Callable[[], object]) -> T:
     """Waits for what another thread receives, and raises it if it is an exception. Calls `check` regularly."""
     until = now() + seconds
     while (result := results.get(max(min(until - now(), CHECK_INTERVAL), 0.001))) is None:

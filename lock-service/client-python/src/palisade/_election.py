@@ -7,7 +7,8 @@ import functools
 import os
 import random
 import time
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 from urllib.parse import urlencode
 
 from ._arguments import check_query

@@ -10,8 +10,7 @@ import functools
 import socket
 import time
 import weakref
-from collections.abc import Iterator
-from typing import Callable
+from collections.abc import Callable, Iterator
 
 from ._background import Mailbox, start
 from ._delivery import MAX_SILENCE, Delivery, describe_error, no_answer, wait_for_result

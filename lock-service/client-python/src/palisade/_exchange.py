@@ -8,8 +8,8 @@ import re
 import socket
 import ssl
 import zlib
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Callable, cast
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, cast
 
 from ._background import CHECK_INTERVAL, now
 from ._delivery import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Delivery, append_piece, no_answer
@@ -123,7 +123,7 @@ class _Reader(io.RawIOBase):
             self.connection.settimeout(max(min(left, CHECK_INTERVAL), 0.001))
             try:
                 return self.connection.recv_into(buffer)
-            except socket.timeout as error:
+            except TimeoutError as error:
                 raise_if_interrupted(error)
                 if left <= CHECK_INTERVAL:
                     break

@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 import math
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
-from typing import Any, Callable, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from ._background import CHECK_INTERVAL, Workers, call_in_thread, now, warn
 from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable

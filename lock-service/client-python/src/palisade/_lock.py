@@ -14,9 +14,9 @@ import threading
 import time
 import warnings
 import weakref
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
-from typing import Any, Callable, TypeVar, cast
+from typing import Any, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, call_safely, is_background, warn
@@ -26,8 +26,6 @@ from ._lease import Lease
 from ._statement import Statement
 from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop, raise_at_shutdown
 
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., object])
 Lost = Callable[[LockLost], object]
 
 NESTED_WITH = (
@@ -52,7 +50,7 @@ class _Exit:
         return self._method.__get__(lock, kind)
 
 
-def _ends_with_statement(method: F) -> F:
+def _ends_with_statement[F: Callable[..., object]](method: F) -> F:
     return cast(F, _Exit(method))
 
 
@@ -264,7 +262,7 @@ class Lock(BaseLock):
         finally:
             self._has_exited = True
 
-    def _do_job(self, work: Callable[[Lock], T]) -> T:
+    def _do_job[T](self, work: Callable[[Lock], T]) -> T:
         """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""
         with self:
             try:
@@ -393,7 +391,7 @@ class AsyncLock(BaseLock):
             finally:
                 self._has_exited = True
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
         running = Work(work)
         self._lease.work.add(running.task)
@@ -409,7 +407,7 @@ class AsyncLock(BaseLock):
             raise loss from None if running.task.cancelled() else running.task.exception()
         return running.task.result()
 
-    async def _run_in_this_task(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _run_in_this_task[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but a decorated function stays in its caller's task, with its context variables."""
         task = asyncio.current_task()
         # Older Pythons cannot tell the cancellation after a loss from that of somebody else.
@@ -424,14 +422,14 @@ class AsyncLock(BaseLock):
                 self._lease.work.discard(task)
                 if self._lease.has_cancelled_work:
                     task.uncancel()
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             if task.cancelling() <= earlier:  # Nobody else has cancelled the task.
                 self.check()
             raise
         self.check()
         return result
 
-    async def _do_job(self, work: Callable[[AsyncLock], Coroutine[Any, Any, T]]) -> T:
+    async def _do_job[T](self, work: Callable[[AsyncLock], Coroutine[Any, Any, T]]) -> T:
         """Like `Lock._do_job`. After a cancellation there is no result, because the work may have returned early."""
         async with self:
             try:

@@ -72,7 +72,7 @@ def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
     file = Path("clusters.json") if folder is None else folder / "palisade" / "clusters.json"
     try:
         content = read_bytes(file) if folder else b"{}"
-    except (FileNotFoundError, NotADirectoryError, PermissionError):  # services often run with another user's home
+    except FileNotFoundError, NotADirectoryError, PermissionError:  # services often run with another user's home
         content = b"{}"
     try:
         stored = json.loads(decode(content))
@@ -81,6 +81,6 @@ def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
         texts = [text for each in clusters.values() for text in (*each["endpoints"], each.get("ca"), each.get("token"))]
         if all(isinstance(text, (str, type(None))) for text in (current, *texts)):
             return file, clusters, current
-    except (ValueError, TypeError, AttributeError, KeyError):
+    except ValueError, TypeError, AttributeError, KeyError:
         pass  # Hide this error, because its message could quote the access token.
     raise ValueError(f"{file} is corrupt: remove it, and run `palisade login` again")

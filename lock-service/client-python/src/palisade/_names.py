@@ -64,7 +64,7 @@ class _Name:
         self._process, self._running = os.getpid(), _thread.allocate_lock()
         try:
             self.addresses = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             self._is_ip_address = False
         else:
             self._is_ip_address = True

@@ -179,7 +179,7 @@ class OwnAsyncTransport:
         """The program closes its transport itself."""
 
 
-async def _read_pieces(delivery: Delivery, response: httpx.Response) -> AsyncGenerator[bytes, None]:
+async def _read_pieces(delivery: Delivery, response: httpx.Response) -> AsyncGenerator[bytes]:
     try:
         async for piece in response.aiter_bytes():
             yield piece

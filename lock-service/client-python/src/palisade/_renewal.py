@@ -72,7 +72,7 @@ class Renewal:
         # The reply for a single lease is its renewal.
         results = reply["leases"] if len(self._tickets) > 1 else [{"renewal": reply}]
         position, retry_at = position_of(reply), self._sent + RETRY_INTERVAL
-        for ticket, result in zip(self._tickets, results):
+        for ticket, result in zip(self._tickets, results, strict=True):
             if position <= ticket.position:
                 # This harms no other lease, because only this one may be from before a restore.
                 ticket.lease.record_failure(ticket, "the reply is older than an earlier one", retry_at)

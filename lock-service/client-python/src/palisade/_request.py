@@ -7,8 +7,9 @@ such a reply holds a lock that somebody else was granted.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Callable
+from typing import Any
 from urllib.parse import parse_qsl
 
 from ._background import now
@@ -118,7 +119,9 @@ def is_answer_to(request: Request, reply: Json) -> bool:
         return False
     if "leases" in asked:
         results, secrets = reply.get("leases"), asked["leases"]
-        return isinstance(results, list) and len(results) == len(secrets) and all(map(_is_result_of, secrets, results))
+        if not isinstance(results, list) or len(results) != len(secrets):
+            return False
+        return all(map(_is_result_of, secrets, results, strict=True))
     if not _has_fields(route, reply):
         return False
     if route == "/v1/acquire":

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import sys
 import traceback
+from collections.abc import Callable
 from types import FrameType
-from typing import Callable, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., object])
+from typing import cast
 
 
 class Secret(str):
@@ -21,7 +21,7 @@ class Secret(str):
         return "<secret>"
 
 
-def hides_arguments(function: F) -> F:
+def hides_arguments[F: Callable[..., object]](function: F) -> F:
     """For a function that gets secrets as plain strings."""
 
     @functools.wraps(function)
@@ -67,7 +67,7 @@ def frames_of(error: BaseException) -> list[FrameType]:
 
 def find_signal_handler(frames: list[FrameType]) -> int | None:
     """Returns the index of a signal handler's frame. Only a handler gets the frame that calls it as an argument."""
-    for index, (caller, called) in enumerate(zip(frames, frames[1:]), 1):
+    for index, (caller, called) in enumerate(itertools.pairwise(frames), 1):
         for value in list(called.f_locals.values()):
             if any(each is caller for each in (value if type(value) is tuple else [value])):
                 return index

@@ -10,9 +10,9 @@ import ssl
 import string
 import tempfile
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Callable, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from ._secret import Secret
@@ -135,7 +135,7 @@ def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:
         return ssl.create_default_context()
     try:
         context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
-    except (ValueError, ssl.SSLError):
+    except ValueError, ssl.SSLError:
         raise ValueError(f"ca: {ca} has no certificate, or a corrupt one; expected PEM") from None
     # Python 3.13 and later set this flag. It rejects many CAs that were made with openssl's defaults.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Callable, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
 
 from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
@@ -20,8 +20,6 @@ from ._trace import continue_trace
 if TYPE_CHECKING:
     from ._aiohttp import Sessions
     from ._own_transport import OwnAsyncTransport
-
-T = TypeVar("T")
 
 
 class Tasks:
@@ -89,7 +87,7 @@ class Tasks:
         sending = start_task(self._send_once(delivery, target))
         try:
             return await wait_for_task(sending, target.connect + delivery.limit, delivery.check)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             if sending.cancel():  # Its connection must end before the next request begins.
                 await asyncio.wait({sending}, timeout=CHECK_INTERVAL)
             raise
@@ -128,7 +126,7 @@ class Turns:
         self._free += 1
 
 
-async def wait_for_task(task: asyncio.Future[T], seconds: float, check: Callable[[], object]) -> T:
+async def wait_for_task[T](task: asyncio.Future[T], seconds: float, check: Callable[[], object]) -> T:
     """Returns the task's result, and calls `check` regularly until then. It never cancels the task."""
     until = now() + seconds
     while not task.done():
@@ -141,7 +139,7 @@ async def wait_for_task(task: asyncio.Future[T], seconds: float, check: Callable
     return task.result()
 
 
-def start_task(work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+def start_task[T](work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
     """Starts a part of a request. If it fails after its caller has given up, asyncio does not log that."""
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())

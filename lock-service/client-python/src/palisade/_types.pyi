@@ -1,12 +1,11 @@
 # mypy: disable-error-code="overload-cannot-match"
-"""Only for type checkers, which have `typing_extensions` even if the program does not."""
+"""Only for type checkers."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Concatenate, Never, ParamSpec, Protocol, TypedDict, TypeVar, overload
 
 import httpx
-from typing_extensions import Concatenate, Never, ParamSpec, TypeAlias, TypedDict
 
 from ._lease import Stop
 from ._lock import Lost
@@ -18,8 +17,6 @@ T = TypeVar("T")
 S = TypeVar("S")
 S_contra = TypeVar("S_contra", contravariant=True)
 T_co = TypeVar("T_co", covariant=True)
-# What a skipped call returns.
-Skipped = TypeVar("Skipped")
 
 class FakeOptions(TypedDict, total=False):
     """The options of a client that go with any transport."""
@@ -125,9 +122,10 @@ class _AnyNameAfter3(Protocol[P, T_co]):
     @overload
     def __call__(self, a: Never, b: Never, c: Never, /, *, any_name: Never) -> object: ...
 
-_Async: TypeAlias = Coroutine[Any, Any, T]
+type _Async[T] = Coroutine[Any, Any, T]
 
-class Decorator(Generic[Skipped]):
+# `Skipped` is what a skipped call returns.
+class Decorator[Skipped]:
     @overload
     def __call__(self, f: _LockFirst[Whole, P, T], /) -> Callable[P, T | Skipped]: ...
     @overload
@@ -151,7 +149,7 @@ class Decorator(Generic[Skipped]):
     @overload
     def __call__(self, f: Callable[P, T], /) -> Callable[P, T | Skipped]: ...
 
-class AsyncDecorator(Generic[Skipped]):
+class AsyncDecorator[Skipped]:
     @overload
     def __call__(self, f: _LockFirst[Whole, P, _Async[T]], /) -> Callable[P, _Async[T | Skipped]]: ...
     @overload

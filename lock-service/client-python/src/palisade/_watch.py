@@ -7,8 +7,8 @@ import json
 import math
 import random
 import time
-from collections.abc import AsyncIterator
-from typing import Callable, TypedDict, cast
+from collections.abc import AsyncIterator, Callable
+from typing import TypedDict, cast
 from urllib.parse import urlencode
 
 from ._background import now
@@ -148,7 +148,7 @@ class Events:
                 while (found := self._stream.next_event()) is None:
                     self._stream.add(connection.read())
                 return found
-            except (Unavailable, NoAnswer):
+            except Unavailable, NoAnswer:
                 self._disconnect()
             time.sleep(self._stream.pause_after_failure())
 
@@ -197,7 +197,7 @@ class AsyncEvents:
                     self._reading = None
                     self._stream.add(piece)
                 return found
-            except (Unavailable, NoAnswer):
+            except Unavailable, NoAnswer:
                 self._disconnect()
             await asyncio.sleep(self._stream.pause_after_failure())
 

@@ -12,9 +12,7 @@ import sys
 import threading
 from collections import OrderedDict, defaultdict
 from collections.abc import Coroutine, Iterator
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 FUTURES = (asyncio.Future, concurrent.futures.Future)
 # Subclasses do not count, because iterating over one could fetch pages. The last is the result of `futures.wait`.
@@ -23,7 +21,7 @@ CONTAINERS: tuple[type, ...] = (list, tuple, set, dict, defaultdict, OrderedDict
 MAX_DEPTH = 3
 
 
-class Work(Generic[T]):
+class Work[T]:
     """A coroutine in a task of its own, which cannot hide that its caller was cancelled."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
@@ -94,7 +92,7 @@ async def cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
         raise cancelled
 
 
-def refuse_coroutine(result: T) -> T:
+def refuse_coroutine[T](result: T) -> T:
     """For a blocking function that only wraps a coroutine function."""
     if inspect.iscoroutine(result):
         raise TypeError(f"the work has returned {result!r} instead of running: use `AsyncClient`")

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 import palisade
 from palisade.testing import FakeCluster, TestNode

@@ -110,7 +110,7 @@ def test_round_trips_of_500_ms_work_and_longer_ones_name_the_setting(cluster: In
 
 
 def test_failovers_work_while_names_do_not_resolve(cluster: Incident, tmp_path: Path) -> None:
-    addresses = {f"{name}.locks.test": address for name, address in zip("abc", MACHINES)}
+    addresses = {f"{name}.locks.test": address for name, address in zip("abc", MACHINES, strict=False)}
     hosts, records = tmp_path / "hosts", "".join(f"{address} {name}\n" for name, address in addresses.items())
     hosts.write_text(records)
     cluster.write("resolv.conf", f"nameserver {OPERATOR}\n")

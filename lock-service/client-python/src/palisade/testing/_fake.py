@@ -8,7 +8,7 @@ import math
 import threading
 import time
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Unpack
 
 import httpx
 
@@ -20,8 +20,6 @@ from .._secret import hides_arguments
 from ._fake_jobs import FakeJobs
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .._types import FakeOptions
 
 ENDPOINT = "http://fake-cluster"

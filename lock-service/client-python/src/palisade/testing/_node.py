@@ -8,15 +8,13 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Unpack
 
 from .._background import now
 from .._client import AsyncClient, Client
 from .._secret import hides_arguments
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .._types import ClientOptions
 
 LONGEST_START = 60.0
