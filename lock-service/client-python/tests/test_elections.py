@@ -72,7 +72,7 @@ class Elections(unittest.TestCase):
                 self.client.lock(self.name, stop=stop).acquire()
 
     def test_on_leader_needs_no_thread_between_its_calls(self) -> None:
-        """Otherwise, Python 3.12 warns if the leader forks."""
+        """Otherwise, Python warns if the leader forks."""
         leaders: list[object] = []
 
         def lead(_: palisade.Lock) -> None:

@@ -212,7 +212,7 @@ class Agreement:
         async def work(lock: object) -> None:
             with anyio.move_on_after(0.01):
                 await asyncio.sleep(PATIENCE)
-            with self.assertRaises(asyncio.TimeoutError):
+            with self.assertRaises(TimeoutError):
                 await asyncio.wait_for(asyncio.sleep(PATIENCE), 0.01)
             with self.assertRaisesRegex(Exception, "TaskGroup"):
                 async with anyio.create_task_group() as group:

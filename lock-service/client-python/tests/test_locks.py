@@ -289,13 +289,13 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_watch_goes_on_after_a_timeout_and_misses_nothing(self) -> None:
         events = self.client.watch(self.name, after="1.0").__aiter__()
-        with self.assertRaises(asyncio.TimeoutError):
+        with self.assertRaises(TimeoutError):
             await asyncio.wait_for(events.__anext__(), 0.5)
         types: list[str] = []
         async with self.client.lock(self.name):
             pass
         while len(types) < 2:
-            with contextlib.suppress(asyncio.TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 types.append((await asyncio.wait_for(events.__anext__(), 0.002 if len(types) % 2 else 1))["type"])
         self.assertEqual(types, ["granted", "released"])
 
@@ -387,7 +387,7 @@ class Security(unittest.TestCase):
         def do(*command: str) -> subprocess.CompletedProcess[str]:
             return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True)
 
-        # Use openssl's defaults. The strict checks of Python 3.13 would reject such a CA.
+        # Use openssl's defaults. Python's strict checks would reject such a CA.
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
         do("openssl", "req", "-x509", *key, "-subj", "/CN=API", "-keyout", "ca.key", "-out", "ca.crt")
         do("openssl", "req", *key, "-subj", "/CN=a", "-keyout", "a.key", "-out", "a.csr")

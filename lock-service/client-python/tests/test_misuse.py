@@ -77,7 +77,7 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             self.assertTrue(second.held)
         async with await self.async_lock().acquire() as third:
             self.assertTrue(third.held)
-        async with await asyncio.wait_for(self.async_lock().acquire(), PATIENCE) as fourth:
+        async with await asyncio.shield(self.async_lock().acquire()) as fourth:
             self.assertTrue(fourth.held)
         self.assert_becomes_free()
 

@@ -53,14 +53,13 @@ class Observers(unittest.TestCase):
     def test_observer_is_called_if_no_thread_can_start(self):
         lock = self.cluster.client(observer=lambda observation: self.seen.append(observation.kind)).lock("a").acquire()
         eventually("it has heard both", lambda: len(self.seen) == 2)
-        # Python 3.12 does this in the functions of `atexit`.
         with mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't create new thread")):
             lock.release()
             eventually("it has heard of the release", lambda: self.seen[2:] == ["released"])
 
     def test_cancelled_wait_is_observed_as_failed(self):
         async def main():
-            with self.assertRaises(asyncio.TimeoutError):
+            with self.assertRaises(TimeoutError):
                 await asyncio.wait_for(self.cluster.async_client(observer=self.seen.append).lock("a").acquire(), 1)
 
         self.cluster.hold("a")

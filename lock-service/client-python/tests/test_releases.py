@@ -94,7 +94,7 @@ class Releases(unittest.TestCase):
         with futures.ThreadPoolExecutor() as pool:
             release = pool.submit(lock.release)
             eventually("it is sent", lambda: self.nodes.bodies(REVOKE))
-            self.assertRaises(futures.TimeoutError, release.result, 0.2)
+            self.assertRaises(TimeoutError, release.result, 0.2)
             self.recovery.set()
             release.result(PATIENCE)
 

@@ -16,11 +16,8 @@ Rare cases:
 
 - `gevent.Timeout` and `kill` end a wait, unless you give them an `OSError` with a socket's own message, such as
   `timed out`.
-- Ignore the warning about forking a multi-threaded process in Python 3.13.0 to 3.13.9 and 3.14.0. The client stops its
-  threads before each fork. If a request hangs, the first fork waits a second for it, and any Python from 3.12 on can
-  warn.
-- While Python 3.12 exits, it starts no threads. A lock that an `atexit` function acquires may then not be renewed, and
-  the client logs a warning. The releasing thread then calls the observer.
+- The client stops its threads before each fork. If a request hangs, the first fork waits a second for it, and Python
+  can warn about forking a multi-threaded process.
 - `Client` ignores the frozen time of freezegun and time-machine.
 - With `transport`, the client's threads drop httpcore's debug records, so that a stuck log handler stops no renewal.
 - With gevent and gunicorn's `--preload`, apply gevent's monkey patching first, or Django's own database connections

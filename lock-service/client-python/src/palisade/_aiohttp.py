@@ -33,7 +33,7 @@ from ._nodes import NoAnswer, Node
 from ._route import LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT
 from ._sockets import count_forks, reset_at_close
 
-ERRORS = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, asyncio.TimeoutError)
+ERRORS = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, TimeoutError)
 
 # The sessions that are not closed yet. aiohttp would log an error if the garbage collector found one.
 _open: dict[aiohttp.ClientSession, asyncio.AbstractEventLoop] = {}
@@ -124,7 +124,7 @@ async def _reset(connections: list[asyncio.Transport]) -> None:
 
 def _abort(connection: asyncio.Transport) -> None:
     """An ordinary close would first wait for unsent data, and under TLS for the node's goodbye."""
-    # Some Pythons raise these if the connection or its loop has already ended.
+    # A transport can raise these if the connection or its loop has already ended.
     with contextlib.suppress(AttributeError, RuntimeError):
         connection.abort()
 

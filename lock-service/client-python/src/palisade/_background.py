@@ -92,7 +92,7 @@ def is_background() -> bool:
 
 
 def wait_for_threads() -> bool:
-    """Lets the client's threads end before a fork, because Python 3.12 warns of programs that fork with threads.
+    """Lets the client's threads end before a fork, because Python warns of programs that fork with threads.
 
     Returns False if one of them hangs. Later forks do not wait while this thread is still there.
     """
@@ -161,7 +161,7 @@ def call_in_thread_and_wait(name: str, function: Callable[..., object], *argumen
 class Mailbox[T]:
     """A queue for one reader.
 
-    Not a `SimpleQueue`: in some Pythons, its `get` waits forever if a signal or a busy machine makes it overdue.
+    Not a `SimpleQueue`, whose `get` blocks all greenlets unless `queue` is patched as well as `_thread`.
     """
 
     def __init__(self) -> None:

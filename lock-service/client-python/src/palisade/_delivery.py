@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import re
-import socket
 import ssl
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -185,7 +183,7 @@ def describe_error(error: BaseException) -> str:
         return f"{cause}; check the client's certificate=... and key=..." if wants_certificate else str(cause)
     if isinstance(cause, OSError) and (cause.errno or 0) > 0:
         return os.strerror(cause.errno or 0).lower()
-    return TIMED_OUT if isinstance(cause, (socket.timeout, asyncio.TimeoutError)) else str(error) or repr(error)
+    return TIMED_OUT if isinstance(cause, TimeoutError) else str(error) or repr(error)
 
 
 def _root_cause(error: BaseException) -> BaseException:

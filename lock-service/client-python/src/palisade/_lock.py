@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import sys
 import threading
 import time
 import warnings
@@ -126,10 +125,10 @@ class BaseLock:
 
     def _enter(self, caller: object) -> bool:
         """Begins a `with` block. Returns whether it takes over a held lock, as in `with lock.acquire():`."""
-        # Before Python 3.12, `wait_for` acquires the lock in a task of its own.
+        # `gather` and `shield` acquire the lock in a task of its own.
         is_owner = caller is self._owner or (isinstance(self._owner, asyncio.Task) and self._owner.done())
         is_held = self._acquired_at is not None and is_owner and self._lease.is_wanted and not self._has_entered
-        # From Python 3.15 on, `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
+        # `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
         statement = self._statement if self._statement and self._statement.is_on_stack() else None
         if is_held:
             # If `acquire` had a task of its own, its caller is the asyncio loop, which is above every statement.
@@ -237,8 +236,6 @@ class Lock(BaseLock):
 
     def __enter__(self) -> Lock:
         is_held = self._enter(threading.current_thread())
-        # Do not call `acquire`. Python 3.10 can raise a signal handler's exception after `acquire` has returned and
-        # before `__enter__` returns.
         try:
             if is_held:
                 self.check()
@@ -321,8 +318,9 @@ class AsyncLock(BaseLock):
     A plain `with` on an acquired lock raises `TypeError`, and leaves the lock held.
     """
 
-    # Created in the loop, which Python 3.9 needs.
-    _is_updating: asyncio.Lock | None = None
+    def __init__(self, cluster: Cluster, lease: Lease, lost: Lost | None) -> None:
+        super().__init__(cluster, lease, lost)
+        self._is_updating = asyncio.Lock()
 
     async def acquire(self) -> AsyncLock:
         """Like `Lock.acquire`."""
@@ -358,7 +356,6 @@ class AsyncLock(BaseLock):
     async def set_value(self, value: str | None) -> None:
         """Like `Lock.set_value`."""
         self._check_value(value)
-        self._is_updating = self._is_updating or asyncio.Lock()
         async with self._is_updating:
             requests = []
             try:
@@ -410,8 +407,7 @@ class AsyncLock(BaseLock):
     async def _run_in_this_task[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but a decorated function stays in its caller's task, with its context variables."""
         task = asyncio.current_task()
-        # Older Pythons cannot tell the cancellation after a loss from that of somebody else.
-        if sys.version_info < (3, 11) or task is None or not self.held:
+        if task is None or not self.held:
             return await self.run(work)
         earlier = task.cancelling()
         self._lease.work.add(task)

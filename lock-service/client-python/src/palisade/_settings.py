@@ -137,10 +137,10 @@ def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:
         context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
     except ValueError, ssl.SSLError:
         raise ValueError(f"ca: {ca} has no certificate, or a corrupt one; expected PEM") from None
-    # Python 3.13 and later set this flag. It rejects many CAs that were made with openssl's defaults.
+    # This default flag rejects many CAs that were made with openssl's defaults.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Trust every certificate in the file, even the certificate of a node.
-    context.verify_flags |= 0x80000  # ssl.VERIFY_X509_PARTIAL_CHAIN, since Python 3.10
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 

@@ -1,4 +1,4 @@
-"""From Python 3.14 on, an annotation is evaluated only if somebody reads it."""
+"""An annotation is evaluated only if somebody reads it."""
 
 import asyncio
 import sys
