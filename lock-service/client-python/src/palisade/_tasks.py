@@ -96,7 +96,10 @@ class Tasks:
 
 
 class Turns:
-    """Gives the next turn to the task that has waited longest, which Python 3.9's `Semaphore` does not."""
+    """Gives the next turn to the task that has waited longest.
+
+    Not a `Semaphore`, which takes quadratic time if thousands of waiting tasks are cancelled, as by a `TaskGroup`.
+    """
 
     def __init__(self) -> None:
         self._free = PARALLEL_REQUESTS
