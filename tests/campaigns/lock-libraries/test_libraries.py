@@ -18,6 +18,9 @@ SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("PALISADE_CASES", "3")
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "palisade/lock-libraries"
 ADAPTERS = Path("jepsen/adapters/libraries")
 TWO_HOLDERS = frozenset({"holder overlap", "early expiry", "linearizability"})
+# The adapters use old libraries, most of which import distutils. This Python of Debian 12 is the last that has it.
+OLD_PYTHON = Path("/usr/bin/python3.11")
+# The libraries and their dependencies stay at these old versions, because the bugs are in them.
 REDIS, IOREDIS = "redis==3.5.3", "ioredis@5.11.1"
 REDSYNC = "github.com/go-redsync/redsync/v4@v{} github.com/redis/go-redis/v9@v9.19.0"
 # etcd's client moved to another module, and the old one compiles only with an old gRPC.
@@ -58,10 +61,10 @@ LIBRARIES = {
 }
 
 
-def install(packages: list[str], language: str) -> Path:
-    directory = CACHE / "+".join(packages).replace("@", "-")
+def install(packages: list[str], language: str, python: Path) -> Path:
+    directory = CACHE / (python.name if language == "python" else language) / "+".join(packages).replace("@", "-")
     directory.mkdir(parents=True, exist_ok=True)
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--upgrade", "--target"]
+    pip = [sys.executable, "-m", "pip", "--python", str(python), "install", "--quiet", "--upgrade", "--target"]
     command = ["npm", "install", "--ignore-scripts", "--no-audit", "--prefix"] if language == "node" else pip
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -91,11 +94,15 @@ def run(packages: str, adapter: str | None, seed: int, directory: Path) -> dict[
     if "@v" in packages:
         return run_tester(build_go(packages, adapter, directory), {}, seed, directory)
     language = "node" if "@" in packages else "python"
-    installed = install(packages.split(), language)
+    python = OLD_PYTHON if adapter and language == "python" else Path(sys.executable).resolve()
+    installed = install(packages.split(), language, python)
+    (directory / "bin").mkdir()
+    (directory / "bin/python3").symlink_to(python)
     system = new(directory / ("adapter.cjs" if language == "node" else "adapter"), language)
     if adapter:
         shutil.copy(ADAPTERS / adapter, system)
     variables = {
+        "PATH": f"{directory / 'bin'}:{os.environ['PATH']}",
         "PYTHONPATH": str(installed),
         "NODE_PATH": str(installed / "node_modules"),
         # Otherwise each client spends most of its start importing setuptools.
