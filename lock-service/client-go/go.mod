@@ -1,3 +1,3 @@
 module example.invalid/palisade/lock-service/client-go
 
-go 1.19
+go 1.27

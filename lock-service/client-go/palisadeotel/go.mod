@@ -1,6 +1,6 @@
 module example.invalid/palisade/lock-service/client-go/palisadeotel
 
-go 1.19
+go 1.27
 
 require (
 	example.invalid/palisade/lock-service/client-go v0.8.0
