@@ -2,12 +2,10 @@ package palisade
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"regexp"
 	"strings"
@@ -120,7 +118,7 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 	// A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
 	a.keepsToken = r.isRenewal || r.isRelease || r.wait > 0 || r.path == "/v1/update"
 	warnAt := now() + c.timeout
-	for round, pauseLimit := 0, firstPause; ; round, pauseLimit = round+1, minTime(2*pauseLimit, longestPause) {
+	for round, pauseLimit := 0, firstPause; ; round, pauseLimit = round+1, min(2*pauseLimit, longestPause) {
 		began := now()
 		pause, isOver := a.askAll(ctx)
 		if isOver {
@@ -130,7 +128,7 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		// been closed. And a proxy may cut hundreds of waits at once, with the next holder among them.
 		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || a.wasReused || r.wait > 0 && round == 0
 		if !isFree {
-			pause = maxTime(pause, c.budget.take())
+			pause = max(pause, c.budget.take())
 		}
 		left := a.until - now()
 		if pause >= left {
@@ -145,13 +143,13 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 			left = urgentLeft
 		}
 		// Leave at least half of the remaining time for the next round.
-		jittered := time.Duration(random() * float64(pauseLimit))
-		if err := sleep(ctx, maxTime(pause, minTime(jittered, left/2))); err != nil {
+		jittered := rand.N(pauseLimit)
+		if err := sleep(ctx, max(pause, min(jittered, left/2))); err != nil {
 			return nil, a.giveUp(err)
 		}
 		// A single address may be a load balancer. Then a second short attempt is likely to reach another node.
 		if round > 0 || len(c.nodes) > 1 {
-			a.attempt = maxTime(a.attempt, minTime(2*a.attempt, longestAttempt))
+			a.attempt = max(a.attempt, min(2*a.attempt, longestAttempt))
 		}
 	}
 }
@@ -219,16 +217,16 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	n, bearer := c.nodes[number], c.bearer.choose(a.keepsToken)
 	attempt := a.attempt
 	if a.tooSlow >= slowAnswers {
-		attempt = maxTime(attempt, slowAttempt)
+		attempt = max(attempt, slowAttempt)
 	}
-	limit := minTime(attempt+a.wait, left)
+	limit := min(attempt+a.wait, left)
 	waiting, end := ctx, func() {}
 	if a.wait > 0 {
 		waiting, end = n.beginWait(ctx)
 	}
 	// A wait lasts half of the TTL, and slack extends it to at most three quarters.
-	extended := minTime(limit+c.slack.get(), minTime(a.wait*3/2, left))
-	waiting, cancel := context.WithTimeout(waiting, maxTime(limit, extended))
+	extended := min(limit+c.slack.get(), min(a.wait*3/2, left))
+	waiting, cancel := context.WithTimeout(waiting, max(limit, extended))
 	answer, err := c.send(waiting, n, &a.request, a.json, limit, bearer)
 	cancel()
 	end()
@@ -285,7 +283,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		// If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one
 		// node is overloaded, the other nodes are overloaded too.
 		if answer.Code != "no_leader" && answer.Code != "deadline_exceeded" {
-			pause = maxTime(minTime(time.Duration(answer.RetryAfterMS)*time.Millisecond, longestRetryAfter), 1)
+			pause = max(min(time.Duration(answer.RetryAfterMS)*time.Millisecond, longestRetryAfter), 1)
 		}
 	}
 	if ctx.Err() != nil {
@@ -293,7 +291,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		return 0, true
 	}
 	// An attempt has been failing since its response was due.
-	c.noteFailure(minTime(sent+a.wait, now()))
+	c.noteFailure(min(sent+a.wait, now()))
 	if limit >= attemptTime || a.failures[number] == "" {
 		// Do not overwrite an earlier reason with that of a short attempt, which says less about the node.
 		a.failures[number] = why
@@ -382,7 +380,7 @@ func (b *budget) take() time.Duration {
 	}
 	b.left--
 	b.refilledAt = t
-	return maxTime(time.Duration(-b.left/retriesPerSecond*float64(time.Second)), 0)
+	return max(time.Duration(-b.left/retriesPerSecond*float64(time.Second)), 0)
 }
 
 // sleep waits for d. If ctx ends earlier, sleep returns the error of ctx.
@@ -398,26 +396,4 @@ func sleep(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-}
-
-func randomBytes() [16]byte {
-	var bytes [16]byte
-	if _, err := rand.Read(bytes[:]); err != nil {
-		// If the secret could be guessed, other clients could end the lease. Since Go 1.24, rand.Read never returns an
-		// error.
-		panic("palisade: the system has no random numbers: " + err.Error())
-	}
-	return bytes
-}
-
-// newID returns a lease's secret or a request's id.
-func newID() string {
-	bytes := randomBytes()
-	return hex.EncodeToString(bytes[:])
-}
-
-// random returns a number from 0 to below 1.
-func random() float64 {
-	bytes := randomBytes()
-	return float64(binary.BigEndian.Uint64(bytes[:])>>11) / (1 << 53)
 }

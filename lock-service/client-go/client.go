@@ -21,6 +21,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"os"
@@ -179,7 +180,7 @@ func New(config Config) (*Client, error) {
 	c.urgentRequests = make(chan struct{}, maxRequests)
 	c.cleaned = sync.NewCond(&c.mutex)
 	c.renewer = newRenewer(c)
-	c.leader.preferred.Store(nodes[int(random()*float64(len(nodes)))])
+	c.leader.preferred.Store(nodes[rand.N(len(nodes))])
 	c.leader.searching, c.leader.stopSearching = context.WithCancel(context.Background())
 	if config.HTTPClient != nil {
 		c.fake, _ = config.HTTPClient.Transport.(fakelink.Cluster)

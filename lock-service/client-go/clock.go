@@ -13,17 +13,3 @@ func sinceStart() time.Duration { return time.Since(start) }
 func milliseconds(d time.Duration) int64 {
 	return int64((d + time.Millisecond - 1) / time.Millisecond)
 }
-
-func minTime(a, b time.Duration) time.Duration {
-	if a < b {
-		return a
-	}
-	return b
-}
-
-func maxTime(a, b time.Duration) time.Duration {
-	if a > b {
-		return a
-	}
-	return b
-}

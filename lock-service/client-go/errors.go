@@ -1,6 +1,9 @@
 package palisade
 
-import "errors"
+import (
+	"errors"
+	"slices"
+)
 
 // The kinds of errors, for errors.Is. Any other error means that an argument is wrong, or that a context has ended.
 var (
@@ -63,13 +66,6 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // hasCode reports whether the cluster answered with one of these codes.
 func hasCode(err error, codes ...string) bool {
-	var e *Error
-	if errors.As(err, &e) {
-		for _, code := range codes {
-			if e.Code == code {
-				return true
-			}
-		}
-	}
-	return false
+	e, found := errors.AsType[*Error](err)
+	return found && slices.Contains(codes, e.Code)
 }

@@ -132,8 +132,7 @@ func readClientCertificate(certificateFile, keyFile string) ([]tls.Certificate, 
 // readSecretFile is like readFile, but its error leaves out the name. The user may have given a key as the name.
 func readSecretFile(field, name string) ([]byte, error) {
 	text, err := readFile(name)
-	var why *fs.PathError
-	if errors.As(err, &why) {
+	if why, ok := errors.AsType[*fs.PathError](err); ok {
 		return nil, fmt.Errorf("cannot read the file that %s names: %w", field, why.Err)
 	}
 	return text, err
@@ -208,8 +207,7 @@ func newBearer(token, file string) (*bearer, error) {
 	trimmed := trimPadding(token)
 	if file != "" {
 		text, err := readText(file)
-		var why *fs.PathError
-		if errors.As(err, &why) {
+		if why, ok := errors.AsType[*fs.PathError](err); ok {
 			// Leave out the file name, because the user may have given the access token as the name by mistake.
 			return nil, fmt.Errorf("cannot read the file with the access token: %w; TokenFile and PALISADE_TOKEN_FILE take its name,"+
 				" Token and PALISADE_TOKEN the access token itself", why.Err)

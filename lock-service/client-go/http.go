@@ -112,7 +112,7 @@ func (c *Client) newRequest(
 	request.Close = c.hasProxy && request.URL.Scheme == "http" || n.hasSuspectConnection.Swap(false)
 	request.Header = c.newHeaders()
 	// The node should answer shortly before this client hangs up.
-	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-minTime(limit/10, time.Second)), 10))
+	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-min(limit/10, time.Second)), 10))
 	if body != nil {
 		request.Header.Set("Content-Type", "application/json")
 	}

@@ -123,12 +123,12 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 		about.result, body["message"] = AttemptFailed, shortened(workErr.Error())
 	}
 	body["result"] = about.result
-	until := now() + maxTime(lease.order.ttl, shortestFinish)
+	until := now() + max(lease.order.ttl, shortestFinish)
 	if lease.client.isClosedSince(lease.order.since) {
 		until = now() + lease.client.timeout
 	}
 	finish := request{path: "/v1/finish", body: body, about: about, until: until, isRelease: true}
-	_, err := lease.client.call(withoutCancel{ctx}, finish)
+	_, err := lease.client.call(context.WithoutCancel(ctx), finish)
 	var e *Error
 	if !errors.As(err, &e) {
 		return nil

@@ -2,6 +2,8 @@ package palisade
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"sync"
@@ -124,8 +126,8 @@ func (l *lease) confirm(answer *reply) {
 	}
 	ttl := time.Duration(answer.TTLMS) * time.Millisecond
 	// A repeated request does not renew the lease, so a part of the TTL may be over.
-	began := answer.sent - maxTime(ttl-time.Duration(answer.RemainingMS)*time.Millisecond, 0)
-	period := maxTime(minTime(time.Duration(answer.RenewAfterMS)*time.Millisecond, ttl/3), ttl/20)
+	began := answer.sent - max(ttl-time.Duration(answer.RemainingMS)*time.Millisecond, 0)
+	period := max(min(time.Duration(answer.RenewAfterMS)*time.Millisecond, ttl/3), ttl/20)
 	l.renewAt, l.mayRenewAt = began+period, began+period/2
 	if l.granted != nil {
 		l.deadline, l.position, l.lastFailure = began+safeTime(ttl, l.order.stopTime), answer.Position, ""
@@ -151,7 +153,7 @@ func (l *lease) schedule() {
 		next = l.renewAt
 	}
 	if l.wasGranted() {
-		next = minTime(next, minTime(l.deadline, l.holdUntil))
+		next = min(next, min(l.deadline, l.holdUntil))
 	}
 	l.client.renewer.schedule(l, next)
 }
@@ -225,7 +227,7 @@ func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(erro
 	l.granted = tokensOf(grant.Locks)
 	l.leaveRenewal()
 	l.confirm(grant)
-	if now() >= minTime(l.renewAt, l.deadline) {
+	if now() >= min(l.renewAt, l.deadline) {
 		// The reply may be old. Only a renewal shows that the lease still holds the locks.
 		renewal := newRenewal(ctx, l.client, 0)
 		renewal.add(l)
@@ -293,7 +295,7 @@ func (l *lease) release(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, deadline-now())
 	defer cancel()
-	err := l.revoke(ctx, "", now(), minTime(releaseTimeout, l.client.timeout))
+	err := l.revoke(ctx, "", now(), min(releaseTimeout, l.client.timeout))
 	if errors.Is(err, ErrUnavailable) || err != nil && ctx.Err() != nil {
 		l.revokeInBackground("")
 	}
@@ -343,3 +345,10 @@ func (l *lease) revoke(ctx context.Context, undecidedID string, since, timeout t
 
 // isLeaseGone reports whether err says that the cluster no longer has the lease.
 func isLeaseGone(err error) bool { return hasCode(err, "lease_ended", "lease_not_found") }
+
+// newID returns a lease's secret or a request's id. If the secret could be guessed, other clients could end the lease.
+func newID() string {
+	var bytes [16]byte
+	rand.Read(bytes[:]) // It never fails.
+	return hex.EncodeToString(bytes[:])
+}

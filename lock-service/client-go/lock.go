@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"math/rand/v2"
 	"runtime"
 	"strings"
 	"sync"
@@ -106,7 +108,7 @@ func TTL(ttl time.Duration) Option { return func(o *order) { o.ttl = ttl } }
 
 // Wait limits how long to wait for the lock. With zero, the client tries only once. Unlike a deadline of the context,
 // Wait does not limit how long you can hold the lock.
-func Wait(limit time.Duration) Option { return func(o *order) { o.wait = maxTime(limit, 0) } }
+func Wait(limit time.Duration) Option { return func(o *order) { o.wait = max(limit, 0) } }
 
 // StopTime is how long your work needs to stop after the lock's context has ended. If renewals fail, the lock counts as
 // lost earlier by this time. Default: 1 s.
@@ -134,10 +136,7 @@ func Owner(text string) Option { return func(o *order) { o.Owner = text } }
 
 // Metadata are keys and values that people and tools can read in the lock's lease. They cost one more request.
 func Metadata(metadata map[string]string) Option {
-	copied := make(map[string]string, len(metadata))
-	for key, value := range metadata {
-		copied[key] = value
-	}
+	copied := maps.Clone(metadata)
 	return func(o *order) { o.metadata = copied }
 }
 
@@ -264,7 +263,7 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		default:
 			return nil, o.explain(err)
 		}
-		if err := sleep(ctx, minTime(time.Duration(random()*float64(time.Second)), timeLeft)); err != nil {
+		if err := sleep(ctx, min(rand.N(time.Second), timeLeft)); err != nil {
 			if errors.Is(refusal, ErrUnavailable) && errors.Is(err, context.DeadlineExceeded) {
 				refusal.cause = err
 				return nil, refusal
@@ -348,7 +347,7 @@ func (c *Client) acquire(
 		}
 		create := request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}, since: o.since}
 		if past.hasBegun && until < now()+c.timeout {
-			create.until = maxTime(until, now()+attemptTime)
+			create.until = max(until, now()+attemptTime)
 		}
 		answer, err := c.call(ctx, create)
 		if err != nil {
@@ -361,12 +360,12 @@ func (c *Client) acquire(
 		}
 	}
 	if queue {
-		wait := minTime(maxTime(until-now(), time.Millisecond), longestWait)
+		wait := min(max(until-now(), time.Millisecond), longestWait)
 		o.WaitMS = milliseconds(wait)
 		call.until = until + c.timeout
 		// Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
 		// soon.
-		call.wait = minTime(wait, minTime(o.ttl/2, longestPoll))
+		call.wait = min(wait, min(o.ttl/2, longestPoll))
 	}
 	call.body = o.body()
 	var answer *reply
@@ -382,7 +381,7 @@ func (c *Client) acquire(
 		o.Locks = []*lockOrder{{Name: answer.Locks[0].Lock}}
 		lease.mutex.Unlock()
 	}
-	held, endContext := withCause(parent)
+	held, endContext := context.WithCancelCause(parent)
 	if err := lease.markHeld(ctx, answer, endContext); err != nil {
 		endContext(nil)
 		return nil, err
@@ -448,7 +447,7 @@ type handle struct{ lease *lease }
 
 // Context returns a context that ends when the lock is lost or unlocked. It is derived from the context that was given
 // to [Client.Lock], so it has the same values and also ends when that context ends. That does not release the lock.
-// With Go 1.20 and later, context.Cause tells why the lock was lost.
+// context.Cause tells why the lock was lost.
 func (l *Lock) Context() context.Context { return l.ctx }
 
 // Check returns ErrLost if the lock is lost or unlocked. It reads the clock, so the result is correct even if the whole
@@ -481,7 +480,7 @@ func (l *Lock) Unlock(ctx context.Context) error {
 	l.unlock.Do(func() {
 		runtime.SetFinalizer(l.handle, nil)
 		lost := l.Check()
-		l.result = l.handle.lease.release(withoutCancel{ctx})
+		l.result = l.handle.lease.release(context.WithoutCancel(ctx))
 		if lost != nil {
 			l.result = lost
 		}
@@ -564,10 +563,3 @@ func innermostLockContext(ctx context.Context) *lockContext {
 	own, _ := ctx.Value(lockContextKey{}).(*lockContext)
 	return own
 }
-
-// withoutCancel is context.WithoutCancel, which Go has since 1.21.
-type withoutCancel struct{ context.Context }
-
-func (withoutCancel) Deadline() (time.Time, bool) { return time.Time{}, false }
-func (withoutCancel) Done() <-chan struct{}       { return nil }
-func (withoutCancel) Err() error                  { return nil }

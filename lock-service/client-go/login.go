@@ -4,9 +4,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 )
 
 // storedClusters is the file that `palisade login` writes.
@@ -30,11 +31,7 @@ func (c *Config) fillFromEnvironment() (pem []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var names []string
-	for name := range stored.Clusters {
-		names = append(names, name)
-	}
-	sort.Strings(names)
+	names := slices.Sorted(maps.Keys(stored.Clusters))
 	if endpoints == "" && name == "" {
 		name = stored.Current
 	}

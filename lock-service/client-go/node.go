@@ -31,13 +31,13 @@ const (
 type slack struct{ zeroAt atomic.Int64 }
 
 func (s *slack) get() time.Duration {
-	return maxTime(time.Duration(s.zeroAt.Load())-now(), 0) / slackDecay
+	return max(time.Duration(s.zeroAt.Load())-now(), 0) / slackDecay
 }
 
 // record takes the duration of a probe, whether it has succeeded or not.
 func (s *slack) record(took time.Duration) {
-	needed := minTime(3*took, longestProbe) - probeInterval
-	s.zeroAt.Store(int64(now() + slackDecay*maxTime(needed, s.get())))
+	needed := min(3*took, longestProbe) - probeInterval
+	s.zeroAt.Store(int64(now() + slackDecay*max(needed, s.get())))
 }
 
 // node is one node of the cluster, and what the client knows of it.
@@ -119,7 +119,7 @@ func (n *node) recordFailure() {
 }
 
 func (n *node) startBackoff() {
-	n.backoff = minTime(maxTime(2*n.backoff, firstBackoff), longestBackoff)
+	n.backoff = min(max(2*n.backoff, firstBackoff), longestBackoff)
 	n.backoffUntil = now() + n.backoff
 }
 

@@ -117,12 +117,6 @@ func TestATaskDoesNotWaitForItsOwnPermitsOrBehindAWriter(t *testing.T) {
 	unlock(t, reader)
 }
 
-// detached stands for context.WithoutCancel, which Go has since 1.21.
-type detached struct{ context.Context }
-
-func (detached) Done() <-chan struct{} { return nil }
-func (detached) Err() error            { return nil }
-
 // expectWait expects that the request queues for name, and gets its locks once the blocker is unlocked.
 func (n realNode) expectWait(t *testing.T, name string, blocker *palisade.Lock, request func() (*palisade.Lock, error)) {
 	t.Helper()
@@ -145,7 +139,7 @@ func TestAContextThatOutlivesTheHoldWaitsForTheLock(t *testing.T) {
 	node := startNode(t)
 	c, name := node.client(t)
 	holder := take(t, c, name)
-	node.expectWait(t, name, holder, func() (*palisade.Lock, error) { return c.Lock(detached{holder.Context()}, name) })
+	node.expectWait(t, name, holder, func() (*palisade.Lock, error) { return c.Lock(context.WithoutCancel(holder.Context()), name) })
 }
 
 func TestAReaderMayWaitForItsSharedLockTogetherWithAnother(t *testing.T) {

@@ -40,7 +40,7 @@ func (r *renewal) add(l *lease) {
 	r.request.about.renewed = append(r.request.about.renewed, renewedLease{id: l.id, after: l.position})
 	limit := l.renewalTimeLimit()
 	// The request runs until the latest limit, so that no lease cuts off the others.
-	r.request.urgent, r.request.until = minTime(r.request.urgent, limit), maxTime(r.request.until, limit)
+	r.request.urgent, r.request.until = min(r.request.urgent, limit), max(r.request.until, limit)
 }
 
 // noteFailure keeps the reason for the message of a loss, which can come before the request gives up.
@@ -59,8 +59,8 @@ func (r *renewal) noteFailure(err error) {
 // so each takes longer. A client that gave up on them would only repeat its work. But half of the time stays for
 // another node.
 func renewalAttempt(fullRequests int, ttl, timeLeft time.Duration) time.Duration {
-	alone := minTime(attemptTime, ttl/6)
-	return maxTime(alone, minTime(alone*time.Duration(fullRequests), minTime(ttl/3, timeLeft/2)))
+	alone := min(attemptTime, ttl/6)
+	return max(alone, min(alone*time.Duration(fullRequests), min(ttl/3, timeLeft/2)))
 }
 
 // leave cancels the request if nobody wants its answer any more.
@@ -77,7 +77,7 @@ func (r *renewal) send() {
 	}
 	results, err := r.call()
 	// If the request has used up its time, the leases that still wait for their locks are due again at once.
-	retryAt := minTime(now()+renewalPause, r.request.until)
+	retryAt := min(now()+renewalPause, r.request.until)
 	for i, l := range r.leases {
 		l.mutex.Lock()
 		// A lease has left if it was released or lost, or got its grant. A renewal says nothing about a later grant.
@@ -98,7 +98,7 @@ func (r *renewal) send() {
 func (r *renewal) call() ([]leaseResult, error) {
 	secrets, shortestTTL := make([]string, len(r.leases)), forever
 	for i, l := range r.leases {
-		secrets[i], shortestTTL = l.secret, minTime(shortestTTL, l.order.ttl)
+		secrets[i], shortestTTL = l.secret, min(shortestTTL, l.order.ttl)
 	}
 	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.request.urgent-now())
 	r.request.body = map[string][]string{"leases": secrets}

@@ -1,9 +1,10 @@
 package palisade
 
 import (
+	"cmp"
 	"context"
 	"math/bits"
-	"sort"
+	"slices"
 	"sync"
 	"time"
 )
@@ -41,7 +42,7 @@ func (r *renewer) schedule(l *lease, at time.Duration) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	r.leases[l] = true
-	if at = maxTime(at, r.lookedAt+shortestLookInterval); at < r.lookAt {
+	if at = max(at, r.lookedAt+shortestLookInterval); at < r.lookAt {
 		r.lookAt = at
 		r.setTimer()
 	}
@@ -58,7 +59,7 @@ func (r *renewer) remove(l *lease) {
 
 // setTimer sets the timer for the next look. The caller must hold r.mutex.
 func (r *renewer) setTimer() {
-	pause := minTime(r.lookAt-now(), longestTimer)
+	pause := min(r.lookAt-now(), longestTimer)
 	if r.timer == nil {
 		r.timer = time.AfterFunc(pause, r.handleTimer)
 	} else {
@@ -74,7 +75,7 @@ func (r *renewer) handleTimer() {
 	t := now() // Only once, because it is a system call.
 	for _, l := range leases {
 		l.mutex.Lock()
-		if l.wasGranted() && t >= minTime(l.deadline, l.holdUntil) {
+		if l.wasGranted() && t >= min(l.deadline, l.holdUntil) {
 			_ = l.checkLocked() // It reports the loss.
 		}
 		if l.mayRenew() && t >= l.mayRenewAt {
@@ -136,11 +137,8 @@ type readyLease struct {
 
 // splitIntoBatches distributes leases among as few requests as the nodes allow, the most urgent first.
 func splitIntoBatches(ready []readyLease) (batches [][]readyLease) {
-	sort.Slice(ready, func(i, j int) bool {
-		if ready[i].ttlClass != ready[j].ttlClass {
-			return ready[i].ttlClass < ready[j].ttlClass
-		}
-		return ready[i].timeLeft < ready[j].timeLeft
+	slices.SortFunc(ready, func(a, b readyLease) int {
+		return cmp.Or(cmp.Compare(a.ttlClass, b.ttlClass), cmp.Compare(a.timeLeft, b.timeLeft))
 	})
 	for len(ready) > 0 {
 		count, bytes := 1, ready[0].bytes

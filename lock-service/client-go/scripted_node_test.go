@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -102,9 +103,7 @@ func complete(got received, text string) string {
 	case "/v1/leases/revoke":
 		fields["was_live"] = true
 	}
-	for name, value := range answer {
-		fields[name] = value
-	}
+	maps.Copy(fields, answer)
 	completed, _ := json.Marshal(fields)
 	return string(completed)
 }

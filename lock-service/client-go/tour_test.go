@@ -112,13 +112,11 @@ func TestAMiddlewareLetsOneRequestThroughAtATime(t *testing.T) {
 	defer server.Close()
 	var running sync.WaitGroup
 	for request := 0; request < 10; request++ {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			if answer, err := http.Get(server.URL + "/" + name); err != nil || answer.Body.Close() != nil {
 				t.Error(err)
 			}
-		}()
+		})
 	}
 	running.Wait()
 	if served.Load() == 0 {
@@ -168,4 +166,25 @@ func TestTheExamplesOfTheHandbookAreTested(t *testing.T) {
 
 func unindented(text string) string {
 	return regexp.MustCompile(`(?m)^[ \t]+`).ReplaceAllString(text, "")
+}
+
+func printEvents(ctx context.Context, client *palisade.Client, events palisade.Events) error {
+	for event, err := range client.Watch(ctx, events) {
+		if err != nil {
+			return err
+		}
+		fmt.Println(event.Type, event.Lock)
+		if event.Type == "released" {
+			break
+		}
+	}
+	return nil
+}
+
+func TestAWatchCanBeRangedOver(t *testing.T) {
+	c, name := client(t)
+	unlock(t, take(t, c, name))
+	if err := printEvents(background, c, palisade.Events{Lock: name, After: "1.0"}); err != nil {
+		t.Error(err)
+	}
 }

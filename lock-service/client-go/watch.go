@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"strings"
@@ -60,7 +61,7 @@ func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event
 		}
 		var token rejections
 		since := now()
-		for limit := 2 * firstPause; ; limit = minTime(2*limit, longestWatchPause) {
+		for limit := 2 * firstPause; ; limit = min(2*limit, longestWatchPause) {
 			stopped, err := c.stream(ctx, query, &token, func(event Event) bool {
 				limit = firstPause
 				return yield(event, nil)
@@ -72,7 +73,7 @@ func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event
 				err = &Error{kind: ErrUnavailable, detail: "the watch has lost its connection, and the client was closed"}
 			}
 			if err == nil {
-				err = sleep(ctx, time.Duration(random()*float64(limit)))
+				err = sleep(ctx, rand.N(limit))
 			}
 			if err != nil {
 				yield(Event{}, err)

@@ -122,11 +122,9 @@ func main() {
 			u.answer(r.ID, work())
 			continue
 		}
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			u.answer(r.ID, work())
-		}()
+		})
 	}
 	_ = u.do(request{F: "cancel"})
 	running.Wait()

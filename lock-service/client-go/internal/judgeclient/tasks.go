@@ -68,12 +68,8 @@ func (t *tally) answer() message {
 // together runs work(0) to work(count-1) at the same time, and waits until all have returned.
 func together(count int, work func(number int)) {
 	var running sync.WaitGroup
-	for number := 0; number < count; number++ {
-		running.Add(1)
-		go func(number int) {
-			defer running.Done()
-			work(number)
-		}(number)
+	for number := range count {
+		running.Go(func() { work(number) })
 	}
 	running.Wait()
 }

@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"fmt"
-	"log"
 	mathrand "math/rand"
 	"os"
 	"strings"
@@ -237,9 +236,7 @@ func acquireBody(name, lease string, wait time.Duration) string {
 
 func newLease() string {
 	secret := make([]byte, 16)
-	if _, err := rand.Read(secret); err != nil {
-		log.Fatal(err)
-	}
+	rand.Read(secret) // It never fails.
 	return fmt.Sprintf("%x", secret)
 }
 
