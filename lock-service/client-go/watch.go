@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"iter"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
@@ -45,12 +46,8 @@ type Events struct {
 // the watch. For example, the cluster refuses if it no longer has the events after a position. The last item is the
 // error that ended the watch.
 //
-// With Go 1.23 and later:
-//
 //	for event, err := range client.Watch(ctx, palisade.Events{Lock: "orders"}) {
-//
-// With earlier versions, call the result with a function that returns true to continue.
-func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event, error) bool) {
+func (c *Client) Watch(ctx context.Context, events Events) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		query := url.Values{"prefix": {events.Prefix}}
 		if events.Lock != "" {

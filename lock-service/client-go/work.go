@@ -145,11 +145,13 @@ func (f *follower) follow(ctx context.Context) {
 			}
 		}
 		// Wait for the next change. Start at the position of the view, so that no change is missed.
-		f.client.Watch(ctx, Events{Lock: f.name, After: view.Position})(func(event Event, err error) bool {
+		for event, err := range f.client.Watch(ctx, Events{Lock: f.name, After: view.Position}) {
 			if err != nil {
 				_ = sleep(ctx, time.Second)
 			}
-			return err == nil && (event.Type == "queued" || event.Type == "wait_ended")
-		})
+			if err != nil || event.Type != "queued" && event.Type != "wait_ended" {
+				break
+			}
+		}
 	}
 }

@@ -404,17 +404,19 @@ func (u *user) holders(r request) any {
 	return message{"tokens": tokens, "owners": owners, "values": values, "modes": modes}
 }
 
-func (u *user) watch(r request) (result any) {
+func (u *user) watch(r request) any {
 	var events []message
 	wanted := palisade.Events{Lock: r.Name, Prefix: r.Prefix, After: r.After}
-	u.client.Watch(context.Background(), wanted)(func(e palisade.Event, err error) bool {
-		events = append(events, message{"type": e.Type, "lock": e.Lock, "owner": e.Owner, "token": e.Token, "position": e.Position})
-		if result = (message{"events": events}); err != nil {
-			result = err
+	for e, err := range u.client.Watch(context.Background(), wanted) {
+		if err != nil {
+			return err
 		}
-		return err == nil && len(events) < r.Count
-	})
-	return result
+		events = append(events, message{"type": e.Type, "lock": e.Lock, "owner": e.Owner, "token": e.Token, "position": e.Position})
+		if len(events) >= r.Count {
+			break
+		}
+	}
+	return message{"events": events}
 }
 
 func (u *user) observe(o palisade.Observation, fails bool) {
