@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -116,24 +117,27 @@ func TestDialReportsAnUnknownNameAsNotSent(t *testing.T) {
 	}
 }
 
+// synctest also fails this test if a dial outlives the call.
 func TestDialAnyKeepsWaitingForASlowAddress(t *testing.T) {
-	lastFailed := make(chan struct{})
-	conn, err := dialAny(context.Background(), []string{"silent", "slow", "refusing"},
-		func(ctx context.Context, address string) (net.Conn, error) {
-			switch address {
-			case "silent":
-				<-ctx.Done()
-			case "slow":
-				<-lastFailed
-				conn, _ := net.Pipe()
-				return conn, nil
-			default:
-				close(lastFailed)
-			}
-			return nil, net.ErrClosed
-		})
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn.Close()
+	synctest.Test(t, func(t *testing.T) {
+		lastFailed := make(chan struct{})
+		conn, err := dialAny(context.Background(), []string{"silent", "slow", "refusing"},
+			func(ctx context.Context, address string) (net.Conn, error) {
+				switch address {
+				case "silent":
+					<-ctx.Done()
+				case "slow":
+					<-lastFailed
+					conn, _ := net.Pipe()
+					return conn, nil
+				default:
+					close(lastFailed)
+				}
+				return nil, net.ErrClosed
+			})
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn.Close()
+	})
 }
