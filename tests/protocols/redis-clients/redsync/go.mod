@@ -3,9 +3,10 @@ module redsync
 go 1.27
 
 require (
+	// v4.18.2 requires rueidiscompat v1.0.80, which the module proxy does not serve.
 	github.com/go-redsync/redsync/v4 v4.18.1
-	github.com/redis/go-redis/v9 v9.23.0
-	golang.org/x/sys v0.48.0
+	github.com/redis/go-redis/v9 v9.24.1
+	golang.org/x/sys v0.51.0
 )
 
 require (
