@@ -3,9 +3,9 @@
 
 import { execFileSync } from "node:child_process";
 import { rmSync, writeFileSync } from "node:fs";
-import { createRequire } from "node:module";
+import { fileURLToPath } from "node:url";
 
-const compiler = createRequire(import.meta.url).resolve("typescript/bin/tsc");
+const compiler = fileURLToPath(new URL("bin/tsc", import.meta.resolve("typescript/package.json")));
 const compile = (...options) =>
   execFileSync(process.execPath, [compiler, "--project", "tsconfig.dist.json", ...options], { stdio: "inherit" });
 

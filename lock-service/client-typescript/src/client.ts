@@ -336,7 +336,7 @@ export class Client {
     const oneOf = checkOneOf(names, "mode" in mode);
     const locks = [oneOf ?? (names as Exclude<LockNames, { oneOf: unknown }>)]
       .flat()
-      .map((each: string | LockRequest) => (typeof each === "string" ? { name: each, ...mode } : each));
+      .map((each) => (typeof each === "string" ? { name: each, ...mode } : each));
     if (locks.length === 0) throw new TypeError("no locks: name at least one");
     for (const each of locks as (Partial<LockRequest> | null | undefined)[]) {
       if (typeof each === "function" || typeof each?.name !== "string")
@@ -436,7 +436,7 @@ export class Client {
     options: { readonly after?: string | undefined; readonly signal?: AbortSignal | undefined } = {},
   ): AsyncGenerator<LockEvent, never, undefined> {
     options = checkOptions(options, ["after", "signal"]);
-    if (typeof what !== "string" && !("prefix" in Object(what)))
+    if (typeof what !== "string" && !("prefix" in (Object(what) as object)))
       throw wrongKind("what", "a lock's name or { prefix }", what);
     const query = new URLSearchParams(
       typeof what === "string" ? { lock: what } : { prefix: checkText("prefix", what.prefix) },

@@ -201,7 +201,7 @@ export class Cluster {
       const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
       if (!isFree) await this.takeRetry(until, closing);
       const queued = now();
-      const turns: Turns = maybeApplied || RELEASE_PATHS.includes(path) ? this.urgentTurns : this.turns;
+      const turns = maybeApplied || RELEASE_PATHS.includes(path) ? this.urgentTurns : this.turns;
       if (needsTurn) await turns.take();
       const sent = now();
       if (options.until === undefined) {

@@ -158,7 +158,7 @@ export function readClientCertificate(
   const cert = decodeCertificates(content, "`certificate`");
   const key = parseKey(asciiOf(keyFile === undefined ? content : readSecretFile("key", keyFile)));
   if (!new X509Certificate(cert).checkPrivateKey(key)) throw new TypeError("`key` does not match `certificate`");
-  return { cert, key: key.export({ format: "pem", type: "pkcs8" }).toString() };
+  return { cert, key: key.export({ format: "pem", type: "pkcs8" }) };
 }
 
 function parseKey(text: string): KeyObject {

@@ -102,7 +102,12 @@ void test("types resolve for import, require and bundlers, without other package
       noEmit: true,
     };
     writeFileSync(path.join(project, "tsconfig.json"), JSON.stringify({ compilerOptions: options, files }));
-    execFileSync("npx", ["tsc", "--project", project], { stdio: "inherit" });
+    // Applications choose their own compiler. TypeScript 7 has no `node10`, but the linter's TypeScript 6 has.
+    const [compiler, ...flags] =
+      moduleResolution === "node10"
+        ? (["lint/node_modules/.bin/tsc", "--ignoreDeprecations", "6.0"] as const)
+        : (["node_modules/.bin/tsc"] as const);
+    execFileSync(compiler, [...flags, "--project", project], { stdio: "inherit" });
   }
 });
 

@@ -51,6 +51,7 @@ void test("if a failure is not recorded, the caller gets the work's error and a 
   );
   const error = new Error();
   Object.defineProperty(error, "constructor", { value: { name: "€".repeat(200) } });
+  // eslint-disable-next-line @typescript-eslint/no-unsafe-class-instance-assignment -- `process` is an EventEmitter
   const warned = once(process, "warning");
   await assert.rejects(
     new Client(nodes.urls, PATIENT).once("a", "v1", () => Promise.reject(error)),

@@ -1,5 +1,7 @@
 /** Wrong and unusual arguments, as plain JavaScript can pass them. */
 
+/* eslint-disable @typescript-eslint/no-unsafe-never -- `never` gets the wrong values past the compiler */
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";

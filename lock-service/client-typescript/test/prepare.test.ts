@@ -15,9 +15,11 @@ void test("prepare installs the build's dependencies in a production install", (
   // The real build is slow, and the campaign `newcomer` runs it in this setting.
   writeFileSync(path.join(cwd, "build.js"), "");
   const env = { ...process.env, NODE_ENV: "production" };
-  execFileSync("npm", ["run", "prepare", "--omit=dev", "--prefer-offline"], { cwd, env });
+  execFileSync("npm", ["run", "prepare", "--omit=dev", "--omit=optional", "--prefer-offline"], { cwd, env });
 
   const { devDependencies } = JSON.parse(readFileSync("package.json", "utf8")) as { devDependencies: object };
   const missing = Object.keys(devDependencies).filter((name) => !existsSync(path.join(cwd, "node_modules", name)));
   assert.deepEqual(missing, []);
+  // The compiler's native program is an optional dependency.
+  execFileSync(path.join(cwd, "node_modules/.bin/tsc"), ["--version"]);
 });

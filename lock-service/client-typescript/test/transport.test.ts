@@ -149,6 +149,7 @@ void test("agent opens the connections, and keeps them after close", async (t) =
   await client.close();
   assert.equal(socket.destroyed, false);
 
+  // eslint-disable-next-line @typescript-eslint/no-unsafe-class-instance-assignment -- `process` is an EventEmitter
   const warned = once(process, "warning");
   new Client("127.0.0.1", { agent: new http.Agent({ maxSockets: 4 }) });
   assert.match(String(await warned), /limits its sockets/);
