@@ -46,20 +46,12 @@ export interface AcquireOptions extends LeaseOptions {
 
 /** The locks of all calls of `withLock`, `lead`, `once` and `record` inside which the current function runs. */
 const heldByCaller = new AsyncLocalStorage<readonly Lock[]>();
-let runningWorks = 0;
 
 /** Calls `work` so that it gets an error if it asks for `lock` again, instead of waiting for itself. */
 export async function runAsHolder<T>(lock: Lock, work: (lock: Lock) => T): Promise<Awaited<T>> {
   // Work that starts its own next run would otherwise collect all earlier locks.
   const outer = heldByCaller.getStore()?.filter(({ held }) => held) ?? [];
-  runningWorks += 1;
-  try {
-    return await heldByCaller.run([...outer, lock], work, lock);
-  } finally {
-    runningWorks -= 1;
-    // On Node.js 20, an enabled storage slows down every `await` of the whole program.
-    if (runningWorks === 0) heldByCaller.disable();
-  }
+  return await heldByCaller.run([...outer, lock], work, lock);
 }
 
 /** Waits for the locks. If `signal` is aborted, any lock that was already granted is released in the background. */

@@ -191,10 +191,6 @@ export class Client {
    * `already_held`, even in a function that you start without `await`. To let such a function wait for the lock, create
    * `const outside = AsyncLocalStorage.snapshot()` at startup, and call `outside(task)`. A second request waits instead
    * of throwing if the first used `lock` or has been released, or if it lists several names in `oneOf`.
-   *
-   * The client detects this with `AsyncLocalStorage`, so every `await` in the process is slower while the work of
-   * `withLock`, `lead`, `once` or `record` runs. On Node.js 20, an empty `await` in a loop took 0.6 µs instead of
-   * 0.2 µs. `lock` does not have this overhead.
    */
   withLock<T>(names: LockNames, work: (lock: Lock) => T): Promise<Awaited<T>>;
   withLock<T>(names: LockNames, options: LockOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
