@@ -1,5 +1,7 @@
 // Builds dist/. Node.js always loads the CommonJS build, so a program has each class once, even if it uses both
 // `import` and `require`. Bundlers always take the ESM build, through the condition "module" in package.json.
+//
+// Node.js could `require` the ESM build, but Jest's own loader cannot in its default configuration.
 
 import { execFileSync } from "node:child_process";
 import { rmSync, writeFileSync } from "node:fs";
@@ -12,7 +14,7 @@ const compile = (...options) =>
 rmSync("dist", { recursive: true, force: true });
 compile();
 writeFileSync("dist/package.json", JSON.stringify({ type: "commonjs" }));
-compile("--module", "es2022", "--outDir", "dist/esm", "--declaration", "false", "--noCheck");
+compile("--module", "esnext", "--outDir", "dist/esm", "--declaration", "false", "--noCheck");
 writeFileSync("dist/esm/package.json", JSON.stringify({ type: "module" }));
 // In Node.js, `import palisade from "palisade-client"` gives all exports. It must do the same in a bundle.
 writeFileSync("dist/esm/bundled.js", 'export * from "./index.js";\nexport * as default from "./index.js";\n');

@@ -117,7 +117,7 @@ export class Lock {
     return this.aborting.signal;
   }
 
-  /** @internal Programs for 0.6.0 use the lock as its signal, as in node-redlock, and must still see a loss. */
+  /** @internal Work that mistakes the lock for its signal, which node-redlock would pass, must still see a loss. */
   get aborted(): boolean {
     return this.signal.aborted;
   }
@@ -132,7 +132,7 @@ export class Lock {
     return this.reason;
   }
 
-  /** @internal Node.js accepts any object with `aborted` as a signal, and then calls this. */
+  /** @internal Node.js's timers and streams accept any object with `aborted` as a signal, and then call this. */
   addEventListener(...listener: Parameters<EventTarget["addEventListener"]>): void {
     this.signal.addEventListener(...listener);
   }

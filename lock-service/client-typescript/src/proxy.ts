@@ -1,6 +1,6 @@
 /**
- * Reaches nodes through an HTTP proxy. Node.js 20 cannot do this by itself, and the packages that can all load CommonJS
- * code that crashes in an ESM bundle.
+ * Reaches nodes through an HTTP proxy. The `proxyEnv` option of Node.js's agents is not enough: it hides the TCP socket
+ * of a tunnel, which we must reset to abandon a request, and unreference for a request in the background.
  */
 
 import http from "node:http";

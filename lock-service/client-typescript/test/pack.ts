@@ -4,8 +4,7 @@ import path from "node:path";
 
 /** Packs the built package whose package.json is in `source`, and installs it in `project`. */
 export function installPacked(source: string, project: string): void {
-  // Pack a copy without scripts. Older versions of npm run `prepare` even with --ignore-scripts, and other tests are
-  // using the build.
+  // Pack a copy without scripts, because `prepare` would replace the build that other tests are using.
   const copy = mkdtempSync(path.join(project, "packed-"));
   const manifest = JSON.parse(readFileSync(path.join(source, "package.json"), "utf8")) as { files: string[] };
   writeFileSync(path.join(copy, "package.json"), JSON.stringify({ ...manifest, scripts: {} }));
