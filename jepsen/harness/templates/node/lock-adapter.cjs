@@ -1,5 +1,4 @@
 // Implements palisade-jepsen's adapter protocol for a lock library. See "Test a lock library" in the handbook.
-const { spawn } = require("node:child_process");
 const { mkdirSync } = require("node:fs");
 const { basename } = require("node:path");
 const { createInterface } = require("node:readline");
@@ -52,10 +51,8 @@ function redisServer(host, port, directory) {
 /** @type {(library: Library, spec: {listen: string, data: string}) => void} */
 function runServer({ server = redisServer }, { listen, data }) {
   mkdirSync(data, { recursive: true });
-  // Node.js cannot exec, so util-linux's setpriv ties the server's life to this process.
-  const child = spawn("setpriv", ["--pdeathsig", "KILL", ...server(...split(listen), data)], { stdio: "inherit" });
-  child.on("error", exit).on("exit", (status) => process.exit(status ?? 1));
-  process.on("SIGTERM", () => child.kill());
+  // `env` searches the PATH, which `execve` does not.
+  process.execve("/usr/bin/env", ["env", ...server(...split(listen), data)]);
 }
 
 /** @param {Library} library */
