@@ -6,7 +6,7 @@
   <artifactId>spring</artifactId>
   <version>0.8.0</version>
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <boot.version>3.5.16</boot.version>
   </properties>
