@@ -4,7 +4,6 @@ import static java.time.Duration.ofMillis;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.RawServer.FREE;
 import static palisade.client.RawServer.response;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
@@ -15,17 +14,14 @@ import java.io.IOException;
 import java.net.Socket;
 import java.net.http.HttpClient;
 import java.nio.charset.StandardCharsets;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
-import java.util.stream.Collectors;
 import java.util.zip.GZIPOutputStream;
 import org.junit.jupiter.api.Test;
 
-/** Tests the client with every kind of legal HTTP, and what it does with connections and threads. */
+/** Tests the client with every kind of legal HTTP, and what it does with connections. */
 class HttpTest {
     private static final String CHUNKED = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n";
 
@@ -139,33 +135,6 @@ class HttpTest {
                 reading.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS);
                 awaitClosed(server.connections.get(0));
             }
-        }
-    }
-
-    private static Set<Thread> selectors() {
-        return Thread.getAllStackTraces().keySet().stream()
-                .filter(thread -> thread.getName().endsWith("SelectorManager"))
-                .collect(Collectors.toSet());
-    }
-
-    @Test
-    void many_clients_share_one_selector_that_ends_after_close() throws Exception {
-        Set<Thread> before = selectors();
-        List<PalisadeClient> clients = new ArrayList<>();
-        try (var proxy = new RawServer((head, connection) -> response(200, FREE))) {
-            for (int number = 0; number < 20; number++) {
-                clients.add(proxy.client().proxy(proxy.url).build());
-                clients.get(number).holders("a");
-            }
-            Set<Thread> started = selectors();
-            started.removeAll(before);
-            // The background work of earlier tests may have started one too.
-            assertTrue(started.size() < 5 && started.stream().allMatch(Thread::isDaemon), started.toString());
-            clients.forEach(PalisadeClient::close);
-            eventually("the selector has ended", () -> {
-                System.gc();
-                return !started.stream().allMatch(Thread::isAlive);
-            });
         }
     }
 }

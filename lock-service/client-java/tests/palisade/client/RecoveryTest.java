@@ -31,13 +31,6 @@ import org.junit.jupiter.api.Test;
 class RecoveryTest {
     private static final int IDLE_CONNECTIONS = 100;
 
-    /** Settings that no other test has, so that the HTTP client is not shared. */
-    static SSLContext ownTls() throws Exception {
-        SSLContext tls = SSLContext.getInstance("TLS");
-        tls.init(null, null, null);
-        return tls;
-    }
-
     private static Exchange.Reply send(PalisadeClient client, boolean isWait) throws Exception {
         var request = new Transport.Request("/", Map.of(), "{}", isWait, reply -> true);
         return client.cluster.transport.send(client.cluster.nodes.get(0), request, TEST_TIMEOUT);
@@ -57,8 +50,7 @@ class RecoveryTest {
                 burst.await();
             }
             return response(200, head.contains("/v1/cancel") ? "{\"result\":\"\",\"position\":\"1.0\"}" : FREE);
-        }); var client = (own == null ? balancer.client().sslContext(ownTls()) : balancer.client().httpClient(own))
-                .build()) {
+        }); var client = balancer.client().httpClient(own).build()) {
             client.holders("a");
             List<FutureTask<?>> requests = new ArrayList<>();
             for (int number = 0; number < IDLE_CONNECTIONS; number++) {
@@ -98,7 +90,7 @@ class RecoveryTest {
         for (boolean isWatch : List.of(false, true)) {
             try (var node = new RawServer((head, connection) -> response(200, isWatch ? event : FREE))) {
                 var job = new ThreadGroup("job");
-                var building = new FutureTask<>(node.client().sslContext(ownTls())::build);
+                var building = new FutureTask<>(node.client()::build);
                 new Thread(job, building).start();
                 try (var client = building.get(); var watch = client.watch("a")) {
                     eventually("the threads have ended", () -> {
@@ -116,12 +108,14 @@ class RecoveryTest {
 
     @Test
     void a_lasting_failure_replaces_the_http_client_ever_more_rarely() throws Exception {
-        var shared = SharedClient.of(new SharedClient.Key(new Tls(ownTls(), new Object()), null, null));
+        var own = new OwnClient(SSLContext.getDefault(), new OwnClient.Key(null, null), () -> TEST_TIMEOUT);
         Set<HttpClient> seen = new HashSet<>();
         long began = now();
         eventually("it is replaced twice", () -> {
-            shared.recordFailure(shared.current(), "http://down");
-            return seen.add(shared.current()) && seen.size() == 3;
+            try (var loan = own.borrow()) {
+                own.recordFailure(loan.client(), "http://down");
+                return seen.add(loan.client()) && seen.size() == 3;
+            }
         });
         assertTrue(now() - began > 2_500);
     }

@@ -14,6 +14,7 @@ import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Callable;
 import java.util.concurrent.Flow;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
@@ -29,7 +30,8 @@ final class EventStream implements AutoCloseable {
     private static final ByteBuffer END = ByteBuffer.allocate(0);
     private static final ByteBuffer MORE = ByteBuffer.allocate(0);
 
-    final HttpClient client;
+    /** The HTTP client that has sent the request, or null. */
+    volatile HttpClient client;
     /** Stays short, because more pieces are requested only when it is empty. */
     private final BlockingQueue<ByteBuffer> pieces = new LinkedBlockingQueue<>();
     private final Future<?> response;
@@ -39,11 +41,11 @@ final class EventStream implements AutoCloseable {
     private long deadline;
 
     /** Sends the request. Does not block. */
-    EventStream(HttpClient client, HttpRequest request, ExecutorService threads) {
-        this.client = client;
+    EventStream(Callable<OwnClient.Loan> borrow, HttpRequest request, ExecutorService threads) {
         // Not sendAsync, which reports errors through the JVM's common pool. That pool may be busy.
         response = threads.submit(() -> {
-            try {
+            try (OwnClient.Loan loan = borrow.call()) {
+                client = loan.client();
                 return client.send(request, head -> {
                     headers = head.headers();
                     return BodySubscribers.fromSubscriber(new Receiver());

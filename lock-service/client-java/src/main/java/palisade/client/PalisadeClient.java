@@ -27,9 +27,10 @@ import javax.net.ssl.SSLContext;
  * }
  * }</pre>
  *
- * <p>Clients with equal settings share one {@code HttpClient}. After you close them all, the garbage collector ends its
- * connections and daemon threads. If a node stops answering, the client replaces the {@code HttpClient}, because its
- * idle connections may be dead. It does so at most once a second, and less often in a long outage.
+ * <p>Each client has its own {@code HttpClient}, with connections and daemon threads. It closes the {@code HttpClient}
+ * in {@link #close}, or after 30 s without a request, and creates another one when needed. If a node stops answering,
+ * the client replaces the {@code HttpClient}, because its idle connections may be dead. It does so at most once a
+ * second, and less often in a long outage.
  *
  * <p>When DNS fails, the {@code Host} header has the name's last address, so a gateway cannot route by it. That also
  * happens if a name's first address is unreachable, or the name has an underscore. A proxy's address is not remembered.
@@ -131,7 +132,8 @@ public class PalisadeClient implements AutoCloseable {
 
     /**
      * Ends all waits for locks, and reports all held locks as lost. Then waits up to 3 s until their holders have
-     * closed them. Locks that are not closed by then become free after their TTL.
+     * closed them. Locks that are not closed by then become free after their TTL. The client's connections close
+     * as soon as no request is in flight.
      *
      * <p>Waits and elections throw {@code IllegalStateException}. Close each {@code Watch} yourself, or it continues
      * until its connection breaks.

@@ -2,9 +2,7 @@ package palisade.client;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
-import java.nio.file.Files;
 import java.nio.file.Path;
-import java.nio.file.attribute.FileTime;
 import java.security.GeneralSecurityException;
 import java.security.cert.Certificate;
 import java.util.List;
@@ -12,16 +10,17 @@ import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManager;
 
-/** The TLS settings of a client. Two are equal if they have equal {@code source}s. */
-record Tls(SSLContext context, Object source) {
-    static Tls of(PalisadeClient.Builder options, Settings settings) {
+/** Turns the TLS options of a client into an {@link SSLContext}. */
+final class Tls {
+    private Tls() {}
+
+    static SSLContext context(PalisadeClient.Builder options, Settings settings) {
         if (options.key != null && options.certificate == null) {
             throw new IllegalArgumentException("key(...) needs certificate(...)");
         }
         try {
             if (options.sslContext != null || settings.ca() == null && options.certificate == null) {
-                SSLContext given = options.sslContext != null ? options.sslContext : SSLContext.getDefault();
-                return new Tls(given, given);
+                return options.sslContext != null ? options.sslContext : SSLContext.getDefault();
             }
             List<Certificate> authorities = settings.ca() == null
                     ? List.of() : Trust.read("ca", settings.ca(), settings.pem());
@@ -32,26 +31,14 @@ record Tls(SSLContext context, Object source) {
             KeyManager[] own = chain.isEmpty() ? null : ClientKey.managers(chain, key);
             if (settings.ca() != null && settings.pem() == null) {
                 context.init(own, new TrustManager[] {new ReloadingTrust(settings.ca(), authorities)}, null);
-                // An older context may have read other CAs from this file in the meantime.
-                FileTime version = Files.getLastModifiedTime(settings.ca());
-                return new Tls(context, List.of(authorities, chain, settings.ca(), version));
+            } else {
+                context.init(own, authorities.isEmpty() ? null : Trust.managers(authorities), null);
             }
-            context.init(own, authorities.isEmpty() ? null : Trust.managers(authorities), null);
-            return new Tls(context, List.of(authorities, chain));
+            return context;
         } catch (IOException error) {
             throw new UncheckedIOException("cannot set up TLS", error);
         } catch (GeneralSecurityException error) {
             throw new IllegalArgumentException("cannot set up TLS: " + error.getMessage(), error);
         }
-    }
-
-    @Override
-    public boolean equals(Object other) {
-        return other instanceof Tls tls && source.equals(tls.source);
-    }
-
-    @Override
-    public int hashCode() {
-        return source.hashCode();
     }
 }

@@ -3,6 +3,7 @@ package palisade.client;
 import static palisade.client.BootClock.now;
 
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -12,6 +13,8 @@ import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.function.Predicate;
+import javax.net.ssl.SSLContext;
+import palisade.client.OwnClient.Loan;
 import palisade.client.Routes.Route;
 
 /** Sends a request to one node, with the JDK's HTTP client. {@link Call} does the retries. */
@@ -30,22 +33,27 @@ final class Transport {
     private static final long PROXY_CHECK_TIMEOUT = 4_000;
 
     final Routes routes;
+    /** After how many milliseconds an unused HTTP client is closed. By then, the JDK has closed its connections. */
+    volatile long maxIdleTime = 30_000;
     private final ExecutorService threads;
     private final HttpOptions options;
     /** The program's own HTTP client, or null. */
     private final HttpClient givenClient;
-    private final Tls tls;
-    /** Keeps the HTTP clients, and so their connections, from being garbage-collected. */
-    private final Map<SharedClient.Key, SharedClient> clients = new ConcurrentHashMap<>();
+    private final SSLContext tls;
+    private final Map<OwnClient.Key, OwnClient> clients = new ConcurrentHashMap<>();
 
     Transport(PalisadeClient.Builder builder, Settings settings, HostNames names, ExecutorService threads) {
         this.threads = threads;
         options = HttpOptions.of(builder, settings.token() != null || settings.tokenFile() != null);
         routes = new Routes(builder, options.proxy(), settings.nodes(), names, threads, this::passesHealthCheck);
         givenClient = builder.httpClient;
-        tls = givenClient == null ? Tls.of(builder, settings) : null;
+        tls = givenClient == null ? Tls.context(builder, settings) : null;
         // A new JVM needs long for its first HTTP client. That time must not count against a request.
-        client(new Route(settings.nodes().get(0), options.proxy(), null));
+        try {
+            borrow(new Route(settings.nodes().get(0), options.proxy(), null)).close();
+        } catch (IOException error) {
+            throw new UncheckedIOException("cannot create an HTTP client", error);
+        }
     }
 
     /** Sends the request, and waits up to {@code limit} milliseconds for the reply. */
@@ -56,9 +64,10 @@ final class Transport {
         long until = now() + limit;
         for (Iterator<Route> remaining = routes.to(node, limit).iterator(); ; ) {
             Route route = remaining.next();
-            HttpClient client = client(route);
             Exchange exchange = new Exchange(request, threads);
-            try {
+            Loan loan = borrow(route);
+            HttpClient client = loan.client();
+            try (loan) {
                 if (request.isWait()) {
                     node.beginWait(exchange);
                 }
@@ -94,11 +103,10 @@ final class Transport {
     String askForLeader(Node node, long limit) throws IOException, InterruptedException {
         long until = now() + limit;
         for (Route route : routes.to(node, limit)) {
-            HttpClient client = client(route);
-            try {
+            try (Loan loan = borrow(route)) {
                 HttpRequest.Builder check = prepare(route, HEALTH_CHECK.path(), Map.of());
-                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads).send(client, check, until - now());
-                recordAnswer(route, client);
+                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads).send(loan.client(), check, until - now());
+                recordAnswer(route, loan.client());
                 return reply.leader();
             } catch (Exchange.NotConnected error) {
                 // The node may listen at its next address.
@@ -109,8 +117,9 @@ final class Transport {
 
     private boolean passesHealthCheck(Route route) throws InterruptedException {
         Exchange exchange = new Exchange(HEALTH_CHECK, threads);
-        HttpClient client = client(route);
-        try {
+        HttpClient client = null;
+        try (Loan loan = borrow(route)) {
+            client = loan.client();
             return exchange.send(client, prepare(route, "/healthz", Map.of()), PROXY_CHECK_TIMEOUT).status() == 200;
         } catch (IOException error) {
             recordFailure(route, client);
@@ -120,7 +129,7 @@ final class Transport {
 
     /** Sends a GET whose response is a stream. The caller must call {@link #recordFirstRead}. */
     EventStream open(Route route, String path, Map<String, String> headers) {
-        return new EventStream(client(route), prepare(route, path, headers).build(), threads);
+        return new EventStream(() -> borrow(route), prepare(route, path, headers).build(), threads);
     }
 
     void recordFirstRead(Route route, EventStream stream, boolean isFromNode) {
@@ -134,13 +143,13 @@ final class Transport {
 
     private void recordAnswer(Route route, HttpClient client) {
         if (givenClient == null) {
-            shared(route).recordAnswer(client, route.origin());
+            own(route).recordAnswer(client, route.origin());
         }
     }
 
     private void recordFailure(Route route, HttpClient client) {
         if (givenClient == null) {
-            shared(route).recordFailure(client, route.origin());
+            own(route).recordFailure(client, route.origin());
         }
     }
 
@@ -152,17 +161,19 @@ final class Transport {
         return request;
     }
 
-    private HttpClient client(Route route) {
-        return givenClient != null ? givenClient : shared(route).current();
+    Loan borrow(Route route) throws Exchange.NotConnected {
+        return givenClient != null ? new Loan(givenClient, () -> {}) : own(route).borrow();
     }
 
-    private SharedClient shared(Route route) {
+    private OwnClient own(Route route) {
         String tlsName = route.address() != null && route.node().isTls ? route.node().host : null;
-        return clients.computeIfAbsent(new SharedClient.Key(tls, route.proxy(), tlsName), SharedClient::of);
+        return clients.computeIfAbsent(new OwnClient.Key(route.proxy(), tlsName),
+                key -> new OwnClient(tls, key, () -> maxIdleTime));
     }
 
-    /** Leaves the HTTP clients to the garbage collector. A late release still gets one. */
+    /** Closes each own HTTP client as soon as its requests have ended. Does not wait. A late release still gets one. */
     void close() {
-        clients.clear();
+        maxIdleTime = 0;
+        clients.values().forEach(OwnClient::closeIfIdle);
     }
 }
