@@ -88,10 +88,10 @@
         <configuration>
           <useModulePath>false</useModulePath>
           <!-- With an empty hosts file, no test asks the real DNS. The client must check TLS names although the JDK is told
-               not to. With a parallelism of 1, as on small machines, the JDK would not use its common pool. -->
+               not to. -->
           <argLine>
             -Djdk.net.hosts.file=/dev/null -Djdk.internal.httpclient.disableHostnameVerification=true
-            -Djava.util.concurrent.ForkJoinPool.common.parallelism=2 -Djdk.http.auth.tunneling.disabledSchemes=
+            -Djdk.http.auth.tunneling.disabledSchemes=
           </argLine>
         </configuration>
       </plugin>

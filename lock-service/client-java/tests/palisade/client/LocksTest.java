@@ -30,19 +30,10 @@ import org.junit.jupiter.api.TestInfo;
 /** Tests the guarantees of locks on a real cluster. */
 class LocksTest {
     private static TestCluster cluster;
-    private static final ExecutorService THREADS = threads();
+    private static final ExecutorService THREADS = Executors.newVirtualThreadPerTaskExecutor();
 
     private PalisadeClient client;
     private String name;
-
-    /** Uses virtual threads if this version of Java has them. */
-    private static ExecutorService threads() {
-        try {
-            return (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
-        } catch (ReflectiveOperationException olderThan21) {
-            return Executors.newCachedThreadPool();
-        }
-    }
 
     @BeforeAll
     static void start() throws Exception {

@@ -23,7 +23,7 @@ import java.util.concurrent.TimeUnit;
 
 /**
  * The lines of a response that does not end. The streams of {@link HttpClient} do not suit: their reads have no time
- * limit, and in Java 17 they ignore interrupts.
+ * limit, and when the connection breaks, they drop what they have already received.
  */
 final class EventStream implements AutoCloseable {
     /** Marks in the queue: the response has ended; the reader must request more pieces. */

@@ -23,7 +23,7 @@ record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String 
     private static final Pattern NEEDS_ESCAPE = Pattern.compile("%(?!\\p{XDigit}{2})|[^\\w.~!$&'()*+,;=:@%/-]");
 
     static HttpOptions of(PalisadeClient.Builder options, boolean hasToken) {
-        checkCombinations(options, hasToken);
+        checkCombinations(options);
         Map<String, String> headers = new LinkedHashMap<>(Map.of("user-agent", "palisade-java"));
         options.headers.forEach((name, value) -> headers.put(checkHeader(name, value, hasToken), value));
         InetSocketAddress proxy = null;
@@ -38,7 +38,7 @@ record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String 
         return new HttpOptions(proxy, headers, parsePathPrefix(options.pathPrefix));
     }
 
-    private static void checkCombinations(PalisadeClient.Builder options, boolean hasToken) {
+    private static void checkCombinations(PalisadeClient.Builder options) {
         HttpClient client = options.httpClient;
         if (client != null || options.sslContext != null) {
             String given = client != null ? "httpClient" : "sslContext";
@@ -55,10 +55,6 @@ record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String 
         refuseIf(options.isDirect, "noProxy", "httpClient");
         if (client.followRedirects() != HttpClient.Redirect.NEVER) {
             throw new IllegalArgumentException("httpClient: it must not follow redirects");
-        }
-        if (hasToken && client.authenticator().isPresent() && Runtime.version().feature() < 24) {
-            throw new IllegalArgumentException(
-                    "httpClient: before Java 24, a client with an authenticator does not send the access token");
         }
     }
 
