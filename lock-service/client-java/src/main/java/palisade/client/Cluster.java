@@ -85,11 +85,7 @@ final class Cluster {
     }
 
     static ThreadFactory daemon(String name) {
-        return work -> {
-            Thread thread = new Thread(work, name);
-            thread.setDaemon(true);
-            return thread;
-        };
+        return Thread.ofPlatform().name(name).daemon().factory();
     }
 
     /** Creates a pool whose idle threads end, so that an unused client leaves no thread behind. */

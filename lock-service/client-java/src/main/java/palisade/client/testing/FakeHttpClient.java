@@ -30,11 +30,8 @@ import palisade.client.Internals;
 
 /** An HTTP client without sockets, which passes requests to {@link FakeLocks}. */
 final class FakeHttpClient extends HttpClient {
-    private static final Executor THREADS = Executors.newCachedThreadPool(work -> {
-        Thread thread = new Thread(work, "palisade-fake");
-        thread.setDaemon(true);
-        return thread;
-    });
+    private static final Executor THREADS =
+            Executors.newCachedThreadPool(Thread.ofPlatform().name("palisade-fake").daemon().factory());
 
     private record Response<T>(HttpRequest request, int statusCode, HttpHeaders headers, Version version, T body)
             implements HttpResponse<T>, HttpResponse.ResponseInfo {
