@@ -8,7 +8,7 @@
   <properties>
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <boot.version>3.5.16</boot.version>
+    <boot.version>4.2.1</boot.version>
   </properties>
   <dependencyManagement>
     <dependencies>
@@ -40,15 +40,15 @@
     <plugins>
       <plugin>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.1</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions><execution><phase>compile</phase><goals><goal>build-classpath</goal></goals></execution></executions>
         <configuration><outputFile>${project.build.directory}/classpath</outputFile></configuration>
       </plugin>

@@ -16,11 +16,11 @@ REGISTRIES = ["SPIN_LOCK", "PUB_SUB_LOCK"]
 BUILD_SECONDS = 600
 
 
-@pytest.fixture(scope="module", params=["3.5.16", "4.2.0"])
+@pytest.fixture(scope="module", params=["older", "latest"])
 def java_worker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Has the libraries of this version of Spring Boot."""
+    """java/pom.xml has the versions of the libraries."""
     project = shutil.copytree(HERE / "java", tmp_path_factory.mktemp("maven") / "java")
-    build = ["mvn", "--batch-mode", "--quiet", f"-Dboot.version={request.param}", "compile"]
+    build = ["mvn", "--batch-mode", "--quiet", f"-Dlibraries={request.param}", "compile"]
     subprocess.run(build, cwd=project, check=True, timeout=BUILD_SECONDS)
     classpath = f"{project}/target/classes:{(project / 'target/classpath').read_text()}"
     return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, "Worker"]

@@ -8,8 +8,22 @@
   <properties>
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <boot.version>3.5.16</boot.version>
+    <boot.version>4.2.1</boot.version>
+    <lettuce.version>7.9.0.RELEASE</lettuce.version>
+    <shedlock.version>7.10.1</shedlock.version>
   </properties>
+  <profiles>
+    <!-- Old on purpose: the handbook says that Spring Integration 6.5 and ShedLock 6.9 work with the Redis port too. -->
+    <profile>
+      <id>older</id>
+      <activation><property><name>libraries</name><value>older</value></property></activation>
+      <properties>
+        <boot.version>3.5.16</boot.version>
+        <lettuce.version>6.6.0.RELEASE</lettuce.version>
+        <shedlock.version>6.9.2</shedlock.version>
+      </properties>
+    </profile>
+  </profiles>
   <dependencyManagement>
     <dependencies>
       <dependency>
@@ -29,6 +43,7 @@
     <dependency>
       <groupId>io.lettuce</groupId>
       <artifactId>lettuce-core</artifactId>
+      <version>${lettuce.version}</version>
     </dependency>
     <dependency>
       <groupId>redis.clients</groupId>
@@ -37,7 +52,7 @@
     <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>
       <artifactId>shedlock-provider-redis-spring</artifactId>
-      <version>6.9.2</version>
+      <version>${shedlock.version}</version>
     </dependency>
   </dependencies>
   <build>
@@ -55,15 +70,15 @@
       </plugin>
       <plugin>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.1</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions><execution><goals><goal>build-classpath</goal></goals></execution></executions>
         <configuration><outputFile>${project.build.directory}/classpath</outputFile></configuration>
       </plugin>
