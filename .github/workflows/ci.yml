@@ -27,6 +27,8 @@ jobs:
       - name: GCC 16, with Debian's headers and libraries
         run: |
           micromamba create --yes --prefix /opt/compiler --channel conda-forge gxx_impl_linux-64=16
+          # This file would make each program load the compiler's runtime instead of Debian's.
+          rm /opt/compiler/lib/gcc/*/*/specs
           for name in cc c++ gcc g++; do
             printf '#!/bin/sh\nexec /opt/compiler/bin/x86_64-conda-linux-gnu-%s --sysroot=/ "$@"\n' $name >/usr/local/bin/$name
             chmod +x /usr/local/bin/$name
