@@ -71,13 +71,13 @@ run: build
 
 .PHONY: package package-test release
 package:
-	@scripts/set-up package
+	@scripts/set-up package dist
 	scripts/build-dist '$(target_dir)'
 	scripts/package '$(target_dir)/dist'
 package-test: package
 	tests/deployment/test-package '$(target_dir)/dist'
 release:
-	@scripts/set-up check package clients
+	@scripts/set-up check package dist clients
 	PARTS='$(PARTS)' $(seed) scripts/release '$(target_dir)' $(PROGRAMS)
 
 # Each half compiles both programs again.
