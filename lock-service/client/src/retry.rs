@@ -348,6 +348,7 @@ impl<'a> Call<'a> {
                 let endpoint = next.unwrap_or_default();
                 self.last_endpoint = endpoint;
                 let (local, server) = limit.adapted_to(self);
+                let is_cut_short = remaining < local;
                 let (local, server) = (local.min(remaining), server.min(remaining));
                 let waits = self.waits().then_some(&mut self.turn);
                 let reply = self
@@ -383,7 +384,16 @@ impl<'a> Call<'a> {
                             ReplyMeaning::Failed(failure) => failure,
                         }
                     }
-                    Err(no_reply) => Failure::of_node(no_reply.reason, no_reply.may_have_arrived),
+                    Err(no_reply) => {
+                        // An earlier failure says more about the node than an attempt that had little time.
+                        let node = &self.transport.endpoints[endpoint];
+                        let earlier = self
+                            .failures
+                            .iter()
+                            .find(|it| is_cut_short && it.endpoint == *node);
+                        let reason = earlier.map_or(no_reply.reason, |it| it.reason.clone());
+                        Failure::of_node(reason, no_reply.may_have_arrived)
+                    }
                 };
                 // Otherwise try again, after a pause if all nodes have failed.
                 self.handle_failure(endpoint, sent, failure).await?;

@@ -72,6 +72,25 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn attempt_that_the_deadline_cuts_short_keeps_the_earlier_reason() {
+    for (timeout_ms, reason) in [(400, "no_leader"), (20_000, "no response within")] {
+        let count = AtomicUsize::new(0);
+        let server = FakeServer::start(move |_| match count.fetch_add(1, Ordering::SeqCst) {
+            0 => problem("no_leader"),
+            _ => Reaction::Hang,
+        });
+        let client = builder(&[&server])
+            .request_timeout(Duration::from_millis(timeout_ms))
+            .attempt_timeout(Duration::from_millis(500))
+            .build()
+            .unwrap();
+        let lock = "a".parse().unwrap();
+        let error = client.fence(&lock, FencingToken(7)).await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn acquire_repeats_a_wait_that_ended_early() {
     let server = server(|n, request| match n {
         0 => problem("lease_ended"),
