@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::Timestamp;
 use lock_api::NEVER_MS;
 use user_input::printable;
+pub(crate) use user_input::{shell_operand, shell_word};
 
 pub(crate) const BOLD: &str = "\x1b[1m";
 pub(crate) const NOT_BOLD: &str = "\x1b[0m";

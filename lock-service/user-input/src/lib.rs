@@ -11,6 +11,7 @@ mod number;
 mod pem;
 mod printable;
 mod replacement;
+mod shell;
 mod text;
 
 pub use duration::duration;
@@ -26,4 +27,5 @@ pub use raft_core_shared::certificates::{
 pub use raft_core_shared::input_file::InputFile;
 pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
 pub use replacement::{copy_owner_and_mode, follow_links};
+pub use shell::{shell_operand, shell_word};
 pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};
