@@ -7,6 +7,7 @@ use jiff::tz::TimeZone;
 use lock_client::RunName;
 
 use super::period::Period;
+use super::run_name;
 use super::schedule::{Schedule, parse_zone};
 use crate::duration;
 use crate::hold::arguments::NOT_ONE_LOCK;
@@ -67,11 +68,8 @@ pub(crate) fn parse_run(text: &str) -> anyhow::Result<RunName> {
     Ok(RunName::new(text.trim_start_matches('\u{feff}').trim())?)
 }
 
-/// systemd and Kubernetes pass `$(date)` on as text. The job would run once under that name, and then never again.
 fn parse_new_run(text: &str) -> anyhow::Result<RunName> {
-    anyhow::ensure!(
-        !text.contains("$("),
-        "no shell has expanded `$(...)`, so the run would always have the same name. Start palisade with sh -c"
-    );
-    parse_run(text)
+    let run = parse_run(text)?;
+    run_name::check(run.as_str())?;
+    Ok(run)
 }

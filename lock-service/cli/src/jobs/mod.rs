@@ -4,6 +4,7 @@ pub(crate) mod arguments;
 pub(crate) mod forget;
 pub(crate) mod history;
 pub(crate) mod period;
+mod run_name;
 pub(crate) mod schedule;
 pub(crate) mod start;
 
