@@ -47,7 +47,8 @@ func NextDue(date time.Time) Option {
 // Attempt returns the number of this attempt, from 1, in the work of [Client.Once]. Otherwise it returns 0.
 func (l *Lock) Attempt() int { return l.attempt }
 
-// PreviousAttempt returns AttemptFailed or Unfinished from the second attempt on. Otherwise it returns "".
+// PreviousAttempt returns AttemptFailed or Unfinished from the second attempt on, and Unfinished if a restore may have
+// lost an attempt. Otherwise it returns "".
 func (l *Lock) PreviousAttempt() RunState { return l.previousAttempt }
 
 // Once does the work with the lock, unless this run has succeeded. A run is a name such as a date or a version. ran

@@ -149,6 +149,7 @@ def test_target_that_is_down_fires_until_it_is_removed(state: State, alerts: str
         (on_c(UPTIME, lambda now: now * 0.992), "ClockRate"),
         (on_c("palisade_table_memory_bytes", 99), "MemoryFull MemoryNearlyFull"),
         (on_c("palisade_history_memory_ratio", 0.9), "MemoryNearlyFull"),
+        (on_c("palisade_old_run_memory_ratio", 0.9), "MemoryNearlyFull"),
         # A node that cannot reach the leader has only its own view.
         (on_c("palisade_verdict_from_leader", 0) | {series(it, "c"): 1 for it in finding("network")}, ""),
     ],

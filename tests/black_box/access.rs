@@ -201,6 +201,11 @@ fn rules(lease: &Value) -> Vec<Rule> {
         post(path::NOTE, note, OnTheLock("lock")),
         post(path::FORGET, one("jobs/f"), OnTheLock("admin")),
         post(path::RETIRE, one("jobs/f"), OnTheLock("admin")),
+        post(
+            path::TIME_ZONE,
+            json!({"lock": "jobs/f", "time_zone": "UTC"}),
+            OnTheLock("lock"),
+        ),
         post(path::FORGET_OLD, old(""), Everywhere("admin")),
         post(path::FORGET_OLD, old("jobs/"), OnTheLock("admin")),
         post(path::LEASES, json!({"ttl_ms": 60_000}), Somewhere("lock")),

@@ -219,6 +219,33 @@ async fn permits_and_delays_reach_the_lock_table() {
     two_of(3).granted(&two).await;
 }
 
+#[tokio::test]
+async fn end_delay_ends_only_the_delay_that_it_names() {
+    let cluster = Cluster::pooled().await;
+    let [one, two, _] = cluster.each();
+    let mut seen = Vec::new();
+    for minimum_hold_ms in [600_000, 900_000] {
+        let request = Acquire::new("job").with("minimum_hold_ms", minimum_hold_ms);
+        request.granted(&one).await.release(&one).await.expect(200);
+        let delay_id = one.lock("job").await["delay"]["delay_id"].take();
+        for earlier in &seen {
+            let late = two.post(path::END_DELAY, earlier).await;
+            late.expect_problem(409, "delay_changed");
+            assert_eq!(one.lock("job").await["delay"]["reason"], "minimum_hold");
+        }
+        let end = json!({"lock": "job", "delay_id": delay_id});
+        assert_ne!(
+            two.post(path::END_DELAY, &end).await.expect(200)["remaining_ms"],
+            0
+        );
+        assert_eq!(
+            two.post(path::END_DELAY, &end).await.expect(200)["remaining_ms"],
+            0
+        );
+        seen.push(end);
+    }
+}
+
 /// Without this limit, a request with 36 KB of lease secrets would get a response of 100 MB.
 #[tokio::test]
 async fn renewals_with_too_many_locks_for_one_response_are_refused() {

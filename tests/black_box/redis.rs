@@ -163,7 +163,14 @@ async fn set_without_timeout_lasts_until_a_force_release() {
     assert!(listed.contains("never expires"), "{listed}");
     let page = http.get("/console/locks?text=job&show=all").await;
     assert_eq!(page.expect(200)["rows"][0]["never_expires"], true);
-    let body = json!({"lock": "job", "token": seen["token"], "lease_id": seen["lease_id"]});
+    let mut body = json!({"lock": "job", "token": seen["token"], "lease_id": seen["lease_id"]});
+    let refused = http.post("/v1/locks/force-release", &body).await;
+    assert_eq!(
+        refused.expect_problem(400, "invalid_request")["field"],
+        "now"
+    );
+    assert_eq!(client.run("GET job").await, "me");
+    body["now"] = true.into();
     let forced = http.post("/v1/locks/force-release", &body).await;
     assert_eq!(forced.expect(200)["held_back_ms"], 0);
     assert_eq!(client.run("SET job next NX PX 1").await, "+OK");
@@ -450,7 +457,9 @@ async fn force_release_takes_the_name_of_a_database() {
     let mut client = Client::connect(port, 0).await;
     assert_eq!(client.run("SELECT 3").await, "+OK");
     assert_eq!(client.run("SET job me NX").await, "+OK");
-    cluster.run_palisade("force-release job@redis-db3", 0).await;
+    cluster
+        .run_palisade("force-release job@redis-db3 --now", 0)
+        .await;
     assert_eq!(client.run("SET job you NX").await, "+OK");
 }
 

@@ -53,6 +53,34 @@ def test_force_release_grants_the_next_request(cluster: ConsoleCluster, page: Pa
     assert bob.result()["token"]
 
 
+def test_only_the_delay_that_was_shown_is_ended(cluster: ConsoleCluster, page: Page) -> None:
+    lock = "delayed/lock"
+    cluster.revoke(cluster.acquire(lock, "alice", minimum_hold_ms=600_000))
+    visit(page, "/#/lock/delayed%2Flock", cluster.admin)
+    page.get_by_role("button", name="End this delay…").click()
+    cluster.post("/v1/locks/end-delay", lock=lock)
+    cluster.revoke(cluster.acquire(lock, "bob", minimum_hold_ms=3_000_000))
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name="End the delay").click()
+    expect(dialog).to_contain_text("has another delay by now")
+    dialog.get_by_role("button", name="Cancel").click()
+
+    expect(page.get_by_text(re.compile(r"Nobody can get it for another 4\d min"))).to_be_visible()
+    page.get_by_role("button", name="End this delay…").click()
+    dialog.get_by_role("button", name="End the delay").click()
+    expect_texts(page, "It is free.")
+
+
+def test_force_release_fails_if_the_lease_has_acquired_another_lock(cluster: ConsoleCluster, page: Page) -> None:
+    grant = cluster.acquire("growing/first", "alice")
+    visit(page, "/#/lock/growing%2Ffirst", cluster.admin)
+    page.get_by_role("button", name="Force-release…").click()
+    cluster.post("/v1/acquire", lock="growing/second", lease=grant["lease"])
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name="Force-release").click()
+    expect(dialog).to_contain_text("has acquired growing/second meanwhile")
+
+
 def test_list_shows_modes_and_permits(cluster: ConsoleCluster, page: Page) -> None:
     cluster.acquire("modes/single", "alice")
     cluster.acquire("modes/pool", "gina", mode="permits", limit=5, permits=2)

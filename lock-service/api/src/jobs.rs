@@ -11,6 +11,7 @@ use crate::text::open_enum;
 use crate::{
     AcquireRequest, Consistency, EndReason, FencingToken, GrantedResponse, InvalidRequest, LeaseId,
     LeaseSecret, LockName, LockValue, Owner, Position, RequestId, ResultMessage, RunName,
+    TimeZoneName,
 };
 
 /// How many attempts a run gets, unless a request allows another number.
@@ -42,7 +43,8 @@ pub struct StartRequest {
     #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
     pub next_due_unix_ms: Option<u64>,
     /// With `next_due_unix_ms` and `next_scheduled_unix_ms`: when this run was scheduled to start. This run then has
-    /// the same interval between scheduled start and due time as the next run.
+    /// the same interval between scheduled start and due time as the next run. It may be at most 15 minutes ahead of a
+    /// majority of the nodes' clocks.
     #[serde(default, deserialize_with = "optional")]
     #[schema(minimum = 1_000_000_000_000_u64, maximum = 253_402_300_799_999_u64)]
     pub scheduled_unix_ms: Option<u64>,
@@ -197,7 +199,8 @@ pub struct StartedResponse {
     pub granted: GrantedResponse,
     /// With `once`: the number of this attempt, from 1.
     pub attempt: Option<u32>,
-    /// From the second attempt on: `failed` or `unfinished`.
+    /// From the second attempt on: `failed` or `unfinished`. Also `unfinished` for any attempt that may follow one that
+    /// a restore has lost.
     pub previous_attempt: Option<RunState>,
 }
 
@@ -292,7 +295,7 @@ pub struct RecordedHold {
     pub follows_missed_run: Option<bool>,
 }
 
-/// Whether a job is on schedule, according to the responding node's wall clock. Nodes before 0.4.0 send none of this.
+/// Whether a job is on schedule, at the wall-clock time of the response. Nodes before 0.4.0 send none of this.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -307,6 +310,11 @@ pub struct JobHealth {
     pub hanging: bool,
     /// Whether an administrator has retired the job.
     pub retired: bool,
+    /// The time zone in which the job names its runs, if one is stored.
+    pub time_zone: Option<TimeZoneName>,
+    /// When the cluster was restored from a backup, in milliseconds since 1970. The history can lack attempts from
+    /// before that.
+    pub restored_unix_ms: Option<u64>,
 }
 
 /// The stored state of a run.
@@ -316,7 +324,7 @@ pub struct RunView {
     pub state: RunState,
     /// How many attempts it has had.
     pub attempts: u32,
-    /// The fencing token of its last attempt.
+    /// The fencing token of its last attempt; 0 if the run is not among the last 1,000 of its lock.
     pub token: FencingToken,
 }
 
@@ -335,7 +343,7 @@ pub struct HistoryResponse {
     /// Whether the job is on schedule.
     #[serde(flatten)]
     pub health: JobHealth,
-    /// The responding node's wall-clock time, in milliseconds since 1970.
+    /// The wall-clock time, in milliseconds since 1970: the earliest that is not behind a majority of the nodes' clocks.
     pub unix_ms: u64,
     /// Position of this response.
     pub position: Position,
@@ -470,6 +478,26 @@ pub struct RetireRequest {
 /// 200 response of `POST /v1/history/retire`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RetireResponse {
+    /// Whether the lock has a history. If not, nothing was changed.
+    pub existed: bool,
+    /// Position of the change.
+    pub position: Position,
+}
+
+/// Body of `POST /v1/history/time-zone`: stores the time zone in which a job names its runs. `palisade lock` reads it
+/// from the history, and does not start if its own zone gives another run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TimeZoneRequest {
+    /// The lock of the job.
+    pub lock: LockName,
+    /// A name from the tz database.
+    pub time_zone: TimeZoneName,
+}
+
+/// 200 response of `POST /v1/history/time-zone`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TimeZoneResponse {
     /// Whether the lock has a history. If not, nothing was changed.
     pub existed: bool,
     /// Position of the change.

@@ -56,7 +56,7 @@ request_bodies! {
     EndRestoreHoldRequest, ReleaseRequest, RemoveTokenRequest, RenewRequest, ReplaceRequest, RevokeLeaseRequest,
     NewTokenRequest, ReplaceTokenRequest, RotateTokenRequest, SnapshotRequest,
     CompareRequest, TransferRequest, UpdateRequest,
-    FinishRequest, ForgetOldRequest, ForgetRequest, NoteRequest, RetireRequest, StartRequest,
+    FinishRequest, ForgetOldRequest, ForgetRequest, NoteRequest, RetireRequest, StartRequest, TimeZoneRequest,
 }
 
 response_bodies! {
@@ -66,7 +66,7 @@ response_bodies! {
     CompareResponse, ReadyResponse, ReleaseResponse, RenewManyResponse, RenewResponse, RevokeLeaseResponse,
     SettingsResponse, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferResponse, UpdateResponse, VersionResponse,
     DatedEvent, FinishResponse, ForgetOldResponse, ForgetResponse, HistoryPage, HistoryResponse, NoteResponse,
-    RetireResponse, StartedResponse,
+    RetireResponse, StartedResponse, TimeZoneResponse,
 }
 
 // The server encodes and hashes an acquire request to recognise a repeat of that request.

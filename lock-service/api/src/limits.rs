@@ -31,3 +31,5 @@ pub const MAX_PAGE_SIZE: u64 = 1_000;
 /// request during the first half of this time. Later, the cluster may have forgotten the lease, and would then execute
 /// the repeat as a new request.
 pub const TOMBSTONE_WINDOW_MS: u64 = 30_000;
+/// How far the scheduled time of a run may be ahead of a majority of the nodes' clocks, in milliseconds.
+pub const MAX_RUN_LEAD_MS: u64 = 15 * 60_000;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::{IntoParams, ToSchema};
 
+use crate::number::optional;
 use crate::{
     BlockReason, Consistency, FencingToken, LeaseId, LockMode, LockName, LockValue, Owner,
     Position, RequestId,
@@ -101,12 +102,15 @@ pub struct Obstacle {
 }
 
 /// Why and how long a lock cannot be granted to anybody.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LockDelay {
     /// `delayed`, `held_back`, `minimum_hold` or `restored`.
     pub reason: BlockReason,
-    /// Remaining time, in milliseconds.
+    /// Remaining time, in milliseconds; 9007199254740991 if only an administrator can end the delay.
     pub remaining_ms: u64,
+    /// Distinguishes this delay from other delays of the lock. Absent before model version 13.
+    pub delay_id: Option<u64>,
 }
 
 /// A lock, its holders and its queue.
@@ -150,16 +154,22 @@ pub struct ForceReleaseRequest {
     /// Id of the lease that holds the lock. This lease is revoked, and loses all its locks.
     pub lease_id: LeaseId,
     /// `true` frees the locks immediately. Otherwise they stay blocked until the lease would have expired and their
-    /// lock delays have passed, because the old holder may not know that it has lost the locks.
+    /// lock delays have passed, because the old holder may not know that it has lost the locks. A lease that never
+    /// expires needs `true`.
     pub now: Option<bool>,
 }
 
 /// Body of `POST /v1/locks/end-delay`.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndDelayRequest {
     /// The lock that is blocked.
     pub lock: LockName,
+    /// The delay to end, from `GET /v1/locks`. If the lock has another delay by now, the response is `delay_changed`.
+    /// When absent, any delay ends.
+    #[serde(default, deserialize_with = "optional")]
+    pub delay_id: Option<u64>,
 }
 
 /// 200 response of `POST /v1/locks/end-delay` and `POST /v1/cluster/end-restore-hold`: the delay is over.

@@ -212,6 +212,12 @@ text_type! {
 }
 
 text_type! {
+    /// The name of a time zone, such as `Europe/Berlin`: 1 to 64 bytes of UTF-8 without control characters.
+    TimeZoneName,
+    Rules::new("the name of a time zone of 1 to 64 bytes of UTF-8 without control characters", 1, 64)
+}
+
+text_type! {
     /// A holder's result message: up to 512 bytes of any UTF-8.
     ResultMessage,
     Rules {

@@ -24,6 +24,8 @@ pub mod path {
     pub const NOTE: &str = "/v1/history/note";
     /// `POST`: end the due date of a job, as administrator.
     pub const RETIRE: &str = "/v1/history/retire";
+    /// `POST`: store the time zone of a job.
+    pub const TIME_ZONE: &str = "/v1/history/time-zone";
     /// `POST`: delete old histories, as administrator.
     pub const FORGET_OLD: &str = "/v1/histories/forget";
     /// `GET`: list the locks that have a history.

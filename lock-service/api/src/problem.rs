@@ -112,6 +112,8 @@ error_codes! {
     HoldNotFound = "hold_not_found", 404, "The history has no such hold";
     /// A job holds the lock, or waits for it.
     HistoryInUse = "history_in_use", 409, "The history is in use";
+    /// The lock has another delay than the request names.
+    DelayChanged = "delay_changed", 409, "The delay has changed";
 }
 
 impl ErrorCode {

@@ -10,7 +10,7 @@ use crate::{
     BlockReason, CancelResult, ClusterId, EndReason, ErrorCode, EventPosition, EventType,
     FenceVerdict, FencingToken, LeaseId, LeaseSecret, LockMode, LockName, LockValue, MemberRole,
     MemberSickness, MembershipVersion, Metadata, NodeId, Owner, Position, Principal, RequestId,
-    ResultMessage, RunName, RunState, TokenHash, TokenRole,
+    ResultMessage, RunName, RunState, TimeZoneName, TokenHash, TokenRole,
 };
 
 fn text(description: &str) -> ObjectBuilder {
@@ -77,6 +77,8 @@ schemas! {
         settings.").max_length(Some(LockValue::MAX_BYTES));
     RunName: text("The name of a run: 1 to 128 bytes of UTF-8 without control characters.")
         .min_length(Some(1)).max_length(Some(RunName::MAX_BYTES)).pattern(Some(NO_CONTROLS));
+    TimeZoneName: text("The name of a time zone, such as `Europe/Berlin`: 1 to 64 bytes of UTF-8 without control characters.")
+        .min_length(Some(1)).max_length(Some(TimeZoneName::MAX_BYTES)).pattern(Some(NO_CONTROLS));
     ResultMessage: text("A holder's result message: at most 512 bytes of UTF-8.")
         .max_length(Some(ResultMessage::MAX_BYTES));
     Metadata: ObjectBuilder::new()

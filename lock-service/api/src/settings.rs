@@ -8,11 +8,11 @@ use crate::number::{optional, whole_number};
 use crate::{Position, Principal};
 
 macro_rules! settings {
-    ($( $(#[$doc:meta])* $name:ident, )+) => {
+    ($( $(#[$doc:meta])* $name:ident $(= $default:literal)?, )+) => {
         /// Limits and durations of the lock table, the same on every node.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
         pub struct Settings {
-            $( $(#[$doc])* pub $name: u64, )+
+            $( $(#[$doc])* $(#[serde(default = $default)])? pub $name: u64, )+
         }
 
         /// Body of `POST /v1/cluster/settings`. Omitted settings do not change. Concurrent changes can
@@ -76,6 +76,9 @@ settings! {
     value_max_bytes,
     /// The longest lock delay, in milliseconds.
     lock_delay_max_ms,
+    /// How long a run is remembered after it has left the last 1,000 runs of its lock, in milliseconds. This applies since
+    /// model version 13.
+    run_retention_ms = "u64::default",
 }
 
 /// 200 response of `GET` and `POST /v1/cluster/settings`.

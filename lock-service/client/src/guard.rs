@@ -32,7 +32,7 @@ pub struct Attempt {
     pub run: RunName,
     /// From 1.
     pub number: u32,
-    /// From the second attempt on: [`RunState::Failed`], or [`RunState::Unfinished`].
+    /// [`RunState::Failed`] or [`RunState::Unfinished`] from the second attempt on, or if a restore may have lost one.
     pub previous: Option<RunState>,
 }
 

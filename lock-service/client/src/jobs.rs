@@ -5,7 +5,8 @@ use std::time::Duration;
 use lock_api::{
     AcquireRequest, FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse,
     ForgetRequest, ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse,
-    LockName, NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, path,
+    LockName, NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, TimeZoneRequest,
+    TimeZoneResponse, path,
 };
 
 use crate::client::whole_milliseconds;
@@ -61,6 +62,11 @@ impl Client {
     pub async fn note(&self, body: &NoteRequest) -> Result<NoteResponse, Error> {
         self.send_repeatable(path::NOTE, body, &body.lease, None, |_| true)
             .await
+    }
+
+    /// Stores the time zone in which a job names its runs, so that other machines can check theirs.
+    pub async fn set_time_zone(&self, body: &TimeZoneRequest) -> Result<TimeZoneResponse, Error> {
+        self.write(path::TIME_ZONE, body).await
     }
 
     /// Returns the recorded holds of a lock, or only those of one run. Cancellation safe.

@@ -253,12 +253,15 @@ groups:
 
       # One access token is refused at 75% of the table.
       - alert: PalisadeMemoryNearlyFull
-        expr: palisade_table_memory_bytes / palisade_table_memory_limit_bytes > 0.7 or palisade_history_memory_ratio > 0.7
+        expr: >
+          palisade_table_memory_bytes / palisade_table_memory_limit_bytes > 0.7
+          or palisade_history_memory_ratio > 0.7
+          or palisade_old_run_memory_ratio > 0.7
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The memory for locks or job histories on {{ $labels.instance }} is over 70% full. New locks or jobs will soon be rejected.
-          description: Look for a leak with `palisade quota`, delete old histories with `palisade forget`, or give the nodes more memory.
+          summary: The memory for locks, job histories or old runs on {{ $labels.instance }} is over 70% full. New locks or jobs will soon be rejected.
+          description: Look for a leak with `palisade quota`, delete old histories with `palisade forget`, lower `run_retention_ms`, or give the nodes more memory.
 
       # Each node answers from its own copy, so nodes that are cut off or stuck do not count.
       # A job that has never started has no series. To notice that, add a line for it after `) > 0`:

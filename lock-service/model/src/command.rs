@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, FencingToken, Job, LeaseId, LockName, Metadata, Mode, ModelVersion, Moment, Owner,
     Position, Principal, QuotaChange, Report, RequestId, ResultMessage, RunName, Settings,
-    Timestamp, TokenChange, TokenTerms, Value,
+    TimeZoneName, Timestamp, TokenChange, TokenTerms, Value,
 };
 
 /// The place of a command in the log, and the time at which the leader stamped the command.
@@ -136,6 +136,8 @@ pub enum Operation {
     },
     /// Ends the due date of a job, until its next request with a schedule.
     Retire { lock: LockName },
+    /// Stores the time zone in which the clients of a job name its runs. No rule of the model uses it.
+    SetTimeZone { lock: LockName, zone: TimeZoneName },
     /// Forgets one run of a lock, or else its whole history, on behalf of an administrator.
     Forget {
         lock: LockName,
@@ -152,7 +154,8 @@ pub enum Operation {
         token: FencingToken,
         lease: LeaseId,
         /// Whether all locks of the lease are free at once. If not, they stay blocked until the lease's deadline and
-        /// then their lock delay have passed, because the old holder may not know that it has lost the locks.
+        /// then their lock delay have passed, because the old holder may not know that it has lost the locks. A lease
+        /// that never expires needs this.
         release_immediately: bool,
     },
     /// Ends a lease on behalf of an administrator.
@@ -199,8 +202,8 @@ pub enum Operation {
     /// those that this entry gives to waiting requests. `floor` is what a new cluster would begin with now.
     AdvanceFencingCounter { floor: FencingToken },
     /// Turns a state from a backup into a new cluster. Ends every lease, wait and delay, and raises the fencing token
-    /// counter. A repeat changes nothing. The command is applied offline, before the first snapshot, and is never
-    /// replicated.
+    /// counter. Locks that never expire stay blocked. A repeat changes nothing. The command is applied offline,
+    /// before the first snapshot, and is never replicated.
     Restore {
         cluster_id: ClusterId,
         /// Every new fencing token will be larger than this, and larger than all fencing tokens in the backup.
@@ -212,6 +215,9 @@ pub enum Operation {
     /// Stores by how much a restore has raised the fencing tokens above the floor that the wall clock gave. The next
     /// restore adds this to its own floor. Like [`Self::Restore`], it is applied offline.
     SetTokenLead { lead: u64 },
+    /// Stores the date of a restore, before which runs may have had attempts that no history has. Like
+    /// [`Self::Restore`], it is applied offline.
+    SetRestoreDate { unix_ms: u64 },
 }
 
 /// How many locks [`AcquireKind::OneOf`] may name. A change needs a new model version.

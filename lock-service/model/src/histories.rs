@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::{History, LockName, LockTable, Timestamp};
+use crate::{History, Job, LockName, LockTable, RunName, RunOver, Timestamp};
 
 impl LockTable {
     pub fn history(&self, lock: &LockName) -> Option<&History> {
@@ -24,6 +24,19 @@ impl LockTable {
             .range::<_, str>((from, Bound::Unbounded))
             .take_while(move |(name, _)| name.as_str().starts_with(prefix))
             .map(|(name, history)| (name, history.as_ref()))
+    }
+
+    /// How the last attempt of a run has ended, according to the history or the old runs.
+    pub fn last_attempt(&self, lock: &LockName, run: &RunName) -> Option<RunOver> {
+        let recent = self.history(lock)?.last_attempt(run);
+        recent.or_else(|| self.old_runs.find(lock, run))
+    }
+
+    /// Why this job must not try its run. While an attempt runs, a request waits for its result.
+    pub(crate) fn refusal_for(&self, lock: &LockName, job: &Job) -> Option<RunOver> {
+        let once = job.once.as_ref()?;
+        let last = self.last_attempt(lock, &once.run)?;
+        (!self.history(lock)?.is_running(&once.run) && last.refuses(once)).then_some(last)
     }
 
     /// The date that a hold would get at this time of the cluster clock; `None` if there is no history to need it.

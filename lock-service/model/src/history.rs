@@ -5,13 +5,14 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FencingToken, JobResult, LeaseEnd, LeaseId, Once, Owner, Principal, ReleasedBy, Report,
-    ResultMessage, RunName, RunOver, Schedule, Timestamp,
+    FencingToken, JobResult, LeaseEnd, LeaseId, Owner, Principal, ReleasedBy, Report,
+    ResultMessage, RunName, RunOver, Schedule, TimeZoneName, Timestamp,
 };
 
 /// How many holds a history keeps. This is a rule of model version 9, so it must not change.
 pub const HOLDS_MAX: usize = 100;
-/// How many runs a history keeps. This is a rule of model version 9, so it must not change.
+/// How many runs a history keeps with their names. Earlier ones become old runs. This is a rule of model version 9, so
+/// it must not change.
 pub const RUNS_MAX: usize = 1_000;
 
 /// By default, `palisade lock` ends a run's time up to this long before the next run, to leave time for an alert.
@@ -80,6 +81,9 @@ pub struct History {
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub due: DueDate,
+    /// Snapshots store this field separately, too.
+    #[serde(skip)]
+    pub time_zone: Option<TimeZoneName>,
 }
 
 /// When a job's next success is due.
@@ -207,6 +211,16 @@ impl History {
         all.find(|hold| hold.token == token)
     }
 
+    /// The newest hold before this fencing token whose request was not cancelled.
+    pub(crate) fn last_hold_used_before(&self, token: FencingToken) -> Option<&RecordedHold> {
+        let is_cancelled = |hold: &RecordedHold| {
+            matches!(hold.end, Some((_, HoldEnd::Released(ReleasedBy::Cancel))))
+        };
+        self.holds
+            .iter()
+            .rfind(|it| it.token < token && !is_cancelled(it))
+    }
+
     pub fn last_success_unix_ms(&self) -> Option<u64> {
         let (ended, _) = self.last_success.as_ref()?.end?;
         Some(ended.unix_ms)
@@ -216,7 +230,7 @@ impl History {
         self.open_hold().and_then(RecordedHold::run) == Some(run)
     }
 
-    pub fn last_attempt(&self, run: &RunName) -> Option<RunOver> {
+    pub(crate) fn last_attempt(&self, run: &RunName) -> Option<RunOver> {
         let found = self.runs.iter().rfind(|(name, _)| name == run);
         found.map(|(_, last)| *last)
     }
@@ -225,11 +239,5 @@ impl History {
     pub(crate) fn schedule_of(&self, run: &RunName) -> Option<Schedule> {
         let mut holds = self.holds.iter().rev().filter(|it| it.run() == Some(run));
         holds.find_map(|it| it.schedule)
-    }
-
-    /// Why this request must not try its run. While an attempt runs, a request waits for its result.
-    pub(crate) fn refusal_for(&self, once: &Once) -> Option<RunOver> {
-        let last = self.last_attempt(&once.run)?;
-        (!self.is_running(&once.run) && last.refuses(once)).then_some(last)
     }
 }

@@ -53,7 +53,8 @@ impl LockTable {
         indexed.locks = delayed.map(only_delayed).collect();
         (indexed.deadlines, indexed.usage, indexed.delays) = Default::default();
         (indexed.access_tokens.names, indexed.memory) = Default::default();
-        indexed.history_memory = Default::default();
+        (indexed.history_memory, indexed.old_run_memory) = Default::default();
+        indexed.old_runs.by_age.clear();
         indexed.older_answers.by_token.clear();
         indexed.pools.clear();
         indexed.index()?;
@@ -75,6 +76,11 @@ impl LockTable {
             (
                 "memory of histories",
                 self.history_memory == indexed.history_memory,
+            ),
+            (
+                "old runs",
+                self.old_runs.by_age == indexed.old_runs.by_age
+                    && self.old_run_memory == indexed.old_run_memory,
             ),
         ];
         is_same.into_iter().try_for_each(|(index, is_same)| {
@@ -253,13 +259,22 @@ impl LockTable {
                 format!("the history of {name} has a hold that is over")
             })?;
         }
+        for (name, generations) in &self.old_runs.by_lock.clone() {
+            ensure(self.history(name).is_some(), || {
+                format!("{name} has old runs, but no history")
+            })?;
+            for (end, generation) in generations {
+                self.index_generation(name, *end, generation);
+            }
+        }
         self.waits.iter().try_for_each(|(place, wait)| {
             let can_wait = match (&wait.job, wait.locks.as_slice()) {
                 (None, _) => true,
-                (Some(job), [only]) => self.history(&only.lock).is_some_and(|history| {
-                    let refusal = job.once.as_ref().and_then(|it| history.refusal_for(it));
-                    only.mode == Mode::Exclusive && refusal.is_none()
-                }),
+                (Some(job), [only]) => {
+                    only.mode == Mode::Exclusive
+                        && self.history(&only.lock).is_some()
+                        && self.refusal_for(&only.lock, job).is_none()
+                }
                 (Some(_), _) => false,
             };
             ensure(can_wait, || format!("the job at {place} must not wait"))

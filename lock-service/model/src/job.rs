@@ -78,6 +78,7 @@ pub struct Report {
 /// How the last attempt of a run has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RunOver {
+    /// 0 for an old run, whose record has no room for it.
     pub token: FencingToken,
     /// How many attempts the run has had.
     pub attempts: u32,

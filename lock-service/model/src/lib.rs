@@ -111,6 +111,7 @@ mod invariants;
 mod job;
 mod memory;
 mod memory_use;
+mod old_runs;
 mod older_answers;
 mod outcome;
 mod queues;
@@ -143,7 +144,8 @@ pub use invariants::Contradiction;
 pub use job::{Job, Report, RunOver, Schedule, ScheduledStarts};
 pub use lock_api::{
     ClusterId, FencingToken, JobResult, LeaseId, LockName, LockValue as Value, Metadata, Mode,
-    NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TokenHash,
+    NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TimeZoneName,
+    TokenHash,
 };
 pub use memory::{Growth, HistoryGrowth};
 pub use outcome::{

@@ -7,11 +7,12 @@
 
 use crate::command::Needs;
 use crate::decided_requests::{Decided, OlderAnswer, RequestEnd};
+use crate::old_runs::Generation;
 use crate::recent_changes::Subject;
 use crate::state::{LastGrant, Lease, LockTable, Tombstone, Wait};
 use crate::{
     Acquire, Command, History, LeaseId, LockChange, LockHeldReason, LockName, LockRequest,
-    Metadata, Mode, Operation, Owner, Principal, RecordedHold, Refusal, RequestId, Value,
+    Metadata, Mode, Operation, Owner, Principal, RUNS_MAX, RecordedHold, Refusal, RequestId, Value,
 };
 
 const LEASE: u64 = 550;
@@ -39,6 +40,8 @@ const RECENT_CHANGE: u64 = 220;
 const HISTORY: u64 = 1_300;
 const RECORDED_HOLD: u64 = 300;
 const RUN: u64 = 80;
+const OLD_RUN: u64 = 14;
+const GENERATION: u64 = 1_000;
 /// What a job can add to a history, with the longest run, message and note, and an owner that the default settings allow.
 const JOB: u64 = 2_600;
 
@@ -48,6 +51,8 @@ pub struct Growth<'a> {
     pub bytes: u64,
     pub principal: Option<&'a Principal>,
     pub history: Option<HistoryGrowth>,
+    /// The history that would have one more old run. Old runs are not a part of `bytes`.
+    pub old_run_of: Option<&'a History>,
 }
 
 /// What a request would do to the history of its lock.
@@ -82,6 +87,18 @@ impl LockTable {
     /// The principal whose histories take the most memory.
     pub fn largest_history_user(&self) -> Option<&Principal> {
         self.history_memory.largest().map(|(name, _)| name)
+    }
+
+    /// About how much memory old runs take: all of them, or those of the histories that a principal has begun. This is
+    /// not a part of [`Self::memory_bytes`].
+    pub fn old_run_bytes(&self, principal: Option<&Principal>) -> u64 {
+        let all = &self.old_run_memory;
+        principal.map_or(all.total(), |name| all.of(name))
+    }
+
+    /// The principal whose old runs take the most memory.
+    pub fn largest_old_run_user(&self) -> Option<&Principal> {
+        self.old_run_memory.largest().map(|(name, _)| name)
     }
 
     /// What the command would add to this state. `None` for a repeat, and for all that only keeps, frees or
@@ -139,6 +156,7 @@ impl LockTable {
             bytes,
             principal,
             history,
+            old_run_of: self.history_that_drops_a_run(command),
         })
     }
 
@@ -147,12 +165,28 @@ impl LockTable {
         let Operation::Acquire(acquire) = &command.operation else {
             return None;
         };
-        let job = acquire.job()?;
-        let Some(history) = self.history(&acquire.locks.first()?.lock) else {
+        let (job, lock) = (acquire.job()?, &acquire.locks.first()?.lock);
+        if self.history(lock).is_none() {
             return Some(HistoryGrowth::Begins);
-        };
-        let over = job.once.as_ref().and_then(|it| history.refusal_for(it));
+        }
+        let over = self.refusal_for(lock, job);
         over.is_none().then_some(HistoryGrowth::Extends)
+    }
+
+    /// `None` unless the command requests a new run of a history that is full.
+    fn history_that_drops_a_run(&self, command: &Command) -> Option<&History> {
+        let Operation::Acquire(acquire) = &command.operation else {
+            return None;
+        };
+        let (run, lock) = (
+            &acquire.job()?.once.as_ref()?.run,
+            &acquire.locks.first()?.lock,
+        );
+        self.history(lock).filter(|history| {
+            history.runs.len() >= RUNS_MAX
+                && !history.is_running(run)
+                && self.last_attempt(lock, run).is_none()
+        })
     }
 
     pub(crate) fn delay_bytes(lock: &LockName) -> u64 {
@@ -240,7 +274,14 @@ impl History {
             .runs
             .iter()
             .map(|(run, _)| RUN + text_bytes(run.bytes()));
-        HISTORY + text_bytes(lock.bytes()) + holds.chain(runs).sum::<u64>()
+        let zone = self.time_zone.iter().map(|zone| text_bytes(zone.bytes()));
+        HISTORY + text_bytes(lock.bytes()) + holds.chain(runs).chain(zone).sum::<u64>()
+    }
+}
+
+impl Generation {
+    pub(crate) fn bytes(&self, lock: &LockName) -> u64 {
+        GENERATION + text_bytes(lock.bytes()) + OLD_RUN * self.records()
     }
 }
 

@@ -104,6 +104,10 @@ pub enum Response {
     ForgottenAll {
         locks: Vec<LockName>,
     },
+    TimeZoneSet {
+        existed: bool,
+    },
+    RestoreDateSet,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

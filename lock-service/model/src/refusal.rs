@@ -209,6 +209,9 @@ pub enum Refusal {
     /// See [`Conditions::must_be_repeat`](crate::Conditions::must_be_repeat). The client can get a new token.
     #[error("the access token has expired, and the request is new")]
     NotRepeated,
+    /// No delay is long enough for the holder of such a lease to stop.
+    #[error("the lease never expires, so its holder would never learn that it has lost the lock")]
+    LeaseNeverExpires,
 }
 
 fn in_words(limit: &Option<u32>) -> String {

@@ -1,8 +1,10 @@
 //! What a restore must know about the old cluster: how long its locks can stay blocked, and how far its fencing tokens
 //! are ahead of the wall clock. A backup lacks everything that happened later, so the state also remembers the past.
 
-use crate::state::{LateClock, LockTable, RestoreNeeds};
-use crate::{FencingToken, NEVER_MS, Timestamp};
+use std::ops::Bound;
+
+use crate::state::{Due, LateClock, LockTable, RestoreNeeds};
+use crate::{FencingToken, LeaseId, LockName, NEVER_MS, Timestamp};
 
 /// A long hold is remembered until the end of the next period, so for 30 to 60 days of cluster time.
 const PERIOD_MS: u64 = 30 * 24 * 3_600_000;
@@ -41,7 +43,7 @@ impl LockTable {
 
     /// How long a cluster that is restored from this state must grant nothing, in milliseconds. This is the longest
     /// time for which a lock is known to stay held or blocked, even if its lease was renewed or its request was granted
-    /// after the backup. Leases that never expire are left out, because no time is long enough for them.
+    /// after the backup. Leases and delays that never end are left out, because their locks stay blocked.
     pub fn needed_restore_hold_ms(&self) -> u64 {
         let of_leases = self.leases.values().map(|lease| {
             let lock_delay_ms = lease.holds.iter().map(|hold| hold.lock_delay_ms).max();
@@ -56,6 +58,7 @@ impl LockTable {
             .locks
             .values()
             .filter_map(|lock| Some(lock.delay?.until))
+            .filter(|until| *until < Timestamp::NEVER)
             .chain(self.restore_hold_until)
             .map(|until| self.clock.ms_until(until));
         of_leases
@@ -64,6 +67,43 @@ impl LockTable {
             .chain(of_delays)
             .chain(self.restore_needs.longest_at(self.clock))
             .fold(self.settings.ttl_max_ms, u64::max)
+    }
+
+    /// The locks that stay blocked until an administrator frees them, sorted by name.
+    pub fn locks_blocked_forever(&self) -> impl Iterator<Item = &LockName> {
+        let last_lease = (Timestamp::NEVER, Due::Lease(LeaseId([u8::MAX; _])));
+        let later = self
+            .deadlines
+            .range((Bound::Excluded(last_lease), Bound::Unbounded));
+        later.map_while(|(_, due)| match due {
+            Due::Delay(lock) => Some(lock),
+            _ => None,
+        })
+    }
+
+    /// See [`Operation::SetRestoreDate`](crate::Operation::SetRestoreDate).
+    pub fn restored_unix_ms(&self) -> Option<u64> {
+        self.restored_unix_ms
+    }
+
+    /// Whether the attempt with this fencing token may follow an attempt of its run that a restore has lost. A run that
+    /// the backup does not know may have had one if its scheduled time is before the restore. Without such a time,
+    /// that is only assumed of the first attempt since the restore, if the job recurs.
+    pub fn may_follow_lost_attempt(&self, lock: &LockName, token: FencingToken) -> bool {
+        let judge = || {
+            let (restored, history) = (self.restored_unix_ms?, self.history(lock)?);
+            let hold = history.hold(token)?;
+            // An old run has the fencing token 0, so its last attempt may be from before the restore too.
+            let is_of_backup = |token| token <= self.restore_needs.first_token;
+            if let Some(last) = self.last_attempt(lock, hold.run()?) {
+                return Some(is_of_backup(last.token));
+            }
+            Some(match hold.schedule?.starts {
+                Some(starts) => starts.this_unix_ms <= restored,
+                None => is_of_backup(history.last_hold_used_before(token)?.token),
+            })
+        };
+        judge() == Some(true)
     }
 
     pub(crate) fn remember_first_token(&mut self) {

@@ -68,4 +68,8 @@ rules! {
     V12 ignores_late_starts;
     /// A request can fill in or correct the schedule of an earlier hold.
     V12 amends_recorded_schedules;
+    /// A run that no longer fits into its history keeps a compact record.
+    V13 keeps_old_runs;
+    /// Only an explicit request frees the lock of a lease that never expires. A restore leaves it blocked.
+    V13 protects_endless_holds;
 }

@@ -54,6 +54,15 @@ pub struct Settings {
     pub value_max_bytes: u64,
     /// The longest lock delay, in milliseconds. Default 1 h.
     pub lock_delay_max_ms: u64,
+    /// How long the record of a run is kept after its history has dropped the run, in milliseconds. Default 400 days,
+    /// which covers a yearly job. Since model version 13. The normal encoding leaves the field out, so that older builds
+    /// can read the settings.
+    #[serde(skip, default = "default_run_retention_ms")]
+    pub run_retention_ms: u64,
+}
+
+const fn default_run_retention_ms() -> u64 {
+    400 * DAY_MS
 }
 
 impl Default for Settings {
@@ -77,6 +86,7 @@ impl Default for Settings {
             metadata_max_bytes: 4_096,
             value_max_bytes: 4_096,
             lock_delay_max_ms: HOUR_MS,
+            run_retention_ms: default_run_retention_ms(),
         }
     }
 }
@@ -96,7 +106,7 @@ impl Settings {
     /// Checks every setting. Some bounds depend on other settings. The error names the first invalid setting and its
     /// bounds.
     pub fn validate(&self) -> Result<(), SettingsError> {
-        let rules: [(&str, u64, u64, u64); 18] = [
+        let rules: [(&str, u64, u64, u64); 19] = [
             ("ttl_max_ms", self.ttl_max_ms, 1, 30 * DAY_MS),
             ("ttl_min_ms", self.ttl_min_ms, 1, self.ttl_max_ms),
             (
@@ -140,6 +150,12 @@ impl Settings {
                 Value::MAX_BYTES as u64,
             ),
             ("lock_delay_max_ms", self.lock_delay_max_ms, 0, 30 * DAY_MS),
+            (
+                "run_retention_ms",
+                self.run_retention_ms,
+                HOUR_MS,
+                36_500 * DAY_MS,
+            ),
         ];
         for (setting, given, min, max) in rules {
             if !(min..=max).contains(&given) {
@@ -152,6 +168,11 @@ impl Settings {
             }
         }
         Ok(())
+    }
+
+    /// Whether the normal encoding would lose something.
+    pub(crate) fn has_own_run_retention(&self) -> bool {
+        self.run_retention_ms != default_run_retention_ms()
     }
 
     /// Returns, for each limit, the more permissive value of `self` and `other`.
@@ -176,6 +197,8 @@ impl Settings {
             metadata_max_bytes: longest(|settings| settings.metadata_max_bytes),
             value_max_bytes: longest(|settings| settings.value_max_bytes),
             lock_delay_max_ms: longest(|settings| settings.lock_delay_max_ms),
+            // It limits no request, and snapshots do not store it here.
+            run_retention_ms: self.run_retention_ms,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::command::Needs;
 use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
 use crate::deliveries::{Connections, Deliveries};
 use crate::memory_use::{MemoryUse, trim};
+use crate::old_runs::OldRuns;
 use crate::recent_changes::RecentChanges;
 use crate::waiters::{Pool, PoolId, Queue, Waiters};
 use crate::{
@@ -71,6 +72,12 @@ pub struct LockTable {
     pub(crate) histories: OrdMap<LockName, Arc<History>>,
     /// The part of `memory` that `histories` take.
     pub(crate) history_memory: MemoryUse,
+    /// Empty before model version 13.
+    pub(crate) old_runs: OldRuns,
+    /// How much memory `old_runs` take. Derived from them, and not a part of `memory`.
+    pub(crate) old_run_memory: MemoryUse,
+    /// See [`Operation::SetRestoreDate`](crate::Operation::SetRestoreDate).
+    pub(crate) restored_unix_ms: Option<u64>,
     /// The last date that a command has told.
     pub(crate) date: Dated,
     /// Every deadline, earliest first. Derived from the other fields.
@@ -605,6 +612,11 @@ impl LockTable {
             .filter(|lease| !self.is_past(lease.deadline))
     }
 
+    /// Whether only an explicit request may free the locks of the lease.
+    pub(crate) fn is_protected(&self, lease: &Lease) -> bool {
+        lease.deadline == Timestamp::NEVER && self.rules().protects_endless_holds()
+    }
+
     /// The requests of a lease that wait, and are not overdue.
     pub(crate) fn live_waits(&self, lease: &Lease) -> impl Iterator<Item = RequestId> {
         let waits = lease.waits.iter();
@@ -850,16 +862,21 @@ impl LockTable {
             .transfer(before.as_ref(), principal, Self::delay_bytes(name));
     }
 
-    /// Makes all delays overdue. The next entries end them, a few at a time.
-    pub(crate) fn shorten_all_delays(&mut self) {
-        let now = self.clock;
-        let names: Vec<LockName> = self
-            .locks
+    /// The delayed locks, except for those that only an administrator can free.
+    pub(crate) fn locks_with_passing_delays(&self) -> Vec<LockName> {
+        let stays =
+            |delay: Delay| delay.until == Timestamp::NEVER && self.rules().protects_endless_holds();
+        self.locks
             .iter()
-            .filter(|(_, lock)| lock.delay.is_some())
+            .filter(|(_, lock)| lock.delay.is_some_and(|delay| !stays(delay)))
             .map(|(name, _)| name.clone())
-            .collect();
-        for name in &names {
+            .collect()
+    }
+
+    /// Makes the passing delays overdue. The next entries end them, a few at a time.
+    pub(crate) fn shorten_delays(&mut self) {
+        let now = self.clock;
+        for name in &self.locks_with_passing_delays() {
             if let Some(delay) = self
                 .locks
                 .get_mut(name)

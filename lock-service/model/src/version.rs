@@ -31,6 +31,9 @@ pub enum ModelVersion {
     V11 = 11,
     /// A late start of a job does not affect later runs.
     V12 = 12,
+    /// Old runs keep a compact record. A lock that never expires is not freed without an explicit request. A job can
+    /// have a time zone, and the state knows when it was restored.
+    V13 = 13,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +41,7 @@ pub enum ModelVersion {
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::V1,
         Self::V3,
         Self::V4,
@@ -50,9 +53,10 @@ impl ModelVersion {
         Self::V10,
         Self::V11,
         Self::V12,
+        Self::V13,
     ];
     /// The newest version that this build knows.
-    pub const LATEST: Self = Self::V12;
+    pub const LATEST: Self = Self::V13;
 }
 
 impl From<ModelVersion> for u32 {

@@ -2,6 +2,7 @@
 
 use lock_model::{StoredAcquire as Acquire, StoredCommand as Command, *};
 
+use crate::numbers::after;
 use crate::quotas::check_limit;
 use crate::state::Thing;
 use crate::{Answer, Specification, Wait, ensure};
@@ -9,11 +10,6 @@ use crate::{Answer, Specification, Wait, ensure};
 const KEPT_HOLDS: usize = 100;
 const KEPT_RUNS: usize = 1_000;
 const QUARTER_HOUR_MS: u64 = 900_000;
-
-fn last_attempt(history: &History, run: &RunName) -> Option<RunOver> {
-    let mut runs = history.runs.iter();
-    runs.find_map(|(name, last)| (name == run).then_some(*last))
-}
 
 fn is_attempt_of(hold: &RecordedHold, run: &RunName) -> bool {
     hold.attempt.iter().any(|attempt| attempt.run == *run)
@@ -68,6 +64,32 @@ impl Specification {
         }
     }
 
+    fn last_attempt(&self, lock: &LockName, run: &RunName) -> Option<RunOver> {
+        let mut runs = self.histories.get(lock)?.runs.iter();
+        let old = self.old_runs.get(&(lock.clone(), run.clone()));
+        runs.find_map(|(name, last)| (name == run).then_some(*last))
+            .or(old.map(|(_, last)| *last))
+    }
+
+    /// An old run loses its fencing token. Its retention begins up to a 25th later, together with that of others.
+    fn keep_old_run(&mut self, lock: &LockName, run: RunName, last: RunOver) {
+        let others = self.old_runs.iter().filter(|((of, _), _)| of == lock);
+        let shared = others.map(|(_, (at, _))| *at).find(|at| *at >= self.clock);
+        let at = shared.unwrap_or(after(self.clock, self.settings.run_retention_ms / 25));
+        let compact = RunOver {
+            token: FencingToken(0),
+            attempts: last.attempts.min(63),
+            result: last.result,
+        };
+        self.old_runs.insert((lock.clone(), run), (at, compact));
+    }
+
+    pub(crate) fn expire_old_runs(&mut self) {
+        let retention_ms = self.settings.run_retention_ms;
+        self.old_runs
+            .retain(|_, (at, _)| after(*at, retention_ms) > self.clock);
+    }
+
     /// The recorded holds of a lock that have not ended.
     fn running(&self, lock: &LockName) -> impl Iterator<Item = &RecordedHold> {
         let holds = self
@@ -81,7 +103,7 @@ impl Specification {
     /// The last attempt of the job's run, if the job must not make another.
     pub(crate) fn run_over(&self, lock: &LockName, job: &Job) -> Option<RunOver> {
         let once = job.once.as_ref()?;
-        let last = last_attempt(self.histories.get(lock)?, &once.run)?;
+        let last = self.last_attempt(lock, &once.run)?;
         let may_follow = match last.result {
             None => true,
             Some(JobResult::Failed) => once.retry_failed,
@@ -232,15 +254,15 @@ impl Specification {
 
     pub(crate) fn begin_job(&mut self, id: LeaseId, granted: &Granted, job: &Job) {
         let (Grant { lock, token, .. }, began) = (&granted.grants[0], self.now());
-        let history = self.histories.entry(lock.clone()).or_default();
         let attempt = job.once.clone().map(|Once { run, .. }| {
-            let last = last_attempt(history, &run);
+            let last = self.last_attempt(lock, &run);
             RunAttempt {
                 number: last.map_or(0, |last| last.attempts).saturating_add(1),
                 follows_failure: last.and_then(|last| last.result) == Some(JobResult::Failed),
                 run,
             }
         });
+        let history = self.histories.entry(lock.clone()).or_default();
         let mut schedule = job.schedule;
         if let Some(once) = job.once.as_ref().filter(|_| self.model_version >= 11) {
             for earlier in history
@@ -288,9 +310,15 @@ impl Specification {
                 result,
                 token,
             };
-            history.runs.push_back((run, last));
+            history.runs.push_back((run.clone(), last));
             let surplus = history.runs.len().saturating_sub(KEPT_RUNS);
-            history.runs.drain(..surplus);
+            let dropped = Vec::from_iter(history.runs.drain(..surplus));
+            self.old_runs.remove(&(lock.clone(), run));
+            for (run, last) in dropped {
+                if self.model_version >= 13 {
+                    self.keep_old_run(lock, run, last);
+                }
+            }
         }
         if let Some(hold) = success {
             if let Some(schedule) = hold.schedule.filter(|_| !is_retired) {
@@ -349,12 +377,13 @@ impl Specification {
             let has_waiters = self.waiters(lock).iter().any(|wait| wait.job.is_some());
             ensure(!has_waiters && self.running(lock).count() == 0, in_use)?;
             let existed = self.histories.remove(lock).is_some();
+            self.old_runs.retain(|(of, _), _| of != lock);
             return Ok(Response::Forgotten { existed });
         };
         ensure(!self.running(lock).any(|it| is_attempt_of(it, run)), in_use)?;
-        let mut existed = false;
+        let existed = self.last_attempt(lock, run).is_some();
+        self.old_runs.remove(&(lock.clone(), run.clone()));
         if let Some(history) = self.histories.get_mut(lock) {
-            existed = last_attempt(history, run).is_some();
             history.runs.retain(|(name, _)| name != run);
         }
         Ok(Response::Forgotten { existed })

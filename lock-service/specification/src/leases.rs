@@ -130,7 +130,7 @@ impl Specification {
 
     pub(crate) fn revoke_by_id(&mut self, id: LeaseId, release_immediately: bool) -> Answer {
         self.check_is_known(id)?;
-        Ok(self.end_by_force(id, LeaseEnd::RevokedById, release_immediately))
+        self.end_by_force(id, LeaseEnd::RevokedById, release_immediately)
     }
 
     fn check_is_known(&self, id: LeaseId) -> Result<(), Refusal> {
@@ -143,14 +143,20 @@ impl Specification {
         id: LeaseId,
         how: LeaseEnd,
         release_immediately: bool,
-    ) -> Response {
+    ) -> Answer {
+        let deadline = self.leases.get(&id).map(|lease| lease.deadline);
+        let is_protected = deadline == Some(NO_DEADLINE) && self.model_version >= 13;
+        ensure(
+            release_immediately || !is_protected,
+            Refusal::LeaseNeverExpires,
+        )?;
         let released = self.leases.get(&id).map(|lease| grants(&lease.holds));
         let free_at = self.end_lease(id, how, release_immediately);
-        Response::Ended {
+        Ok(Response::Ended {
             was_live: released.is_some(),
             released: released.unwrap_or_default(),
             held_back_ms: left_ms(self.clock, free_at),
-        }
+        })
     }
 
     /// Ends a lease with all its holds and waits. Returns when all its locks are free. If an administrator ends the
@@ -175,6 +181,9 @@ impl Specification {
             let reason = match how {
                 LeaseEnd::Expired => Some(DelayReason::LockDelay),
                 _ if is_forced && !release_immediately => Some(DelayReason::HeldBack),
+                LeaseEnd::Restored if lease.deadline == NO_DEADLINE && self.model_version >= 13 => {
+                    Some(DelayReason::HeldBack)
+                }
                 _ => None,
             };
             if let Some(reason) = reason {

@@ -62,6 +62,7 @@ impl Specification {
             self.raise_tokens(*floor);
         }
         self.take_date(unwrapped(command));
+        self.expire_old_runs();
         self.end_overdue(command, is_first);
         self.grant_waiters();
         let position = self.next_position();
@@ -147,7 +148,7 @@ impl Specification {
                 now,
             } => {
                 self.check_holds(*lease, lock, *token)?;
-                Ok(self.end_by_force(*lease, LeaseEnd::Forced, *now))
+                self.end_by_force(*lease, LeaseEnd::Forced, *now)
             }
             Command::RevokeById { lease, now } => self.revoke_by_id(*lease, *now),
             Command::CompareAndChange { owner, locks, .. } => {
@@ -212,6 +213,17 @@ impl Specification {
                 token,
             } => self.note(lock, *lease, *token, note),
             Command::Retire { lock } => self.retire(lock),
+            Command::SetTimeZone { lock, zone } => {
+                let history = self.histories.get_mut(lock);
+                let existed = history
+                    .map(|it| it.time_zone = Some(zone.clone()))
+                    .is_some();
+                Ok(Response::TimeZoneSet { existed })
+            }
+            Command::SetRestoreDate { unix_ms } => {
+                self.restored_unix_ms = Some(*unix_ms);
+                Ok(Response::RestoreDateSet)
+            }
             Command::SetDate { .. } => Ok(Response::DateSet),
             Command::SetTokenLead { lead } => {
                 self.token_lead = *lead;
@@ -228,9 +240,10 @@ impl Specification {
                 value,
             } => self.update(*lease, *token, value),
             Command::EndDelay { lock } => self.end_delay(lock),
-            Command::ChangeSettings { settings } => {
+            Command::ChangeSettings { settings } | Command::ChangeCompleteSettings { settings } => {
                 check_settings(settings)?;
                 self.settings = settings.clone();
+                self.expire_old_runs();
                 Ok(Response::SettingsChanged)
             }
             Command::ChangeQuota { quota } => {

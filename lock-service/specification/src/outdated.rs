@@ -13,7 +13,7 @@ fn things_of(command: &Command) -> Vec<Thing> {
     vec![match command.clone() {
         Command::ForgetAll { locks } => return locks.into_iter().map(Thing::History).collect(),
         Command::ChangeCompleteQuota { .. } | Command::ChangeQuota { .. } => Thing::Quota,
-        Command::ChangeSettings { .. } => Thing::Settings,
+        Command::ChangeSettings { .. } | Command::ChangeCompleteSettings { .. } => Thing::Settings,
         Command::ChangeTokens(change) | Command::ChangeTokensWithTerms { change, .. } => {
             match change {
                 TokenChange::Remove { name }
@@ -21,6 +21,7 @@ fn things_of(command: &Command) -> Vec<Thing> {
                 | TokenChange::Add { name, .. } => Thing::AccessToken(name),
             }
         }
+        Command::SetTimeZone { lock, .. } => Thing::History(lock),
         Command::EndDelay { lock } => Thing::Delay(lock),
         Command::Retire { lock } | Command::Note { lock, .. } | Command::Forget { lock, .. } => {
             Thing::History(lock)

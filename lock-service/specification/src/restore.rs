@@ -2,7 +2,7 @@
 
 use lock_model::*;
 
-use crate::numbers::{LAST_TOKEN, after, left_ms};
+use crate::numbers::{LAST_TOKEN, NO_DEADLINE, after, left_ms};
 use crate::quotas::FIRST_QUOTA;
 use crate::settings::check_settings;
 use crate::{Answer, Specification, ensure};
@@ -51,7 +51,7 @@ impl Specification {
         })
     }
 
-    /// Ends all leases and delays. Grants no lock for `hold_ms`, as locks granted after the backup may still be held.
+    /// Ends all leases, and the delays that would end. Grants no lock for `hold_ms`, as locks granted after the backup may still be held.
     pub(crate) fn restore(
         &mut self,
         cluster_id: ClusterId,
@@ -70,7 +70,8 @@ impl Specification {
             for id in leases {
                 self.end_lease(id, LeaseEnd::Restored, true);
             }
-            self.delays.clear();
+            self.delays
+                .retain(|_, it| it.until == NO_DEADLINE && self.model_version >= 13);
             let until = after(self.clock, hold_ms);
             self.restore_hold_until = (hold_ms > 0).then_some(until);
         }
@@ -89,7 +90,8 @@ impl Specification {
         let remaining_ms = left_ms(self.clock, until);
         if remaining_ms > 0 {
             self.restore_hold_until = Some(self.clock);
-            for delay in self.delays.values_mut() {
+            let delays = self.delays.values_mut();
+            for delay in delays.filter(|it| it.until != NO_DEADLINE || self.model_version < 13) {
                 delay.until = delay.until.min(self.clock);
             }
         }

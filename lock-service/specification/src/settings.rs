@@ -41,5 +41,6 @@ pub(crate) fn check_settings(it: &Settings) -> Result<(), Refusal> {
     demand!(metadata_max_bytes from 0, to Metadata::MAX_BYTES);
     demand!(value_max_bytes from 0, to Value::MAX_BYTES);
     demand!(lock_delay_max_ms from 0, to THIRTY_DAYS_MS);
+    demand!(run_retention_ms from HOUR_MS, to 36_500 * 24 * HOUR_MS);
     Ok(())
 }

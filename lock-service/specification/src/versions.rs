@@ -7,6 +7,8 @@ use crate::{Answer, Specification, ensure};
 /// The version that added a command.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::SetTimeZone { .. } | Command::SetRestoreDate { .. } => 13,
+        Command::ChangeCompleteSettings { .. } => 13,
         Command::StartScheduled { .. } | Command::Note { .. } => 10,
         Command::Retire { .. } | Command::ForgetAll { .. } => 10,
         Command::ChangeTokensWithTerms { .. } | Command::IfRepeated { .. } => 10,

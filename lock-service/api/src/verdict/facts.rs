@@ -22,6 +22,10 @@ pub struct NodeFacts {
     pub used_up_quotas: Vec<&'static str>,
     /// Whether histories have used up their share of its memory, or those of one access token have.
     pub are_histories_full: bool,
+    /// How full the memory for old runs is, in the cluster or for one access token.
+    pub old_run_ratio: f64,
+    /// How many locks stay blocked until an administrator frees them.
+    pub locks_blocked_forever: usize,
     /// What each member has last said about itself. Members of older builds say nothing.
     pub members: BTreeMap<NodeId, MemberFacts>,
     /// The members that store and apply entries now. A sick member can be among them.

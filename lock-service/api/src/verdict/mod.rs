@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 #[doc(hidden)]
 pub use self::facts::{MemberFacts, NodeFacts};
+pub use self::rules::BLOCKED_TOPIC;
 use crate::NodeId;
 
 /// The cluster's health status, as the leader sees it. If no leader is reachable, the responding node computes it

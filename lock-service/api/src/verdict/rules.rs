@@ -6,6 +6,10 @@ use super::facts::{CRASH_WINDOW_MS, MemberFacts, NodeFacts};
 use super::{Finding, StopVerdict, Verdict};
 use crate::{ClusterResponse, END_EARLIER, MemberSickness, MemberView, majority_of};
 
+/// The topic of the finding about locks that only an administrator can free.
+pub const BLOCKED_TOPIC: &str = "blocked";
+/// As for the alert `PalisadeMemoryNearlyFull`.
+const OLD_RUN_WARNING_RATIO: f64 = 0.7;
 /// Clocks that differ by more than this make jobs look overdue, and let access tokens expire at the wrong time.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
@@ -416,6 +420,20 @@ impl Health<'_> {
         let histories = self.facts.are_histories_full.then(|| {
             "full: new jobs are rejected. `palisade forget --prefix PREFIX --older-than AGE` makes room".to_owned()
         });
+        let runs = (self.facts.old_run_ratio > OLD_RUN_WARNING_RATIO).then(|| {
+            format!(
+                "use {:.0}% of their memory, and at 100%, new runs are rejected. Lower the setting `run_retention_ms`, \
+                 or give the nodes more memory",
+                self.facts.old_run_ratio * 100.0
+            )
+        });
+        let blocked = (self.facts.locks_blocked_forever > 0).then(|| {
+            format!(
+                "since a restore: {} of the locks had no TTL. When a holder has stopped, free its lock with \
+                 `palisade force-release NAME --now`",
+                self.facts.locks_blocked_forever
+            )
+        });
         let upgrade = self.facts.unfinished_upgrade.map(|(used, known)| {
             format!(
                 "not finished: the cluster uses model version {used}, and a node supports {known}. When all nodes are \
@@ -436,6 +454,8 @@ impl Health<'_> {
             ("load", overloaded),
             ("quota", quota),
             ("histories", histories),
+            ("runs", runs),
+            (BLOCKED_TOPIC, blocked),
             ("upgrade", upgrade),
         ]
         .into_iter()

@@ -9,9 +9,9 @@ use crate::inspect::locks::parse_token;
 /// Revoke a holder's lease, for example if the holder hangs
 ///
 /// Shows the holder first, and asks for confirmation on a terminal. The lease loses all its locks. Without --now,
-/// nobody can get these locks until the holder must have stopped, which takes up to the rest of its TTL. If nobody
-/// holds the lock any more but it is still blocked, --now frees it. To cancel a request that waits for the lock, name
-/// its lease with --lease.
+/// nobody can get these locks until the holder must have stopped, which takes up to the rest of its TTL. A Redis
+/// lock without a TTL needs --now. If nobody holds the lock any more but it is still blocked, --now frees it. To cancel
+/// a request that waits for the lock, name its lease with --lease.
 ///
 /// --prefix and --access-token-name revoke many leases, up to 250 per second, and can be combined. They need an
 /// administrator without prefixes, and --yes if there is no terminal. If all holders have stopped, pass --now the first

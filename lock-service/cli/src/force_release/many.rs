@@ -67,6 +67,19 @@ pub(crate) async fn run(
                        `palisade quota` the names of access tokens";
         return Err(Failure::new(exit::NOT_ACQUIRED, message));
     }
+    let endless = leases.iter().filter(|lease| lease.remaining_ms >= NEVER_MS);
+    let endless = Vec::from_iter(
+        endless
+            .flat_map(|lease| &lease.holds)
+            .map(|hold| &hold.lock),
+    );
+    if !arguments.now && !endless.is_empty() {
+        return Err(Failure::usage(format_args!(
+            "no delay can wait for the holders of these locks to stop, because they have no TTL: {}. Nothing was changed. \
+             Stop the holders, and then add --now",
+            list_names(endless.iter())
+        )));
+    }
     exit::say(describe_consequences(&leases, prefix, arguments.now));
     if !arguments.yes && !is_interactive() {
         let message = "nothing was changed. Cannot prompt without a terminal: pass --yes to revoke these leases";
@@ -124,7 +137,7 @@ fn find_hold<'a>(lease: &'a LeaseView, prefix: &str) -> Option<&'a LeaseHold> {
 }
 
 /// Returns the locks of those `holds` that the listing of the lease did not have, with the same fencing token.
-fn unlisted_locks(listed: &LeaseView, holds: &[LeaseHold]) -> Vec<LockName> {
+pub(super) fn unlisted_locks(listed: &LeaseView, holds: &[LeaseHold]) -> Vec<LockName> {
     let known = listed.holds.iter().map(|hold| (&hold.lock, hold.token));
     let known: BTreeSet<_> = known.collect();
     holds
@@ -157,11 +170,8 @@ fn describe_consequences(leases: &[LeaseView], prefix: &str, now: bool) -> Strin
     if !owners.is_empty() {
         lines.push(format!("Owners: {}.", list_names(owners.iter())));
     }
-    let (endless, expiring): (Vec<&LeaseView>, Vec<&LeaseView>) = leases
-        .iter()
-        .partition(|lease| lease.remaining_ms >= NEVER_MS);
     // Name the whole TTL, because a holder may still renew its lease.
-    let longest_ms = expiring.iter().map(|it| it.ttl_ms.max(it.remaining_ms));
+    let longest_ms = leases.iter().map(|it| it.ttl_ms.max(it.remaining_ms));
     match longest_ms.max() {
         Some(longest_ms) if !now => {
             lines.push(format!(
@@ -170,13 +180,6 @@ fn describe_consequences(leases: &[LeaseView], prefix: &str, now: bool) -> Strin
                  If all have stopped, use --now instead. Afterwards, blocked locks can only be freed one by one.",
                 time(longest_ms)
             ));
-            if !endless.is_empty() {
-                lines.push(format!(
-                    "But the locks of {} without a TTL are free immediately, which is only safe if their holders have \
-                     stopped.",
-                    count(endless.len(), "lease")
-                ));
-            }
         }
         _ => lines.push(
             "It frees the locks immediately, which is only safe if all their holders have stopped."

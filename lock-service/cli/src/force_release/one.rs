@@ -9,9 +9,11 @@ use lock_api::{
 use lock_client::{Client, LeaseId, LockName};
 
 use super::arguments::ForceReleaseArguments;
+use super::many::unlisted_locks;
 use crate::confirmation::confirm;
 use crate::exit::{self, Failure, Outcome};
 use crate::output::{Output, time};
+use crate::text::shell_operand;
 
 /// Shows the holder and the consequences, asks for confirmation on a terminal, and ends the lease.
 pub(crate) async fn run(
@@ -52,8 +54,15 @@ pub(crate) async fn run(
         )));
     }
     let lease = client.lease(holder.lease_id).await?.lease;
+    if !now && lease.remaining_ms >= NEVER_MS {
+        return Err(Failure::usage(format_args!(
+            "\"{name}\" is held by {} without a TTL, so no delay can wait for that holder to stop; nothing was changed. \
+             Stop it, and then add --now",
+            owner_of(holder)
+        )));
+    }
     exit::say(describe_consequences(&view, holder, &lease, now));
-    confirm(yes, "Revoke the lease?")?;
+    confirm_revocation(client, &lease, yes).await?;
     // The request names the lock, the fencing token and the lease, so it cannot affect a later holder.
     let request = ForceReleaseRequest {
         lock: name,
@@ -64,6 +73,19 @@ pub(crate) async fn run(
     output.show(&client.force_release(&request).await?, describe_ended_lease)
 }
 
+/// Asks for confirmation, which can take minutes. Fails if the lease has acquired a lock since the user saw it.
+async fn confirm_revocation(client: &Client, seen: &LeaseView, yes: bool) -> Result<(), Failure> {
+    confirm(yes, "Revoke the lease?")?;
+    let current = client.lease(seen.lease_id).await?.lease;
+    match unlisted_locks(seen, &current.holds).first() {
+        None => Ok(()),
+        Some(lock) => Err(Failure::new(
+            exit::NOT_ACQUIRED,
+            format_args!("the lease has acquired \"{lock}\" meanwhile; nothing was changed"),
+        )),
+    }
+}
+
 async fn end_waiter(
     client: &Client,
     view: &LockView,
@@ -72,13 +94,16 @@ async fn end_waiter(
     yes: bool,
     output: Output,
 ) -> Outcome {
+    let mut lease = client.lease(waiter.lease_id).await?.lease;
+    // The user has seen this lease wait for the lock.
+    lease.holds.retain(|hold| hold.lock != view.lock);
     exit::say(format_args!(
         "{} waits for \"{}\" (lease {}). This revokes the lease, with all that it holds and waits for.",
         name_of(waiter.owner.as_ref()),
         view.lock,
         waiter.lease_id,
     ));
-    confirm(yes, "Revoke the lease?")?;
+    confirm_revocation(client, &lease, yes).await?;
     let ended = client.revoke_lease_by_id(waiter.lease_id, now).await?;
     output.show(&ended, describe_ended_lease)
 }
@@ -96,12 +121,20 @@ async fn end_delay(
         describe_delay(view, delay)
     ));
     confirm(yes, "Free the lock?")?;
-    let lock = view.lock.clone();
-    let ended = client.end_delay(&EndDelayRequest { lock }).await?;
+    let (lock, delay_id) = (view.lock.clone(), delay.delay_id);
+    let ended = client
+        .end_delay(&EndDelayRequest { lock, delay_id })
+        .await?;
     output.show(&ended, |_| format!("{}: free now\n", view.lock))
 }
 
 fn describe_delay(view: &LockView, delay: &LockDelay) -> String {
+    if delay.remaining_ms >= NEVER_MS && delay.reason == BlockReason::HeldBack {
+        return format!(
+            "\"{}\" is blocked, because it was held without a TTL before a restore.",
+            view.lock
+        );
+    }
     let why = match &delay.reason {
         BlockReason::HeldBack => "its last holder may not know yet that it lost the lock",
         BlockReason::Delayed => "the lock delay of its last holder",
@@ -154,7 +187,8 @@ fn choose_holder(view: &LockView, lease: Option<LeaseId>) -> anyhow::Result<&Hol
             .find(|holder| holder.lease_id == lease)
             .with_context(|| {
                 format!(
-                    "lease {lease} does not hold \"{lock}\". Check `palisade lock-info \"{lock}\"`."
+                    "lease {lease} does not hold \"{lock}\". Check `palisade lock-info {}`.",
+                    shell_operand(lock.as_str())
                 )
             }),
     }
@@ -187,7 +221,7 @@ fn describe_consequences(
     // While the lock is held, `delay` is the rest of its minimum hold.
     let delay_ms = view.delay.as_ref().map_or(0, |delay| delay.remaining_ms);
     let owner = owner_of(holder);
-    let effect = if now || lease.ttl_ms >= NEVER_MS {
+    let effect = if now {
         format!("It frees {it} immediately, which is only safe if {owner} has stopped.")
     } else {
         format!(

@@ -55,6 +55,13 @@ fn lock_row(view: &LockView) -> [String; 7] {
         view.lock.to_string(),
         match first {
             Some(holder) if holder.remaining_ms >= NEVER_MS => mode_of(view) + ", never expires",
+            None if view
+                .delay
+                .as_ref()
+                .is_some_and(|it| it.remaining_ms >= NEVER_MS) =>
+            {
+                "blocked".to_owned()
+            }
             _ => mode_of(view),
         },
         view.holder_count.to_string(),
@@ -97,8 +104,11 @@ fn describe(response: &LockResponse, output: Output) -> String {
         text.push_str(&format!("waiting   {}\n", obstacle.detail));
     }
     if let Some(delay) = &view.delay {
-        let left = time(delay.remaining_ms);
-        text.push_str(&format!("delay     {} for another {left}\n", delay.reason));
+        let until = match delay.remaining_ms {
+            NEVER_MS => "until an administrator frees it".to_owned(),
+            ms => format!("for another {}", time(ms)),
+        };
+        text.push_str(&format!("delay     {} {until}\n", delay.reason));
     }
     if !view.holders.is_empty() {
         let rows = view.holders.iter().map(|holder| {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use lock_api::{ForgetOldRequest, ForgetRequest, HistoriesQuery, RetireRequest};
+use lock_api::{ForgetOldRequest, ForgetRequest, HistoriesQuery, HistoryResponse, RetireRequest};
 use lock_client::{Client, LockName, RunName};
 use serde::Serialize;
 
 use super::arguments::parse_run;
 use crate::confirmation::{confirm, is_interactive};
-use crate::exit::{Failure, Outcome, say};
+use crate::exit::{self, Failure, Outcome, say};
 use crate::output::Output;
 use crate::text::date;
 
@@ -25,7 +25,7 @@ const UNKNOWN: u8 = 1;
 Examples: palisade forget reports/nightly --run 2026-12-28T03:00Z
           palisade forget --prefix invoice/ --older-than 90d
 
-Exit status: 0, or 1 if there is nothing to delete.")]
+Exit status: 0, 1 if there is nothing to delete, 75 if it is not confirmed or has changed meanwhile.")]
 #[command(group = ArgGroup::new("what").args(["run", "all", "prefix"]).required(true))]
 pub(crate) struct ForgetArguments {
     /// Name of the lock
@@ -88,6 +88,14 @@ async fn forget_one(
         yes,
         &format!("Deleted runs can be executed again. Delete {what}?"),
     )?;
+    if !yes && is_interactive() {
+        let now = client.history(&lock, run.as_ref()).await?;
+        let newest = |of: &HistoryResponse| of.holds.first().map(|it| (it.token, it.result));
+        if newest(&now) != newest(&history) {
+            let message = format!("{what} has had an attempt meanwhile; nothing was changed");
+            return Err(Failure::new(exit::NOT_ACQUIRED, message));
+        }
+    }
     let forgotten = client.forget(&ForgetRequest { lock, run }).await?;
     if !forgotten.existed && history.run.is_none() && history.holds.is_empty() {
         return Err(unknown(&what));

@@ -102,7 +102,7 @@ class BaseLock:
 
     @functools.cached_property
     def previous_attempt(self) -> str | None:
-        """From the second attempt on: `failed`, or `unfinished` if any part of the work may already be done."""
+        """`failed`, or `unfinished` if any part of the work may already be done. `None` if no attempt has run."""
         return self._lease.previous_attempt
 
     @property

@@ -70,6 +70,7 @@ impl Transition<'_> {
         settings.validate().map_err(Refusal::InvalidSettings)?;
         self.table.loosest_settings = self.table.loosest_settings.loosest(settings);
         self.table.settings = settings.clone();
+        self.table.expire_old_runs();
         Ok(Response::SettingsChanged)
     }
 
@@ -81,6 +82,11 @@ impl Transition<'_> {
     pub(super) fn set_token_lead(&mut self, lead: u64) -> Response {
         self.table.restore_needs.token_lead = lead;
         Response::TokenLeadSet
+    }
+
+    pub(super) fn set_restore_date(&mut self, unix_ms: u64) -> Response {
+        self.table.restored_unix_ms = Some(unix_ms);
+        Response::RestoreDateSet
     }
 
     pub(super) fn raise_model_version(
@@ -109,7 +115,8 @@ impl Transition<'_> {
         })
     }
 
-    /// Ends all leases and all delays. A restore hold replaces them: no lock is granted for `hold_ms`.
+    /// Ends all leases and all passing delays. A restore hold replaces them: no lock is granted for `hold_ms`. That is
+    /// too short for a lease that never expires, so its locks get a delay that never ends.
     pub(super) fn restore(
         &mut self,
         cluster_id: ClusterId,
@@ -133,8 +140,7 @@ impl Transition<'_> {
             for id in leases {
                 self.end_lease(id, LeaseEnd::Restored, true);
             }
-            let locks: Vec<LockName> = self.table.locks.keys().cloned().collect();
-            for lock in &locks {
+            for lock in &self.table.locks_with_passing_delays() {
                 self.table.end_delay(lock);
             }
             let until = (hold_ms > 0).then(|| now.plus_ms(hold_ms));
@@ -156,8 +162,8 @@ impl Transition<'_> {
             return Response::RestoreHoldEnded { remaining_ms: 0 };
         };
         self.table.set_restore_hold(Some(now));
-        // No lock has been held since the restore. So every delay exists only because of the restore hold.
-        self.table.shorten_all_delays();
+        // No lock has been held since the restore. So every passing delay exists only because of the restore hold.
+        self.table.shorten_delays();
         Response::RestoreHoldEnded {
             remaining_ms: now.ms_until(until),
         }

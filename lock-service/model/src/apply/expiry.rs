@@ -164,6 +164,8 @@ impl Transition<'_> {
             | Operation::SetWallClock { .. }
             | Operation::Note { .. }
             | Operation::Retire { .. }
+            | Operation::SetTimeZone { .. }
+            | Operation::SetRestoreDate { .. }
             | Operation::EndRestoreHold => {}
             Operation::OpenLease { lease, .. }
             | Operation::Release { lease, .. }

@@ -13,7 +13,7 @@ use crate::state::LockTable;
 use crate::{
     Acquire, AcquireKind, Command, Dated, DueDate, FencingToken, HoldEnd, Job, JobResult, LeaseId,
     Limit, LockName, LockRequest, Mode, Operation, Owner, Position, Principal, Refusal, ReleasedBy,
-    Report, Response, ResultMessage, RunName, RunOver, Schedule, WaitEnd,
+    Report, Response, ResultMessage, RunName, RunOver, Schedule, TimeZoneName, WaitEnd,
 };
 
 impl LockTable {
@@ -72,6 +72,37 @@ impl LockTable {
         });
     }
 
+    /// Ends the open hold in the history of a lock. Returns its run.
+    fn end_open_hold(&mut self, lock: &LockName, how: HoldEnd) -> Option<RunName> {
+        let ended = self.date.at(self.clock);
+        // After a cancel, the client has not used the lock.
+        let counts = how != HoldEnd::Released(ReleasedBy::Cancel);
+        let (run, dropped) = self.change_history(lock, |history| {
+            let hold = history.holds.back_mut()?;
+            hold.end = Some((ended, how));
+            let hold = hold.clone();
+            let (token, result) = (hold.token, hold.result());
+            if result == Some(JobResult::Succeeded) {
+                history.last_success = Some(hold.clone());
+            }
+            let RunAttempt { run, number, .. } = hold.attempt?;
+            let last = RunOver {
+                token,
+                attempts: number,
+                result,
+            };
+            let dropped = counts.then(|| push_run(history, &run, last));
+            Some((run, dropped.flatten()))
+        })??;
+        if counts {
+            self.remove_old_run(lock, &run);
+        }
+        if let Some((old, last)) = dropped.filter(|_| self.rules().keeps_old_runs()) {
+            self.keep_old_run(lock, &old, last);
+        }
+        Some(run)
+    }
+
     /// The requests with a job that wait for a lock, oldest first.
     fn waiting_jobs(&self, lock: &LockName) -> Vec<(Position, Arc<Job>)> {
         let queues = self.locks.get(lock).into_iter();
@@ -99,8 +130,7 @@ impl Transition<'_> {
         else {
             return Err(Refusal::JobNeedsOneLock);
         };
-        let history = self.table.history(lock).zip(job.once.as_ref());
-        Ok(history.and_then(|(history, once)| history.refusal_for(once)))
+        Ok(self.table.refusal_for(lock, job))
     }
 
     /// Gives the lock of a new request a history. A request that will wait needs it now, because its grant cannot be
@@ -182,6 +212,15 @@ impl Transition<'_> {
         }
     }
 
+    pub(super) fn set_time_zone(&mut self, lock: &LockName, zone: &TimeZoneName) -> Response {
+        let changed = self
+            .table
+            .change_history(lock, |it| it.time_zone = Some(zone.clone()));
+        Response::TimeZoneSet {
+            existed: changed.is_some(),
+        }
+    }
+
     pub(super) fn record_grant(
         &mut self,
         job: &Job,
@@ -191,15 +230,15 @@ impl Transition<'_> {
     ) {
         let shares_dates = self.table.rules().shares_dates_of_runs();
         let began = self.table.date.at(self.table.clock);
+        let attempt = job.once.as_ref().map(|once| {
+            let last = self.table.last_attempt(lock, &once.run);
+            RunAttempt {
+                run: once.run.clone(),
+                number: last.map_or(1, |last| last.attempts.saturating_add(1)),
+                follows_failure: last.is_some_and(|it| it.result == Some(JobResult::Failed)),
+            }
+        });
         self.table.change_history(lock, |history| {
-            let attempt = job.once.as_ref().map(|once| {
-                let last = history.last_attempt(&once.run);
-                RunAttempt {
-                    run: once.run.clone(),
-                    number: last.map_or(1, |last| last.attempts.saturating_add(1)),
-                    follows_failure: last.is_some_and(|it| it.result == Some(JobResult::Failed)),
-                }
-            });
             let once = job.once.as_ref().filter(|_| shares_dates);
             let schedule = job.schedule.or_else(|| history.schedule_of(&once?.run));
             if history.holds.len() >= HOLDS_MAX {
@@ -231,12 +270,11 @@ impl Transition<'_> {
         {
             self.table.count_success(lock, schedule);
         }
-        let ended = self.table.date.at(self.table.clock);
-        let attempt = self
-            .table
-            .change_history(lock, |history| end_open_hold(history, ended, how));
+        let run = self.table.end_open_hold(lock, how);
         self.record_change(Subject::History(lock.clone()));
-        let Some((run, last)) = attempt.flatten() else {
+        let Some((last, run)) =
+            run.and_then(|run| Some((self.table.last_attempt(lock, &run)?, run)))
+        else {
             return;
         };
         for (place, job) in self.table.waiting_jobs(lock) {
@@ -313,37 +351,26 @@ impl Transition<'_> {
             return Err(Refusal::HistoryInUse { lock: lock.clone() });
         }
         let existed = match run {
-            Some(run) => self.table.change_history(lock, |it| remove_run(it, run)) == Some(true),
-            None => self.table.take_history(lock).is_some(),
+            Some(run) => {
+                self.table.remove_old_run(lock, run)
+                    || self.table.change_history(lock, |it| remove_run(it, run)) == Some(true)
+            }
+            None => {
+                self.table.remove_old_runs(lock);
+                self.table.take_history(lock).is_some()
+            }
         };
         Ok(Response::Forgotten { existed })
     }
 }
 
-/// Returns the run of the hold, with its last attempt that counts.
-fn end_open_hold(history: &mut History, ended: Dated, how: HoldEnd) -> Option<(RunName, RunOver)> {
-    let hold = history.holds.back_mut()?;
-    hold.end = Some((ended, how));
-    let hold = hold.clone();
-    if hold.result() == Some(JobResult::Succeeded) {
-        history.last_success = Some(hold.clone());
-    }
-    let RunAttempt { run, number, .. } = hold.attempt.clone()?;
-    // After a cancel, the client has not used the lock.
-    if how != HoldEnd::Released(ReleasedBy::Cancel) {
-        remove_run(history, &run);
-        if history.runs.len() >= RUNS_MAX {
-            history.runs.pop_front();
-        }
-        let last = RunOver {
-            token: hold.token,
-            attempts: number,
-            result: hold.result(),
-        };
-        history.runs.push_back((run.clone(), last));
-    }
-    let last = history.last_attempt(&run)?;
-    Some((run, last))
+/// Stores the last attempt of a run. Returns the oldest run, if the history has dropped it to make room.
+fn push_run(history: &mut History, run: &RunName, last: RunOver) -> Option<(RunName, RunOver)> {
+    remove_run(history, run);
+    let is_full = history.runs.len() >= RUNS_MAX;
+    let dropped = history.runs.pop_front_if(|_| is_full);
+    history.runs.push_back((run.clone(), last));
+    dropped
 }
 
 /// Returns whether the history had the run.

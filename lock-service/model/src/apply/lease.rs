@@ -219,7 +219,7 @@ impl Transition<'_> {
         if lease.hold(lock).is_none_or(|hold| hold.token != token) {
             return Err(Refusal::TokenStale { token });
         }
-        Ok(self.end_by_force(id, LeaseEnd::Forced, release_immediately))
+        self.end_by_force(id, LeaseEnd::Forced, release_immediately)
     }
 
     pub(super) fn revoke_by_id(
@@ -228,17 +228,26 @@ impl Transition<'_> {
         release_immediately: bool,
     ) -> Result<Response, Refusal> {
         self.check_known(id)?;
-        Ok(self.end_by_force(id, LeaseEnd::RevokedById, release_immediately))
+        self.end_by_force(id, LeaseEnd::RevokedById, release_immediately)
     }
 
-    fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, release_immediately: bool) -> Response {
-        let released = self.table.leases.get(&id).map(|lease| grants_of(lease));
+    fn end_by_force(
+        &mut self,
+        id: LeaseId,
+        how: LeaseEnd,
+        release_immediately: bool,
+    ) -> Result<Response, Refusal> {
+        let lease = self.table.leases.get(&id);
+        if !release_immediately && lease.is_some_and(|lease| self.table.is_protected(lease)) {
+            return Err(Refusal::LeaseNeverExpires);
+        }
+        let released = lease.map(|lease| grants_of(lease));
         let all_free_at = self.end_lease(id, how, release_immediately);
-        Response::Ended {
+        Ok(Response::Ended {
             was_live: released.is_some(),
             released: released.unwrap_or_default(),
             held_back_ms: self.table.clock.ms_until(all_free_at),
-        }
+        })
     }
 
     pub(super) fn missing_lease(&self, id: LeaseId) -> Refusal {

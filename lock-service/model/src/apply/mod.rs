@@ -59,6 +59,7 @@ impl LockTable {
         self.advance_fencing_counter(command);
         self.set_wall_clock(command);
         self.recent_changes.forget_old(self.clock);
+        self.expire_old_runs();
         let continues_entry = at.index == last.index;
         let mut transition = Transition::new(self, at.index, command.principal.clone());
         transition.end_overdue(command, !continues_entry);
@@ -217,6 +218,7 @@ impl<'a> Transition<'a> {
                 note,
             } => self.set_note(lock, *lease, *token, note),
             Retire { lock } => Ok(self.retire(lock)),
+            SetTimeZone { lock, zone } => Ok(self.set_time_zone(lock, zone)),
             Forget { lock, run } => self.forget(lock, run.as_ref()),
             ForgetAll { locks } => Ok(self.forget_all(locks)),
 
@@ -251,6 +253,7 @@ impl<'a> Transition<'a> {
                 hold_ms,
             } => self.restore(*cluster_id, *token_floor, *hold_ms),
             SetTokenLead { lead } => Ok(self.set_token_lead(*lead)),
+            SetRestoreDate { unix_ms } => Ok(self.set_restore_date(*unix_ms)),
             // These three have had their effects before the first step.
             Tick => Ok(Response::Ticked),
             SetWallClock { .. } => Ok(Response::DateSet),
@@ -320,7 +323,7 @@ impl<'a> Transition<'a> {
 
     /// Ends a lease with all its holds and waits, and leaves a tombstone. Returns when all its locks can be acquired.
     /// If an administrator ends the lease, its locks stay blocked until the lease would have expired. They are not
-    /// blocked if `release_immediately` is set, or if the lease never expires.
+    /// blocked if `release_immediately` is set, or, before model version 13, if the lease never expires.
     fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, release_immediately: bool) -> Timestamp {
         let mut all_free_at = self.table.clock;
         let Some(lease) = self.table.take_lease(id) else {
@@ -369,6 +372,7 @@ impl<'a> Transition<'a> {
                 None
             }
             LeaseEnd::Forced | LeaseEnd::RevokedById => Some(DelayReason::HeldBack),
+            LeaseEnd::Restored if self.table.is_protected(lease) => Some(DelayReason::HeldBack),
             _ => None,
         };
         let minimum_hold_until = self.table.minimum_hold_until(lock).unwrap_or_default();
@@ -378,7 +382,9 @@ impl<'a> Transition<'a> {
             let (delay, principal) = (Delay { until, reason }, lease.principal.as_ref());
             self.table
                 .delay_lock(lock, hold.mode.limit(), delay, principal);
-            self.table.remember_old_delay(hold.token, until);
+            if how != LeaseEnd::Restored {
+                self.table.remember_old_delay(hold.token, until);
+            }
             if !self.table.is_past(until) {
                 self.record_change(Subject::Delay(lock.clone()));
             }

@@ -51,6 +51,7 @@ fn subjects(operation: &Operation, rules: Rules) -> Vec<Subject> {
         Operation::EndDelay { lock } => vec![Subject::Delay(lock.clone())],
         Operation::Forget { lock, .. }
         | Operation::Note { lock, .. }
+        | Operation::SetTimeZone { lock, .. }
         | Operation::Retire { lock } => {
             vec![Subject::History(lock.clone())]
         }

@@ -67,6 +67,7 @@ impl From<Stored> for Command {
                 Operation::Finish { lock, lease, token, report, unix_ms }.into(),
             Stored::Note { lock, lease, token, note } => Operation::Note { lock, lease, token, note }.into(),
             Stored::Retire { lock } => Operation::Retire { lock }.into(),
+            Stored::SetTimeZone { lock, zone } => Operation::SetTimeZone { lock, zone }.into(),
             Stored::Forget { lock, run } => Operation::Forget { lock, run }.into(),
             Stored::ForgetAll { locks } => Operation::ForgetAll { locks }.into(),
             Stored::ForceRelease { lock, token, lease, now } =>
@@ -74,7 +75,8 @@ impl From<Stored> for Command {
             Stored::RevokeById { lease, now } => Operation::RevokeById { lease, release_immediately: now }.into(),
             Stored::EndDelay { lock } => Operation::EndDelay { lock }.into(),
             Stored::EndRestoreHold => Operation::EndRestoreHold.into(),
-            Stored::ChangeSettings { settings } => Operation::ChangeSettings { settings }.into(),
+            Stored::ChangeSettings { settings } | Stored::ChangeCompleteSettings { settings } =>
+                Operation::ChangeSettings { settings }.into(),
             Stored::RaiseModelVersion { model_version } => Operation::RaiseModelVersion { model_version }.into(),
             Stored::Bootstrap { cluster_id, token_floor, settings, model_version } =>
                 Operation::Bootstrap { cluster_id, token_floor, settings, model_version }.into(),
@@ -83,6 +85,7 @@ impl From<Stored> for Command {
             Stored::RaiseTokens { floor } => Operation::AdvanceFencingCounter { floor }.into(),
             Stored::Restore { cluster_id, token_floor, hold_ms } =>
                 Operation::Restore { cluster_id, token_floor, hold_ms }.into(),
+            Stored::SetRestoreDate { unix_ms } => Operation::SetRestoreDate { unix_ms }.into(),
             Stored::SetTokenLead { lead } => Operation::SetTokenLead { lead }.into(),
         }
     }
@@ -120,6 +123,7 @@ impl From<Command> for Stored {
                 Self::Finish { lock, lease, token, report, unix_ms },
             Operation::Note { lock, lease, token, note } => Self::Note { lock, lease, token, note },
             Operation::Retire { lock } => Self::Retire { lock },
+            Operation::SetTimeZone { lock, zone } => Self::SetTimeZone { lock, zone },
             Operation::Forget { lock, run } => Self::Forget { lock, run },
             Operation::ForgetAll { locks } => Self::ForgetAll { locks },
             Operation::ForceRelease { lock, token, lease, release_immediately: now } =>
@@ -127,6 +131,8 @@ impl From<Command> for Stored {
             Operation::RevokeById { lease, release_immediately: now } => Self::RevokeById { lease, now },
             Operation::EndDelay { lock } => Self::EndDelay { lock },
             Operation::EndRestoreHold => Self::EndRestoreHold,
+            Operation::ChangeSettings { settings } if settings.has_own_run_retention() =>
+                Self::ChangeCompleteSettings { settings },
             Operation::ChangeSettings { settings } => Self::ChangeSettings { settings },
             Operation::RaiseModelVersion { model_version } => Self::RaiseModelVersion { model_version },
             Operation::Bootstrap { cluster_id, token_floor, settings, model_version } =>
@@ -136,6 +142,7 @@ impl From<Command> for Stored {
             Operation::AdvanceFencingCounter { floor } => Self::RaiseTokens { floor },
             Operation::Restore { cluster_id, token_floor, hold_ms } =>
                 Self::Restore { cluster_id, token_floor, hold_ms },
+            Operation::SetRestoreDate { unix_ms } => Self::SetRestoreDate { unix_ms },
             Operation::SetTokenLead { lead } => Self::SetTokenLead { lead },
         };
         if let Some(since) = conditions.unchanged_since {

@@ -39,6 +39,8 @@ impl Command {
                 AcquireKind::All { .. } if has_principal || acquire.minimum_hold_ms > 0 => V3,
                 AcquireKind::All { .. } => V1,
             },
+            SetTimeZone { .. } | SetRestoreDate { .. } => V13,
+            ChangeSettings { settings } if settings.has_own_run_retention() => V13,
             Note { .. } | Retire { .. } | ForgetAll { .. } => V10,
             ChangeAccessToken { terms: Some(_), .. } => V10,
             Finish { .. } | Forget { .. } | SetWallClock { .. } => V9,

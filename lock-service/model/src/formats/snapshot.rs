@@ -5,7 +5,7 @@
 //! header · leases · waits · lock delays · tombstones · events · additions ·
 //! quota of locks · access tokens · deliveries · needs of a restore · connections ·
 //! waits for one of several locks · older answers · recent changes · histories · jobs of waits · pools of waits ·
-//! additions of histories · schedules of waits · terms of access tokens · end mark
+//! additions of histories · schedules of waits · terms of access tokens · old runs · time zones · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -25,6 +25,8 @@
 //! - Format 11: the numbers of histories that have a due date or a note, and of waits that have a schedule. Then the
 //!   additions of these histories, and these schedules.
 //! - Format 12: the number of access tokens that have terms, then these terms.
+//! - Format 13: `run_retention_ms`, the date of the last restore, and the numbers of chunks of old runs and of histories
+//!   that have a time zone. Then these chunks and zones.
 //!
 //! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
 //! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
@@ -50,7 +52,7 @@ const MAGIC: [u8; 8] = *b"PALISADE";
 
 /// The formats that this build reads, besides format 1. The build writes the oldest format that fits the cluster's
 /// model version. So older builds can read the snapshots until the model version is raised.
-const FORMATS: RangeInclusive<u32> = 3..=12;
+const FORMATS: RangeInclusive<u32> = 3..=13;
 
 /// No valid record is this long: a lease holds at most 10,000 locks (`Settings::validate`), and the name and value of
 /// each lock have less than 67,000 bytes together.
@@ -153,6 +155,7 @@ impl Frozen {
             Some(ModelVersion::V8) => 7,
             Some(ModelVersion::V9) => 10,
             Some(ModelVersion::V10 | ModelVersion::V11 | ModelVersion::V12) => 12,
+            Some(ModelVersion::V13) => 13,
         };
         to.write_all(&format.to_le_bytes())?;
         let mut writer = Writer {
@@ -252,6 +255,9 @@ impl Frozen {
             writer.record(&(terms().count() as u64))?;
             writer.records(terms())?;
         }
+        if format >= 13 {
+            writer.old_runs(table)?;
+        }
         writer.record(&END)
     }
 }
@@ -316,6 +322,24 @@ impl Writer<'_> {
         self.record(&(histories().count() as u64, waits().count() as u64))?;
         self.records(histories())?;
         self.records(waits())
+    }
+
+    fn old_runs(&mut self, table: &LockTable) -> io::Result<()> {
+        let zones = || {
+            let all = table.histories.iter();
+            all.filter_map(|(lock, it)| Some((lock, it.time_zone.as_ref()?)))
+        };
+        let counts = (
+            table.old_runs.chunks().count() as u64,
+            zones().count() as u64,
+        );
+        self.record(&(
+            table.settings.run_retention_ms,
+            table.restored_unix_ms,
+            counts,
+        ))?;
+        self.records(table.old_runs.chunks())?;
+        self.records(zones())
     }
 
     fn deliveries(&mut self, table: &LockTable) -> io::Result<()> {
@@ -506,6 +530,9 @@ impl Reader<'_> {
                 token.map(|token| token.terms = Some(terms)).is_some()
             })?;
         }
+        if format >= 13 {
+            self.old_runs(&mut table)?;
+        }
         if self.record::<u32>("end mark")? != END {
             return Err(damage_error("the end mark is wrong".to_owned()));
         }
@@ -548,6 +575,22 @@ impl Reader<'_> {
             let wait = table.waits.get_mut(&place).map(Arc::make_mut);
             let job = wait.and_then(|wait| wait.job.as_mut()).map(Arc::make_mut);
             job.map(|job| job.schedule = Some(schedule)).is_some()
+        })
+    }
+
+    fn old_runs(&mut self, table: &mut LockTable) -> Result<(), ReadError> {
+        let (chunks, zones);
+        (
+            table.settings.run_retention_ms,
+            table.restored_unix_ms,
+            (chunks, zones),
+        ) = self.record("number of old runs")?;
+        self.read_pairs("old runs", chunks, |key, chunk| {
+            table.old_runs.push_chunk(key, chunk)
+        })?;
+        self.read_pairs("time zone", zones, |lock: LockName, zone| {
+            let history = table.histories.get_mut(&lock).map(Arc::make_mut);
+            history.map(|it| it.time_zone = Some(zone)).is_some()
         })
     }
 

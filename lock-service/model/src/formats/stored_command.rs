@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{
     BodyHash, ClusterId, ComparedLock, Delivery, DeliveryState, FencingToken, Job, LeaseId,
     LockName, LockRequest, Metadata, ModelVersion, Moment, NodeNumber, Owner, Principal, Quota,
-    Report, RequestId, ResultMessage, RunName, Settings, TokenChange, TokenTerms, Value,
+    Report, RequestId, ResultMessage, RunName, Settings, TimeZoneName, TokenChange, TokenTerms,
+    Value,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +182,17 @@ pub enum StoredCommand {
     IfRepeated {
         command: Box<Self>,
     },
+    ChangeCompleteSettings {
+        #[serde(with = "complete_settings")]
+        settings: Settings,
+    },
+    SetTimeZone {
+        lock: LockName,
+        zone: TimeZoneName,
+    },
+    SetRestoreDate {
+        unix_ms: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,6 +219,23 @@ mod complete_quota {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Quota, D::Error> {
         let (quota, locks_max) = Deserialize::deserialize(from)?;
         Ok(Quota { locks_max, ..quota })
+    }
+}
+
+/// The encoding of [`Settings`] with all fields.
+mod complete_settings {
+    use super::*;
+
+    pub(super) fn serialize<S: Serializer>(all: &Settings, to: S) -> Result<S::Ok, S::Error> {
+        (all, all.run_retention_ms).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Settings, D::Error> {
+        let (others, run_retention_ms) = Deserialize::deserialize(from)?;
+        Ok(Settings {
+            run_retention_ms,
+            ..others
+        })
     }
 }
 

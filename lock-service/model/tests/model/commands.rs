@@ -10,14 +10,14 @@
 //! acquire LEASE LOCK... as=REQUEST [ttl=MS] [wait=MS] [delay=MS] [hold=MS] [owner=O] [value=V] [body=N] [by=PRINCIPAL]
 //!     [at=NODE] [needs=one]
 //! start LEASE LOCK as=REQUEST [once=RUN [attempts=N] [retry=1]] [date=MS] [due=MS [this=MS next=MS]] [what acquire takes]
-//! note LEASE LOCK TOKEN TEXT     retire LOCK     forget-all LOCK...
+//! note LEASE LOCK TOKEN TEXT     retire LOCK     forget-all LOCK...     time-zone LOCK ZONE
 //! finish LEASE LOCK TOKEN succeeded|failed [MESSAGE] [date=MS]     forget LOCK [RUN]       date MS
 //! release LEASE TOKEN...             cancel LEASE REQUEST [by=PRINCIPAL]       update LEASE TOKEN [value=V]
 //! force-release LOCK TOKEN LEASE [now]         revoke LEASE        revoke-by-id LEASE [now]
 //! change LOCK SEEN [CHANGE] [+ LOCK SEEN [CHANGE]]... [owner=O] [by=PRINCIPAL]
 //! settings [SETTING=N]...            model-version N               end-delay LOCK
 //! quota [leases_max=N] [tombstones_max=N] [queue_places_max=N] [locks_max=N]
-//! restore-cluster [cluster=N] [floor=N] [hold=MS]                  end-restore-hold        token-lead N
+//! restore-cluster [cluster=N] [floor=N] [hold=MS]                  end-restore-hold        token-lead N    restore-date MS
 //! deliveries ended|abandoned|lost|withdrawn LEASE REQUEST POSITION [+ LEASE REQUEST POSITION]...
 //! token-add NAME HASH ROLE [PREFIX]...    token-rotate NAME HASH [overlap=MS]    token-remove NAME
 //!     (to add or rotate with terms: [expires=MS] or [subject=TEXT [keys=TEXT]])
@@ -321,6 +321,13 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
             note: ResultMessage::shortened(note),
         },
         ["retire", name] => StoredCommand::Retire { lock: lock(name) },
+        ["time-zone", name, zone] => StoredCommand::SetTimeZone {
+            lock: lock(name),
+            zone: TimeZoneName::new(zone).unwrap(),
+        },
+        ["restore-date", unix_ms] => StoredCommand::SetRestoreDate {
+            unix_ms: number(unix_ms),
+        },
         ["date", unix_ms] => StoredCommand::SetDate {
             unix_ms: number(unix_ms),
         },
@@ -383,8 +390,14 @@ pub fn command(words: &mut Words<'_>) -> Option<StoredCommand> {
                 },
             }
         }
-        ["settings"] => StoredCommand::ChangeSettings {
-            settings: words.settings(),
+        ["settings"] => match (words.settings(), words.number("run_retention_ms")) {
+            (settings, None) => StoredCommand::ChangeSettings { settings },
+            (others, Some(run_retention_ms)) => StoredCommand::ChangeCompleteSettings {
+                settings: Settings {
+                    run_retention_ms,
+                    ..others
+                },
+            },
         },
         ["model-version", version] => StoredCommand::RaiseModelVersion {
             model_version: model_version(number(version)),

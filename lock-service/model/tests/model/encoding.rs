@@ -64,7 +64,10 @@ const COMMANDS: &str = "
     forget-all job | 24 01 036a6f62
     token-rotate ci 3 expires=300 | 25 01 026369 03x32 00 00 ac02 01 09x32 07
     revoke A repeated=1 | 26 07 41x16
-    token-add pod 4 lock subject=s keys=k | 25 00 03706f64 04x32 01 00 01 0169 0161 0173 01016b";
+    token-add pod 4 lock subject=s keys=k | 25 00 03706f64 04x32 01 00 01 0169 0161 0173 01016b
+    settings run_retention_ms=3600000 | 27 SETTINGS 80dddb01
+    time-zone job UTC | 28 036a6f62 03555443
+    restore-date 300 | 29 ac02";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
@@ -180,6 +183,12 @@ fn encoding_of_snapshots_does_not_change() {
             "now=430 retire weekly",
             "now=440 token-rotate ci 4 expires=300",
             "now=450 token-add pod 5 lock subject=s keys=k",
+        ]),
+        snapshot_after(&[
+            "now=460 model-version 13",
+            "now=470 settings run_retention_ms=3600000",
+            "now=480 time-zone nightly Europe/Berlin",
+            "now=490 restore-date 300",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

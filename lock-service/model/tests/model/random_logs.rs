@@ -58,7 +58,7 @@ const ALL: &str = "
     Bootstrapped Ticked LeaseOpened Granted(Granted Queued(Queued Renewed( Released( Cancelled(Waiting
     Cancelled(Granted Cancelled(Decided Cancelled(Unknown Revoked Ended SettingsChanged ModelVersionRaised
     Restored RestoreHoldEnded DelayEnded QuotaChanged LocksChanged TokensChanged DeliveriesNoted Queued WaitEnded Expired Forced
-    Updated TokenLeadSet TokensRaised Finished Forgotten DateSet Noted Retired ForgottenAll";
+    Updated TokenLeadSet TokensRaised Finished Forgotten DateSet Noted Retired ForgottenAll TimeZoneSet RestoreDateSet";
 
 const REFUSALS: &str = "
     NotBootstrapped InvalidSettings(SettingsError TooLong LockCount TokenCount TtlOutOfBounds TtlDiffers
@@ -66,9 +66,9 @@ const REFUSALS: &str = "
     Cancelled LeaseEnded LeaseNotFound TokenStale LockNamedTwice PermitsOutOfBounds LockDelayTooLong
     ModeMismatch RestoreHold TokenFloorTooHigh ModelVersionGoesBack NeedsModelVersion MinimumHoldTooLong
     MinimumHoldNotExclusive LockDiffers SecretNeeded Outdated Tokens(LastAdministrator
-    JobNeedsOneLock RunOver(RunOver HoldNotRecorded ResultDiffers HistoryInUse NotRepeated";
+    JobNeedsOneLock RunOver(RunOver HoldNotRecorded ResultDiffers HistoryInUse NotRepeated LeaseNeverExpires";
 
-/// Runs a random log, and then moves the clock until everything has ended. Revokes the leases that never expire.
+/// Runs a random log, and then moves the clock until everything has ended. Ends what never expires.
 fn run(
     mut workload: Workload,
     steps: u64,
@@ -87,13 +87,15 @@ fn run(
     for _ in 0..10_000 {
         let table = &checked.table;
         let endless = table.leases(None).next().map(|lease| lease.lease);
-        let (now, command) = match (table.next_deadline(), endless) {
-            (Some(now), _) => (now.max(table.clock()), StoredCommand::Tick),
-            (None, Some(lease)) => (
+        let blocked = table.locks_blocked_forever().next().cloned();
+        let (now, command) = match (table.next_deadline(), endless, blocked) {
+            (Some(now), ..) => (now.max(table.clock()), StoredCommand::Tick),
+            (None, Some(lease), _) => (
                 table.clock(),
-                StoredCommand::RevokeById { lease, now: false },
+                StoredCommand::RevokeById { lease, now: true },
             ),
-            (None, None) => break,
+            (None, None, Some(lock)) => (table.clock(), StoredCommand::EndDelay { lock }),
+            (None, None, None) => break,
         };
         let entry = next_entry(table, now.0);
         apply(&mut checked, entry, &command);

@@ -18,6 +18,15 @@ pub fn check_reads(checked: &Checked) -> Result<(), String> {
     ensure(*table.settings() == expected.settings, "settings")?;
     ensure(table.quota() == expected.quota, "quota")?;
     ensure(table.token_lead() == expected.token_lead, "token lead")?;
+    ensure(
+        table.restored_unix_ms() == expected.restored_unix_ms,
+        "date of the restore",
+    )?;
+    let delays = expected.delays.iter();
+    let endless = delays
+        .filter(|(_, it)| it.until == Timestamp::NEVER)
+        .map(|(lock, _)| lock);
+    ensure(table.locks_blocked_forever().eq(endless), "blocked locks")?;
     for (principal, usage) in table.usage() {
         ensure(usage == expected.usage(principal), "usage")?;
     }

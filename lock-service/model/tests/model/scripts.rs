@@ -5,8 +5,9 @@
 //! test writes the actual results into the scripts. Review the diff afterwards.
 //!
 //! These lines show the state: `locks [PREFIX]`, `leases`, `fence LOCK TOKEN`, `deadline`, `tokens`, `access-tokens`,
-//! `usage`, `history LOCK`, `due LOCK`, `needed-restore-hold`, `safe-to-replay LEASE TOKEN` and `events [AFTER]`. The
-//! line `restore` writes a snapshot, and continues with the state read from it.
+//! `usage`, `history LOCK`, `due LOCK`, `needed-restore-hold`, `safe-to-replay LEASE TOKEN`,
+//! `may-follow-lost LOCK TOKEN` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the state
+//! read from it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -114,6 +115,14 @@ impl Runner {
                 let tokens = [FencingToken(token.parse().unwrap())];
                 let is_safe = table.is_release_safe_to_replay(lease(id), &tokens);
                 vec![is_safe.to_string()]
+            }
+            ["may-follow-lost", name, token] => {
+                let token = FencingToken(token.parse().unwrap());
+                vec![
+                    table
+                        .may_follow_lost_attempt(&lock(name), token)
+                        .to_string(),
+                ]
             }
             ["tokens"] => vec![format!("the last is {}", table.token_counter())],
             ["events"] => table.events().map(event).collect(),

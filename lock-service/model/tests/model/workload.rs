@@ -3,7 +3,8 @@
 //! same seed gives the same commands.
 
 use lock_model::{
-    Entry, FencingToken, LeaseId, LockName, LockTable, ModelVersion, StoredCommand, Timestamp,
+    Entry, FencingToken, LeaseId, LockName, LockTable, ModelVersion, NEVER_MS, StoredCommand,
+    Timestamp,
 };
 
 use crate::commands::{Words, command};
@@ -61,7 +62,7 @@ pub struct Workload {
     moments: Vec<String>,
 }
 
-const VERSIONS: [u64; 11] = [1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
+const VERSIONS: [u64; 12] = [1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13];
 
 /// The values to choose from for each setting. They are small, so that limits and caps are sometimes reached.
 const SETTINGS: [(&str, &[u64]); 16] = [
@@ -190,9 +191,9 @@ impl Workload {
             let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
             let version = self.random.from(&VERSIONS);
             let version = if self.has_long_entries {
-                self.random.rarely(4, 10, 12)
+                self.random.rarely(4, 10, 13)
             } else if self.has_jobs || self.has_pools {
-                self.random.from(&[9, 11, 12, 12, 12])
+                self.random.from(&[9, 11, 12, 13, 13])
             } else if self.has_absent_clients {
                 version.max(7)
             } else {
@@ -376,6 +377,7 @@ impl Workload {
             (0, _) => format!("forget {lock}"),
             (1 | 2, _) => format!("forget {lock} v{run}"),
             (3, _) => format!("date {date}"),
+            (19, _) => format!("time-zone {lock} zone{run}"),
             (20, _) => format!("retire {lock}"),
             (21, _) => format!("forget-all other {lock} {lock}"),
             (22 | 23, Some(hold)) => {
@@ -430,6 +432,12 @@ impl Workload {
             return self.deliveries(table);
         }
         let now = if self.random.one_in(2) { " now" } else { "" };
+        // Few leases never expire, so other lines would rarely meet one.
+        if let Some(endless) = table.leases(None).find(|it| it.ttl_ms == NEVER_MS)
+            && self.random.one_in(10)
+        {
+            return format!("revoke-by-id {}{now}", char::from(endless.lease.0[0]));
+        }
         match self.random.below(1_000) {
             0..=449 => self.acquire(table),
             450..=649 => {
@@ -479,7 +487,14 @@ impl Workload {
             915..=917 => {
                 let cap = self.random.rarely(5, " expiry_cap=0", "");
                 let settings = self.settings(table.rules().remembers_by_time());
-                format!("settings {settings}{cap}")
+                let retention = self.random.from(&[
+                    "",
+                    "",
+                    "",
+                    "run_retention_ms=1",
+                    "run_retention_ms=3600000",
+                ]);
+                format!("settings {settings}{cap} {retention}")
             }
             918 => format!("model-version {}", self.random.from(&VERSIONS)),
             919 => {
@@ -515,6 +530,8 @@ impl Workload {
             980 => "end-restore-hold".to_owned(),
             981..=989 => self.token_change(),
             990..=992 => format!("token-lead {}", self.random.below(9)),
+            996 => format!("restore-date {}", self.date()),
+            997 | 998 => format!("change key free grant {} v never", self.lease()),
             993..=995 => {
                 let floor = self.random.below(3_000) + self.random.rarely(4, 1 << 30, 0);
                 format!("raise-tokens {floor}")

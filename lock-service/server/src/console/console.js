@@ -424,7 +424,9 @@ function drawLocks(data) {
     h('td', null, lock.holders > 0 && (lock.owner || '(no name)'), lock.holders > 1 && h('span', { class: 'quiet' }, ` and ${lock.holders - 1} more`),
       lock.silent_ms !== null && h('span', { class: 'warn' }, `, not renewed for ${duration(since(lock.silent_ms, data.at))}`),
       lock.never_expires && h('span', { class: 'quiet' }, ', never expires'),
-      lock.delay && h('span', { class: 'warn' }, lock.holders > 0 ? ', ' : '', `${DELAYS[lock.delay.reason]}, ${duration(left(lock.delay.remaining_ms, data.at))} left`)),
+      lock.delay && h('span', { class: 'warn' }, lock.holders > 0 ? ', ' : '', lock.delay.remaining_ms >= NEVER_MS
+        ? 'blocked since a restore, until an administrator frees it'
+        : `${DELAYS[lock.delay.reason]}, ${duration(left(lock.delay.remaining_ms, data.at))} left`)),
     h('td', { class: 'number' }, lock.held_ms !== null && duration(since(lock.held_ms, data.at))),
     h('td', { class: 'number', 'data-label': lock.waiting > 0 && 'waiting:' }, lock.waiting > 0 && h('span', { class: 'warn' }, lock.waiting.toLocaleString('en'))));
   const shown = { all: data.all, waited: data.waited, delayed: data.delayed }[state.show];
@@ -518,8 +520,10 @@ function drawLock(data, name) {
     ? ['Held by ', h('b', null, owner(holder.owner)), data.holder_count > 1 && ` and ${data.holder_count - 1} more`, ` for ${duration(since(holder.age_ms, data.at))}.`]
     : [data.delay || data.queue.length > 0 ? 'Nobody holds it.' : 'It is free.'];
   const delay = data.delay && [
-    h('p', { class: 'warn' }, `Nobody ${holder ? 'else ' : ''}can get it for another ${duration(left(data.delay.remaining_ms, data.at))}: it is ${DELAYS[data.delay.reason]}.`),
-    mayFree(name) && !holder && data.delay.reason !== 'restored' && h('button', { onclick: () => endDelay(name) }, 'End this delay…'),
+    h('p', { class: 'warn' }, data.delay.remaining_ms >= NEVER_MS
+      ? 'Nobody can get it until an administrator frees it: it was held without a TTL before a restore.'
+      : `Nobody ${holder ? 'else ' : ''}can get it for another ${duration(left(data.delay.remaining_ms, data.at))}: it is ${DELAYS[data.delay.reason]}.`),
+    mayFree(name) && !holder && data.delay.reason !== 'restored' && h('button', { onclick: () => endDelay(name, data.delay) }, 'End this delay…'),
   ];
   // The history already tells when its holds began and ended.
   const recorded = new Set(data.history?.holds.map((hold) => hold.token));
@@ -686,21 +690,31 @@ function free(data, holder, lease, others) {
   ];
   const choices = [
     choice('later', alive.remaining === Infinity
-      ? 'Keep it blocked. This lease never expires, so you will have to end the delay yourself.'
+      ? `Change nothing. This lease never expires, so no delay can wait for ${who} to stop.`
       : `Keep the lock blocked until ${who} must have stopped: for ${duration(closed)}, or longer if it has a lock delay.`),
     choice('now', `Release it immediately. Only safe if ${who} has certainly stopped.`),
   ];
   ask(data.lock, 'Free', explanation, choices, 'Force-release', async (form) => {
     const body = { lock: data.lock, token: holder.token, lease_id: holder.lease_id, now: form.get('when') === 'now' };
+    if (!body.now && alive.remaining === Infinity) return 'Nothing was changed.';
+    if (lease) await checkSameLocks(lease);
     await post('/v1/locks/force-release', body);
     return `The lease of ${who} was revoked.`;
   });
 }
 
-function endDelay(lock) {
+/** Throws if the lease has acquired a lock since it was shown. */
+async function checkSameLocks(shown) {
+  const key = (hold) => `${hold.token} ${hold.lock}`;
+  const seen = new Set(shown.holds.map(key));
+  const added = (await get(`/v1/leases/${shown.lease_id}`)).holds.find((hold) => !seen.has(key(hold)));
+  if (added) throw new Error(`The lease has acquired ${added.lock} meanwhile. Nothing was changed: look at it again.`);
+}
+
+function endDelay(lock, delay) {
   const explanation = h('p', null, 'The next request gets the lock at once. This is only safe if the last holder has certainly stopped.');
   ask(lock, 'End the delay of', explanation, null, 'End the delay', async () => {
-    await post('/v1/locks/end-delay', { lock });
+    await post('/v1/locks/end-delay', { lock, delay_id: delay.delay_id });
     return 'The delay has ended.';
   });
 }

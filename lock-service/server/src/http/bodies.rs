@@ -200,6 +200,7 @@ macro_rules! settings_fields {
             metadata_max_bytes: from.metadata_max_bytes,
             value_max_bytes: from.value_max_bytes,
             lock_delay_max_ms: from.lock_delay_max_ms,
+            run_retention_ms: from.run_retention_ms,
         }
     }};
 }

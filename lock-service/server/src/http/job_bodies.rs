@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_api::{
     HistorySummary, JobHealth, JobResult, LockName, RecordedHold, RunName, RunState, RunView,
 };
-use lock_model::{Dated, DueDate, History, HoldEnd, Timestamp};
+use lock_model::{Dated, DueDate, History, HoldEnd, LockTable, Timestamp};
 
 use super::bodies::{lease_end, release_reason};
 
@@ -42,6 +42,7 @@ pub fn health(history: &History, now: Dated) -> JobHealth {
     (health.due_unix_ms, health.overdue) = (due, overdue);
     health.hanging = history.open_hold().is_some_and(is_hanging);
     health.retired = history.due == DueDate::Retired;
+    health.time_zone.clone_from(&history.time_zone);
     health
 }
 
@@ -115,7 +116,8 @@ pub fn recorded_hold(hold: &lock_model::RecordedHold, clock: Timestamp) -> Recor
     }
 }
 
-pub fn run(history: &History, run: &RunName) -> Option<RunView> {
+pub fn run(table: &LockTable, lock: &LockName, run: &RunName) -> Option<RunView> {
+    let history = table.history(lock)?;
     if let Some(hold) = history.open_hold().filter(|_| history.is_running(run)) {
         return Some(RunView {
             state: RunState::Running,
@@ -123,7 +125,7 @@ pub fn run(history: &History, run: &RunName) -> Option<RunView> {
             token: hold.token,
         });
     }
-    let last = history.last_attempt(run)?;
+    let last = table.last_attempt(lock, run)?;
     Some(RunView {
         state: match last.result {
             Some(JobResult::Succeeded) => RunState::Succeeded,

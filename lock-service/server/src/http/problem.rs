@@ -5,7 +5,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use derive_more::From;
 use lock_api::{
-    BlockReason, END_EARLIER, ErrorCode, InvalidRequest, LockName, Obstacle, Outcome,
+    BlockReason, END_EARLIER, ErrorCode, InvalidRequest, LockName, NEVER_MS, Obstacle, Outcome,
     PROBLEM_CONTENT_TYPE, Position, Problem,
 };
 use lock_model::{Field, JobResult, Limit, LockHeldReason, Refusal, TokenRefusal};
@@ -289,7 +289,8 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             )
         },
         Refusal::RunOver(last) => Problem {
-            token: Some(last.token),
+            // The record of an old run has none.
+            token: Some(last.token).filter(|token| token.0 > 0),
             ..match last.result {
                 Some(JobResult::Succeeded) => plain(ErrorCode::RunDone, "; there is nothing to do"),
                 Some(JobResult::Failed) => plain(
@@ -311,6 +312,10 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
         },
         Refusal::NotRepeated => plain(ErrorCode::Unauthenticated, ""),
         Refusal::ResultDiffers => invalid("result", ""),
+        Refusal::LeaseNeverExpires => invalid(
+            "now",
+            "; nothing was changed. Stop the holder, and then send `now`: true",
+        ),
         Refusal::HistoryInUse { lock } => Problem {
             lock: Some(lock.clone()),
             ..plain(
@@ -362,6 +367,12 @@ pub fn obstacle(lock: &LockName, reason: &LockHeldReason) -> Obstacle {
                 "is in its lock delay for another {remaining_ms} ms, because its last holder lost it"
             );
             (BlockReason::Delayed, Some(*remaining_ms), why)
+        }
+        LockHeldReason::HeldBack {
+            remaining_ms: NEVER_MS,
+        } => {
+            let why = "stays blocked until an administrator frees it, because it was held without a TTL before a restore";
+            (BlockReason::HeldBack, None, why.to_owned())
         }
         LockHeldReason::HeldBack { remaining_ms } => {
             let why = format!(

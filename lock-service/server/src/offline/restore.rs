@@ -1,7 +1,7 @@
 //! `palisaded restore`: creates the data directory of a new cluster's first node from a backup.
 //!
 //! The command works offline. It applies `Operation::Restore` to the state in the backup: every lease ends, fencing
-//! tokens are raised, and no lock is granted for a while. Access tokens end too, unless --keep-tokens names them,
+//! tokens are raised, and no lock is granted for a while. The new cluster has the newest model version. Access tokens end too, unless --keep-tokens names them,
 //! because the backup may contain access tokens that were removed later.
 
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use anyhow::bail;
 use clap::Args;
 use humantime::format_rfc3339_millis;
 use lock_api::END_EARLIER;
-use lock_model::{ClusterId, FencingToken, LockTable, NEVER_MS, Operation, Response};
+use lock_model::{ClusterId, FencingToken, LockTable, ModelVersion, Operation, Response};
 use raft_core::{BackupInfo, EntryContext, StartError, StateMachine};
 
 use crate::cluster_clock::{token_floor, token_floor_at, unix_ms};
@@ -94,47 +94,41 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
                             backup: &BackupInfo|
      -> anyhow::Result<()> {
         check_clock(backup)?;
-        without_expiry = state
-            .table
-            .leases(None)
-            .filter(|lease| lease.ttl_ms == NEVER_MS)
-            .count();
         let needed_hold_ms = state.table.needed_restore_hold_ms();
         needed_hold = Duration::from_millis(needed_hold_ms);
         let lead = token_lead(&state.table, backup).max(floor.0 - lowest.0);
         has_new_lead = lead > state.table.token_lead();
-        // End all leases, and grant no locks for a while, because their old holders may still work.
-        let operation = Operation::Restore {
-            cluster_id: ClusterId(cluster.0.to_be_bytes()),
-            token_floor: FencingToken(lowest.0.saturating_add(lead)),
-            hold_ms: args.hold_ms.unwrap_or(needed_hold_ms),
-        };
-        match state.apply(entry, operation.into())?.response {
-            Response::Refused(refusal) => {
-                bail!("the backup cannot be restored: {refusal}");
-            }
-            Response::Restored { hold_ms, .. } => {
-                hold = Duration::from_millis(hold_ms);
-            }
-            other => bail!("unexpected response of the lock table: {other:?}"),
-        }
         // Replace the access tokens, because the backup may contain some that were removed later.
         tokens = RestoredTokens::choose(&state.table, &args.keep_tokens)?;
-        let can_store_lead = state.table.rules().remembers_for_restore();
-        let operations = tokens
-            .iter()
-            .flat_map(|tokens| tokens.changes())
-            .map(|change| Operation::ChangeAccessToken {
-                change,
-                terms: None,
-            })
-            .chain(can_store_lead.then_some(Operation::SetTokenLead { lead }));
-        for (ordinal, operation) in (1..).zip(operations) {
+        let token_changes = tokens.iter().flat_map(|tokens| tokens.changes());
+        let operations = [
+            // Older rules would free the locks that never expire, and could not store the date and the lead.
+            Operation::RaiseModelVersion {
+                model_version: ModelVersion::LATEST,
+            },
+            // End all leases, and grant no locks for a while, because their old holders may still work.
+            Operation::Restore {
+                cluster_id: ClusterId(cluster.0.to_be_bytes()),
+                token_floor: FencingToken(lowest.0.saturating_add(lead)),
+                hold_ms: args.hold_ms.unwrap_or(needed_hold_ms),
+            },
+            Operation::SetTokenLead { lead },
+            Operation::SetRestoreDate { unix_ms: unix_ms() },
+        ]
+        .into_iter()
+        .chain(token_changes.map(|change| Operation::ChangeAccessToken {
+            change,
+            terms: None,
+        }));
+        for (ordinal, operation) in (0..).zip(operations) {
             let entry = EntryContext { ordinal, ..entry };
-            if let Response::Refused(why) = state.apply(entry, operation.into())?.response {
-                bail!("the access tokens cannot be changed: {why}");
+            match state.apply(entry, operation.into())?.response {
+                Response::Refused(refusal) => bail!("the backup cannot be restored: {refusal}"),
+                Response::Restored { hold_ms, .. } => hold = Duration::from_millis(hold_ms),
+                _ => {}
             }
         }
+        without_expiry = state.table.locks_blocked_forever().count();
         match &tokens {
             Some(tokens) => tokens.write(&args.admin_token),
             None => Ok(()),
@@ -187,15 +181,12 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     if has_new_lead {
         tracing::warn!(
             "the new fencing tokens are further ahead of the clock than older backups record. Make a new backup as soon as \
-             the cluster runs, after `palisade members finish-upgrade`: restoring an older one needs a --token-floor above \
-             all fencing tokens that this cluster has issued"
+             the cluster runs: restoring an older one needs a --token-floor above all fencing tokens that this cluster has issued"
         );
     }
     if without_expiry > 0 {
-        // These holders never give up their locks, so no waiting time is long enough.
         tracing::warn!(
-            "{without_expiry} locks of the backup never expire, and are free after that time: stop their old holders \
-             first"
+            "{without_expiry} locks of the backup never expire, so they stay blocked. `palisade status` lists them"
         );
     }
     Ok(hold)

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use axum::extract::State;
 use lock_api::{
-    ClockResponse, ClusterResponse, Consistency, END_EARLIER, ErrorCode, NodeResponse,
-    ReadyResponse, VersionResponse,
+    BLOCKED_TOPIC, ClockResponse, ClusterResponse, Consistency, END_EARLIER, ErrorCode,
+    NodeResponse, ReadyResponse, VersionResponse,
 };
+use lock_model::LockTable;
 use raft_core::simulated_host::spawn_blocking;
 
 use super::extract::RequestOptions;
@@ -19,13 +20,14 @@ use crate::http::problem::{Failure, unavailable};
 
 /// Released command lines give `GET /v1/cluster` one second.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(700);
+const MAX_NAMED_LOCKS: usize = 20;
 
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
-    Ok(Json::new(
-        &app.verdicts.describe(service, LEADER_TIMEOUT).await?,
-    ))
+    let mut cluster = app.verdicts.describe(service, LEADER_TIMEOUT).await?;
+    name_blocked_locks(&mut cluster, &service.table(), &caller);
+    Ok(Json::new(&cluster))
 }
 
 /// `GET /v1/cluster/health`: like `GET /v1/cluster`, after an attempt to commit an entry.
@@ -36,9 +38,31 @@ pub async fn health(
 ) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
-    Ok(Json::new(
-        &app.verdicts.check(service, options.deadline()).await?,
-    ))
+    let mut cluster = app.verdicts.check(service, options.deadline()).await?;
+    name_blocked_locks(&mut cluster, &service.table(), &caller);
+    Ok(Json::new(&cluster))
+}
+
+/// The verdict itself names no lock, because callers with different prefixes share it.
+fn name_blocked_locks(cluster: &mut ClusterResponse, table: &LockTable, caller: &Caller) {
+    let mut findings = cluster.verdict.iter_mut().flat_map(|it| &mut it.findings);
+    let Some(finding) = findings.find(|it| it.topic == BLOCKED_TOPIC) else {
+        return;
+    };
+    let locks = table.locks_blocked_forever();
+    let mut readable = locks.filter(|lock| caller.may(Role::Read, lock.as_str()));
+    let shown = Vec::from_iter(
+        readable
+            .by_ref()
+            .take(MAX_NAMED_LOCKS)
+            .map(|lock| format!("\"{lock}\"")),
+    );
+    if !shown.is_empty() {
+        finding.text += &format!(": {}", shown.join(", "));
+    }
+    if readable.next().is_some() {
+        finding.text += ", and more that `palisade locks` lists";
+    }
 }
 
 pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse> {

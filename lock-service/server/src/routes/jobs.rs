@@ -1,14 +1,15 @@
 //! The routes for jobs: they start and finish recorded holds, and show and delete histories.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use axum::http::header;
 use axum::response::IntoResponse;
 use lock_api::{
     ErrorCode, FinishRequest, FinishResponse, ForgetOldRequest, ForgetOldResponse, ForgetRequest,
     ForgetResponse, HistoriesQuery, HistoryPage, HistoryQuery, HistoryResponse, LockName,
-    NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, RunState, StartRequest,
-    StartedResponse,
+    MAX_RUN_LEAD_MS, NoteRequest, NoteResponse, RetireRequest, RetireResponse, RunName, RunState,
+    StartRequest, StartedResponse, TimeZoneRequest, TimeZoneResponse,
 };
 use lock_model::{
     Dated, History, Job, LockTable, ModelVersion, Operation, Refusal, Report, Response, Schedule,
@@ -44,15 +45,22 @@ pub async fn start(call: Call<StartRequest>) -> Reply<StartedResponse> {
     let version = schedule.map_or(ModelVersion::V9, |_| ModelVersion::V10);
     call.require_version(version).await?;
     let service = app.service()?;
+    if let Some(scheduled) = call.request.scheduled_unix_ms {
+        check_lead(scheduled, majority_date(&call).await?)?;
+    }
     let granted = acquire_for(call.with_request(request), Some(Job { once, schedule }))
         .await
         .map_err(|failure| service.read(|table| add_last_attempt(failure, table, &lock)))?;
     let (token, position) = (granted.token.unwrap_or_default(), granted.position);
     // This node has applied the grant. So if the history lacks the hold, the hold is over.
-    let attempt = service
-        .read(|table| Some(table.history(&lock)?.hold(token)?.attempt.clone()))
+    let (attempt, may_follow_lost) = service
+        .read(|table| {
+            let attempt = table.history(&lock)?.hold(token)?.attempt.clone();
+            Some((attempt, table.may_follow_lost_attempt(&lock, token)))
+        })
         .ok_or_else(|| refused(&Refusal::GrantEnded { token }, position))?;
     let previous_attempt = match &attempt {
+        Some(_) if may_follow_lost => Some(RunState::Unfinished),
         Some(attempt) if attempt.follows_failure => Some(RunState::Failed),
         Some(attempt) if attempt.number > 1 => Some(RunState::Unfinished),
         _ => None,
@@ -63,6 +71,24 @@ pub async fn start(call: Call<StartRequest>) -> Reply<StartedResponse> {
         previous_attempt,
     };
     Ok(Json::at(position, &body))
+}
+
+async fn majority_date<T>(call: &Call<T>) -> Result<Option<u64>, Failure> {
+    let (members, node) = (&call.app.verdicts.members, call.service()?.node());
+    Ok(members.majority_date(node, call.options.deadline()).await)
+}
+
+/// A success would use up the run before its time has come.
+fn check_lead(scheduled_unix_ms: u64, now_unix_ms: Option<u64>) -> Result<(), Failure> {
+    let lead_ms = now_unix_ms.map_or(0, |now| scheduled_unix_ms.saturating_sub(now));
+    if lead_ms <= MAX_RUN_LEAD_MS {
+        return Ok(());
+    }
+    let lead = humantime::format_duration(Duration::from_mins(lead_ms.div_ceil(60_000)));
+    let why = format!(
+        "the run is {lead} ahead of a majority of the nodes' clocks, so it cannot start yet"
+    );
+    Err(invalid_field("scheduled_unix_ms", why))
 }
 
 fn schedule_of(request: &StartRequest) -> Option<Schedule> {
@@ -140,16 +166,30 @@ pub async fn note(call: Call<NoteRequest>) -> Reply<NoteResponse> {
     Ok(Json::at(position, &NoteResponse { position }))
 }
 
+pub async fn time_zone(call: Call<TimeZoneRequest>) -> Reply<TimeZoneResponse> {
+    let TimeZoneRequest { lock, time_zone } = call.request.clone();
+    call.caller.check(Role::Lock, lock.as_str())?;
+    let operation = Operation::SetTimeZone {
+        lock,
+        zone: time_zone,
+    };
+    let (Response::TimeZoneSet { existed }, position) = call.propose(&operation).await? else {
+        return Err(unexpected(&operation));
+    };
+    Ok(Json::at(position, &TimeZoneResponse { existed, position }))
+}
+
 pub async fn history(call: Call<HistoryQuery>) -> Reply<HistoryResponse> {
     let HistoryQuery {
         lock,
         run,
         consistency,
-    } = call.request;
+    } = call.request.clone();
     call.caller.check(Role::Read, lock.as_str())?;
     let (service, _) = service_for_read(&call.app, &call.options, consistency).await?;
+    let date = majority_date(&call).await?.unwrap_or_else(unix_ms);
     let work = service.read(|table| table.history(&lock).map_or(0, |it| it.holds.len())) as u64;
-    let build = move |table: &LockTable| view_history(table, lock, run);
+    let build = move |table: &LockTable| view_history(table, lock, run, date);
     service
         .build_response(
             work,
@@ -160,18 +200,28 @@ pub async fn history(call: Call<HistoryQuery>) -> Reply<HistoryResponse> {
         .await
 }
 
-fn view_history(table: &LockTable, lock: LockName, run: Option<RunName>) -> Json<HistoryResponse> {
-    let (empty, now) = (History::default(), now(table));
+fn view_history(
+    table: &LockTable,
+    lock: LockName,
+    run: Option<RunName>,
+    unix_ms: u64,
+) -> Json<HistoryResponse> {
+    let (empty, clock) = (History::default(), table.clock());
+    let now = Dated { clock, unix_ms };
     let history = table.history(&lock).unwrap_or(&empty);
     let holds = job_bodies::holds(history, now.clock).into_iter().rev();
     let last_success = history.last_success.as_ref();
+    let mut health = job_bodies::health(history, now);
+    health.restored_unix_ms = table.restored_unix_ms();
     let body = HistoryResponse {
         holds: holds
             .filter(|hold| run.is_none() || hold.run == run)
             .collect(),
         last_success: last_success.map(|it| job_bodies::recorded_hold(it, now.clock)),
-        run: run.as_ref().and_then(|run| job_bodies::run(history, run)),
-        health: job_bodies::health(history, now),
+        run: run
+            .as_ref()
+            .and_then(|run| job_bodies::run(table, &lock, run)),
+        health,
         lock,
         unix_ms: now.unix_ms,
         position: table.last_position(),

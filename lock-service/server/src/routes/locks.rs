@@ -1,12 +1,13 @@
 //! The routes that show locks, release them by force, and end their delays.
 
 use lock_api::{
-    BlockReason, END_EARLIER, EndDelayRequest, EndDelayResponse, ForceReleaseRequest, HolderView,
-    LockDelay, LockName, LockPage, LockResponse, LockValue, LockView, LocksQuery, Mode, Obstacle,
-    RevokeLeaseResponse, WaiterView,
+    BlockReason, END_EARLIER, EndDelayRequest, EndDelayResponse, ErrorCode, ForceReleaseRequest,
+    HolderView, LockDelay, LockName, LockPage, LockResponse, LockValue, LockView, LocksQuery, Mode,
+    NEVER_MS, Obstacle, RevokeLeaseResponse, WaiterView,
 };
 use lock_model::{
-    DelayReason, LockHeldReason, LockTable, ObstacleView, Operation, Refusal, Response,
+    DelayReason, DelayView, LockHeldReason, LockTable, ModelVersion, ObstacleView, Operation,
+    Refusal, Response,
 };
 
 use super::audit::log_unless_done;
@@ -16,7 +17,7 @@ use super::schema::Locks;
 use super::{Reply, service_for_read};
 use crate::auth::{Caller, Role};
 use crate::http::json::Json;
-use crate::http::problem::{self, invalid_field};
+use crate::http::problem::{self, Failure, invalid_field};
 use crate::service::unexpected;
 
 /// How many holders, and how many waiters, are shown for a lock. Fewer holders are shown if their values are long.
@@ -115,11 +116,25 @@ pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLease
 pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
     let (by, lock) = (call.caller.name(), &call.request.lock);
     call.caller.check(Role::Admin, lock.as_str())?;
-    let operation = Operation::EndDelay { lock: lock.clone() };
+    call.service()?
+        .node()
+        .read_barrier(call.options.deadline())
+        .await?;
+    // A delay that begins after this read outdates the command, and is then looked at again.
+    let proposed = call.propose_from(|table| {
+        let delay = table.lock(lock, 0).and_then(|it| it.delay);
+        match (call.request.delay_id, delay) {
+            (Some(seen), Some(delay)) if seen != delay_id(delay) => Err(Failure::new(
+                ErrorCode::DelayChanged,
+                format!("the lock {lock} has another delay by now; nothing was changed. Look at the lock again"),
+            )),
+            _ => Ok(Operation::EndDelay { lock: lock.clone() }),
+        }
+    });
     let what = format!("end of the delay of {lock}");
-    let ended = log_unless_done(by, &what, call.propose(&operation)).await?;
+    let ended = log_unless_done(by, &what, proposed).await?;
     let (Response::DelayEnded { remaining_ms }, position) = ended else {
-        return Err(unexpected(&operation));
+        return Err(unexpected(&call.request));
     };
     tracing::warn!(target: "audit", by, %lock, remaining_ms, "ended a delay");
     let body = EndDelayResponse {
@@ -127,6 +142,11 @@ pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
         position,
     };
     Ok(Json::at(position, &body))
+}
+
+/// A later delay of the same lock ends at another time.
+fn delay_id(delay: DelayView) -> u64 {
+    delay.until.0.min(NEVER_MS)
 }
 
 /// Builds the view of a lock that the caller may read. Hides other locks that the caller may not read.
@@ -170,6 +190,10 @@ fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> 
     let delay = lock.delay.map(|delay| LockDelay {
         reason: delay_reason(delay.reason, table),
         remaining_ms: clock.ms_until(delay.until),
+        // Until then, a node of an older build could get the request, and reject the field.
+        delay_id: table
+            .has_version(ModelVersion::V13)
+            .then(|| delay_id(delay)),
     });
     // The first waiter may be blocked by another lock, which the caller may not be allowed to read.
     let may_see = |obstacle: &ObstacleView| caller.may(Role::Read, obstacle.lock.as_str());
@@ -238,7 +262,9 @@ pub(super) fn obstacle_to(
 
 fn obstacle(view: ObstacleView, table: &LockTable) -> Obstacle {
     let mut found = problem::obstacle(&view.lock, &view.reason);
-    if let LockHeldReason::HeldBack { remaining_ms } = view.reason
+    if let LockHeldReason::HeldBack {
+        remaining_ms: remaining_ms @ ..NEVER_MS,
+    } = view.reason
         && table.restore_hold_until().is_some()
     {
         let refusal = Refusal::RestoreHold { remaining_ms };

@@ -39,6 +39,7 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
             limit.table_bytes(),
             limit.access_token_bytes(),
             limit.history_ratio(&table),
+            limit.old_run_ratio(&table),
         );
         set_request_gauges(service.waiters.len(), service.events.watches());
     }

@@ -207,6 +207,7 @@ fn authenticated_api() -> Api {
         .post(path::FORGET, jobs::forget)
         .post(path::NOTE, jobs::note)
         .post(path::RETIRE, jobs::retire)
+        .post(path::TIME_ZONE, jobs::time_zone)
         .post(path::FORGET_OLD, jobs::forget_old)
         .get(path::HISTORIES, jobs::histories, histories)
         .get(path::JOB_METRICS, jobs::job_metrics, job_metrics)

@@ -17,6 +17,9 @@ use crate::http::problem::{Failure, unavailable};
 /// The table may take a quarter of the memory. A node that installs a snapshot has two tables, and a node that writes
 /// one keeps what has changed meanwhile. The rest is for the log, the connections and the allocator.
 const TABLE_SHARE: u64 = 4;
+/// Besides that, old runs may take this many eighths of the table's limit. With 1 GiB, one access token's share then holds
+/// ten jobs that run every minute, below the threshold of the alert.
+const OLD_RUN_EIGHTHS: u64 = 5;
 /// The commands that one node has in flight may add this part of the limit. The table does not show them yet, so it can
 /// exceed its limit by this much for each node.
 const IN_FLIGHT_SHARE: u64 = 32;
@@ -81,6 +84,36 @@ impl MemoryLimit {
         ratio(None).max(ratio(table.largest_history_user()))
     }
 
+    /// How much old runs may take: all together, or those of one access token.
+    fn old_run_share(&self, of: Option<&Principal>) -> u64 {
+        of.map_or(self.table_bytes, |_| self.access_token_bytes()) / 8 * OLD_RUN_EIGHTHS
+    }
+
+    /// How full the share for old runs is, in the cluster or for the access token whose old runs take the most.
+    #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
+    pub fn old_run_ratio(&self, table: &LockTable) -> f64 {
+        let ratio = |of| table.old_run_bytes(of) as f64 / self.old_run_share(of) as f64;
+        ratio(None).max(ratio(table.largest_old_run_user()))
+    }
+
+    fn check_old_runs(
+        &self,
+        table: &LockTable,
+        principal: Option<&Principal>,
+    ) -> Result<(), Failure> {
+        let is_full = |of: &Option<&Principal>| table.old_run_bytes(*of) >= self.old_run_share(*of);
+        let Some(of) = [principal, None].into_iter().find(is_full) else {
+            return Ok(());
+        };
+        let what = format!(
+            "have used up their {} bytes of memory, so this job cannot start a new run, although plain locks work; nothing \
+             was applied. Have an administrator lower the setting `run_retention_ms`, delete a history with `palisade \
+             forget`, or give the nodes more memory",
+            self.old_run_share(of)
+        );
+        Err(share_is_full("the records of old runs", of, &what))
+    }
+
     fn check_history(
         &self,
         table: &LockTable,
@@ -99,24 +132,11 @@ impl MemoryLimit {
             HistoryGrowth::Begins => "no history is created for this lock",
             HistoryGrowth::Extends => "no job can start",
         };
-        let (code, whose) = match of {
-            Some(name) => (
-                ErrorCode::QuotaExceeded,
-                format!(" of the access token `{name}`"),
-            ),
-            None => (ErrorCode::LimitReached, String::new()),
-        };
-        let detail = format!(
-            "the histories{whose} have used up their {max} bytes of memory, so {refused}, although plain locks work; nothing \
-             was applied. Have an administrator run `palisade forget --prefix PREFIX --older-than AGE`, or give the nodes more \
-             memory"
+        let what = format!(
+            "have used up their {max} bytes of memory, so {refused}, although plain locks work; nothing was applied. Have \
+             an administrator run `palisade forget --prefix PREFIX --older-than AGE`, or give the nodes more memory"
         );
-        // Only an administrator makes room, so a client must not wait for that in silence.
-        Err(Problem {
-            retryable: false,
-            ..Problem::new(code, detail)
-        }
-        .into())
+        Err(share_is_full("the histories", of, &what))
     }
 
     /// Returns how many bytes the command would add, or why the table has no room for them.
@@ -125,12 +145,16 @@ impl MemoryLimit {
             bytes,
             principal,
             history,
+            old_run_of,
         }) = table.growth(command)
         else {
             return Ok(0);
         };
         if let Some(growth) = history {
             self.check_history(table, growth, principal)?;
+        }
+        if let Some(history) = old_run_of {
+            self.check_old_runs(table, history.principal.as_ref())?;
         }
         let of_token = principal.map(|name| (name, table.memory_bytes_of(name)));
         let (code, whose, used, max) = match of_token {
@@ -173,6 +197,22 @@ impl MemoryLimit {
     fn permits_for(&self, bytes: u64) -> u32 {
         kib(bytes).min(self.in_flight_kib)
     }
+}
+
+fn share_is_full(items: &str, of: Option<&Principal>, what: &str) -> Failure {
+    let problem = match of {
+        Some(name) => Problem::new(
+            ErrorCode::QuotaExceeded,
+            format!("{items} of the access token `{name}` {what}"),
+        ),
+        None => Problem::new(ErrorCode::LimitReached, format!("{items} {what}")),
+    };
+    // Only an administrator makes room, so a client must not wait for that in silence.
+    Problem {
+        retryable: false,
+        ..problem
+    }
+    .into()
 }
 
 fn kib(bytes: u64) -> u32 {
@@ -240,10 +280,112 @@ impl Service {
         tracing::warn!(
             table_bytes = table.memory_bytes(),
             history_bytes = table.history_bytes(None),
+            old_run_bytes = table.old_run_bytes(None),
             limit_bytes = self.memory_limit.table_bytes,
             largest_access_token = largest.map(|(name, _)| name.as_str()),
             its_bytes = largest.map(|(_, bytes)| bytes),
             "rejecting new locks or histories for lack of memory"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_model::*;
+
+    use super::*;
+
+    /// A lock table that gets only what its node's limit allows.
+    struct Node {
+        table: LockTable,
+        limit: MemoryLimit,
+    }
+
+    impl Node {
+        fn propose(&mut self, by: &str, operation: Operation) -> Result<Response, Failure> {
+            let command = Command::new(Principal::new(by).ok(), operation);
+            self.limit.check(&self.table, &command)?;
+            let index = self.table.last_position().index + 1;
+            let now = Timestamp(index * 20_000);
+            Ok(self.table.apply(Entry { index, now }, &command).response)
+        }
+
+        /// Each access token has one job, whose lock has the token's name.
+        fn run(&mut self, by: &str, number: u32) -> Result<Response, Failure> {
+            let lease = LeaseId(u128::from(self.table.last_position().index).to_be_bytes());
+            let (lock, mode) = (LockName::new(by).unwrap(), Mode::Exclusive);
+            let once = Some(Once {
+                run: RunName::new(number.to_string()).unwrap(),
+                max_attempts: 1,
+                retry_failed: false,
+            });
+            let acquire = Acquire {
+                lease,
+                request: RequestId::new("start").unwrap(),
+                body: BodyHash([0; 16]),
+                locks: vec![LockRequest { lock, mode }],
+                ttl_ms: None,
+                owner: Owner::default(),
+                wait_ms: 0,
+                value: None,
+                lock_delay_ms: 0,
+                minimum_hold_ms: 0,
+                kind: AcquireKind::Job {
+                    node: NodeNumber(1),
+                    job: Job {
+                        once,
+                        schedule: None,
+                    }
+                    .into(),
+                    unix_ms: 0,
+                },
+            };
+            // The next entry finds the lease expired.
+            self.propose(by, Operation::Acquire(acquire))
+        }
+    }
+
+    #[test]
+    fn full_share_of_old_runs_rejects_only_new_runs_of_its_access_token() {
+        let (table, limit) = (LockTable::new(), MemoryLimit::of_table(300_000));
+        let mut node = Node { table, limit };
+        let bootstrap = Operation::Bootstrap {
+            cluster_id: ClusterId([1; 16]),
+            token_floor: FencingToken(0),
+            settings: Settings::default(),
+            model_version: ModelVersion::LATEST,
+        };
+        node.propose("", bootstrap).unwrap();
+        let rejected =
+            (0..20_000).find_map(|number| Some((number, node.run("busy", number).err()?)));
+        let (number, Failure(problem)) = rejected.unwrap();
+        assert!(
+            problem
+                .detail
+                .starts_with("the records of old runs of the access token `busy`"),
+            "{problem}"
+        );
+        assert_eq!(
+            (problem.code, problem.retryable),
+            (ErrorCode::QuotaExceeded, false)
+        );
+        assert!(node.limit.old_run_ratio(&node.table) >= 1.0);
+
+        assert!(matches!(
+            node.run("busy", 0),
+            Ok(Response::Refused(Refusal::RunOver(_)))
+        ));
+        assert!(matches!(node.run("other", 0), Ok(Response::Granted(_))));
+
+        let settings = Settings {
+            run_retention_ms: 3_600_000,
+            ..Settings::default()
+        };
+        node.propose("", Operation::ChangeSettings { settings })
+            .unwrap();
+        assert!(matches!(
+            node.run("busy", number + 1),
+            Ok(Response::Granted(_))
+        ));
     }
 }

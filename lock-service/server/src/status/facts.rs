@@ -48,6 +48,8 @@ pub async fn gather(
         used_up_quotas: find_used_up_quotas(&table, &memory_limit),
         are_histories_full: table.rules().forgets_many_histories()
             && memory_limit.history_ratio(&table) >= 1.0,
+        old_run_ratio: memory_limit.old_run_ratio(&table),
+        locks_blocked_forever: table.locks_blocked_forever().count(),
         members,
         replicating: replicating.map(|id| NodeId(id.0)).collect(),
         expiring_tokens: find_expiring_tokens(&table),

@@ -39,6 +39,15 @@ struct Answer {
     at: Instant,
 }
 
+impl Answer {
+    /// The date of the member's clock by now.
+    fn unix_ms(&self) -> u64 {
+        self.facts
+            .unix_ms
+            .saturating_add(whole_ms(self.at.elapsed()))
+    }
+}
+
 impl Members {
     pub fn new(auth: Arc<Auth>, details: Arc<NodeDetails>) -> Self {
         Self {
@@ -99,10 +108,33 @@ impl Members {
         let answers = self.answers.lock();
         let others = answers.iter().map(|(id, answer)| {
             let mut facts = answer.facts.clone();
-            facts.unix_ms = facts.unix_ms.saturating_add(whole_ms(answer.at.elapsed()));
+            facts.unix_ms = answer.unix_ms();
             (NodeId(id.0), facts)
         });
         others.chain([own]).collect()
+    }
+
+    /// The earliest date that is not behind a majority of the voters' clocks. `None` if too few have told theirs.
+    pub async fn majority_date(&self, node: &RaftNode, deadline: Instant) -> Option<u64> {
+        if let Some(date) = self.known_majority_date(node) {
+            return Some(date);
+        }
+        // This node has just started, or has been cut off.
+        self.ask_others_until(node, deadline).await;
+        self.known_majority_date(node)
+    }
+
+    fn known_majority_date(&self, node: &RaftNode) -> Option<u64> {
+        let members = node.status().members;
+        let voters = || members.iter().filter(|member| member.voter);
+        let answers = self.answers.lock();
+        let date_of = |id| match answers.get(&id) {
+            _ if id == node.id() => Some(unix_ms()),
+            answer => answer.map(Answer::unix_ms),
+        };
+        let mut dates = Vec::from_iter(voters().filter_map(|voter| date_of(voter.node)));
+        dates.sort_unstable();
+        dates.get(voters().count() / 2).copied()
     }
 
     /// Asks the members that are reachable. One that does not respond in time keeps its last facts.

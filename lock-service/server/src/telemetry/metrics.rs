@@ -89,6 +89,9 @@ declare! {
     describe_gauge HISTORY_MEMORY = "palisade_history_memory_ratio", Count:
         "Fraction of the history memory limit in use, in the cluster or for one access token. At 1 or above, new \
          histories are rejected.";
+    describe_gauge OLD_RUN_MEMORY = "palisade_old_run_memory_ratio", Count:
+        "Fraction of the memory for records of old runs in use, in the cluster or for one access token. At 1 or above, \
+         jobs with 1,000 runs cannot start a new one.";
     describe_gauge CLIENT_CONNECTIONS = "palisade_client_connections", Count:
         "Open client connections on this node, by port: http or redis.";
     describe_gauge PARKED_REQUESTS = "palisade_parked_requests", Count:
@@ -304,8 +307,10 @@ pub(crate) fn set_memory_gauges(
     limit: Option<u64>,
     access_token_limit: u64,
     history_ratio: f64,
+    old_run_ratio: f64,
 ) {
     gauge!(HISTORY_MEMORY).set(history_ratio);
+    gauge!(OLD_RUN_MEMORY).set(old_run_ratio);
     gauge!(TABLE_MEMORY).set(table.memory_bytes() as f64);
     if let Some(limit) = limit {
         gauge!(TABLE_MEMORY_LIMIT).set(limit as f64);

@@ -273,7 +273,7 @@ def test_backup_is_restored_on_new_machines(
     site.name_machines(*numbers.values())
     site.follow_restore(cluster.run(setup), **numbers)
     cluster.wait_for_voters(len(numbers))
-    cluster.run("palisade members finish-upgrade; palisade end-restore-hold --yes")
+    cluster.run("palisade end-restore-hold --yes")
     assert int(cluster.run("palisade lock job --wait 5s -- printenv PALISADE_FENCING_TOKEN")) > held
     assert "billing" not in cluster.run("palisade token list")
 

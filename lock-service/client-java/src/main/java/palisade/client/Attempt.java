@@ -6,7 +6,7 @@ import java.util.Map;
  * Which attempt of its run the work of {@link LockRequest#once} makes.
  *
  * @param number from 1
- * @param previous {@link RunState#FAILED} or {@link RunState#UNFINISHED}; null in the first attempt
+ * @param previous {@link RunState#FAILED} or {@link RunState#UNFINISHED}; null if no attempt has run
  */
 public record Attempt(long number, RunState previous) {
     /** Returns null if the grant has no run. */
