@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use tests::{Acquire, Cluster, Http, SendAcquire, run_palisaded, run_to_end};
 use tokio::process::Command;
 
+use crate::redis;
+
 pub async fn back_up(http: &Http, folder: &Path) -> PathBuf {
     let backup = http.open(Method::GET, path::BACKUP, None).await.unwrap();
     assert_eq!(backup.status(), 200);
@@ -167,4 +169,74 @@ async fn restore_keeps_the_lead_of_an_earlier_token_floor() {
         assert!(token > highest, "{token} after {highest}");
         highest = token;
     }
+}
+
+/// Starts a cluster of one node from a backup of the old one, without a wait.
+async fn restored_from(old: &Cluster) -> Cluster {
+    let backup = back_up(&old.http(0), old.folder()).await;
+    let mut cluster = Cluster::builder(1).prepare();
+    restore(&backup, &cluster.files(0).data, "--hold-ms 0", 0).await;
+    cluster.restart_all_and_wait().await;
+    cluster
+}
+
+#[tokio::test]
+async fn run_from_before_a_restore_is_told_that_an_attempt_may_be_lost() {
+    let previous = async |cluster: &Cluster, options: &str| {
+        let line = format!("lock {options} -- printenv PALISADE_PREVIOUS_ATTEMPT");
+        cluster.run_palisade(&line, 0).await.0
+    };
+    let old = Cluster::pooled().await;
+    assert_eq!(previous(&old, "before --schedule @yearly").await, "\n");
+    let cluster = restored_from(&old).await;
+    for (options, expected) in [
+        ("before --schedule @yearly", ""),
+        ("scheduled --schedule @yearly", "unfinished\n"),
+        ("periodic --once-per 28d", "unfinished\n"),
+        ("named --once v1", "\n"),
+    ] {
+        assert_eq!(previous(&cluster, options).await, expected, "{options}");
+    }
+    let history = cluster
+        .http(0)
+        .get("/v1/history?lock=later")
+        .await
+        .expect(200);
+    let time = history["restored_unix_ms"].as_u64().unwrap() + 1;
+    let start = json!({
+        "lock": "later", "once": "v1", "scheduled_unix_ms": time, "next_scheduled_unix_ms": time + 1, "next_due_unix_ms": time + 1,
+    });
+    let grant = cluster.http(0).post(path::START, &start).await.expect(200);
+    assert_eq!(grant["previous_attempt"], Value::Null);
+}
+
+#[tokio::test]
+async fn restore_keeps_a_lock_without_a_ttl_blocked_until_it_is_freed() {
+    let (old, port) = redis::start(Cluster::builder(1)).await;
+    let mut client = redis::Client::connect(port, 0).await;
+    assert_eq!(client.run("SET endless me NX").await, "+OK");
+    assert_eq!(client.run("SET passing me NX PX 600000").await, "+OK");
+    for line in ["force-release endless", "force-release --prefix end --yes"] {
+        let (_, said) = old.run_palisade(line, 2).await;
+        assert!(said.contains("add --now"), "{said}");
+    }
+    let cluster = restored_from(&old).await;
+    let http = cluster.http(0);
+    Acquire::new("passing").granted(&http).await;
+    let problem = Acquire::new("endless")
+        .send(&http)
+        .await
+        .expect_problem(409, "lock_held");
+    assert_eq!(
+        (&problem["reason"], &problem["retry_after_ms"]),
+        (&json!("held_back"), &Value::Null)
+    );
+    let status = async || cluster.palisade("status").output().await.unwrap().stdout;
+    let listed = String::from_utf8(status().await).unwrap();
+    assert!(listed.contains("\"endless\""), "{listed}");
+
+    cluster.run_palisade("force-release endless --now", 0).await;
+    Acquire::new("endless").granted(&http).await;
+    let listed = String::from_utf8(status().await).unwrap();
+    assert!(!listed.contains("blocked"), "{listed}");
 }

@@ -320,6 +320,51 @@ async fn run_that_was_not_announced_runs_with_a_warning() {
 }
 
 #[tokio::test]
+async fn start_in_another_time_zone_is_rejected_unless_it_moves_the_job() {
+    let cluster = Cluster::pooled().await;
+    for calendar in ["--schedule @daily", "--once-per 1d"] {
+        // These zones are 25 hours apart, so they never have the same date.
+        let start = async |options: &str, status| {
+            run_to_end(
+                &mut job(&cluster, &format!("{calendar} {options}"), "echo ran"),
+                status,
+            )
+            .await
+        };
+        assert_eq!(start("--time-zone Pacific/Kiritimati", 0).await.0, "ran\n");
+        assert_eq!(start("--time-zone Etc/GMT-14", 0).await.0, "");
+        let (output, said) = start("--time-zone Pacific/Pago_Pago", 2).await;
+        assert!(
+            output.is_empty() && said.contains("--time-zone Pacific/Kiritimati"),
+            "{said}"
+        );
+        start("--time-zone Pacific/Pago_Pago --change-time-zone", 0).await;
+        start("--time-zone Pacific/Pago_Pago", 0).await;
+        start("--time-zone Pacific/Kiritimati", 2).await;
+        print(&cluster, "forget job --all", 0).await;
+    }
+}
+
+#[tokio::test]
+async fn run_that_is_far_ahead_of_the_nodes_is_rejected() {
+    let cluster = Cluster::pooled().await;
+    let time = minutes_ago(0) + HOUR_MS;
+    let start = json!({
+        "lock": "job", "once": "later", "scheduled_unix_ms": time,
+        "next_scheduled_unix_ms": time + HOUR_MS, "next_due_unix_ms": time + HOUR_MS,
+    });
+    for http in cluster.each() {
+        let problem = http
+            .post(path::START, &start)
+            .await
+            .expect_problem(400, "invalid_request");
+        assert_eq!(problem["field"], "scheduled_unix_ms");
+    }
+    succeed_daily(&cluster, minutes_ago(0) + 14 * 60_000).await;
+    assert_eq!(results(&cluster).await, ["succeeded"]);
+}
+
+#[tokio::test]
 async fn success_by_name_counts_for_a_failed_or_missed_run() {
     let cluster = Cluster::pooled().await;
     let time = minutes_ago(360);
@@ -359,8 +404,8 @@ async fn late_repair_closes_its_gap_and_opens_no_other() {
 async fn zone_of_a_variable_is_doubted_if_the_machines_zone_fits_better() {
     let cluster = Cluster::pooled().await;
     // A day begins earlier in this zone than in the machine's.
-    for (options, is_doubted) in [("--time-zone UTC", false), ("", true)] {
-        let mut command = cluster.palisade(&format!("lock job {options} --schedule"));
+    for (options, is_doubted) in [("given --time-zone UTC", false), ("guessed", true)] {
+        let mut command = cluster.palisade(&format!("lock {options} --schedule"));
         command.args([LEAP_DAY, "--", "true"]);
         let (_, said) = run_to_end(command.env("TZ", "Pacific/Kiritimati"), 0).await;
         assert_eq!(
@@ -498,6 +543,8 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
     }
     for (options, words) in [
         ("--once=", "--once"),
+        ("--once 1d --quiet", "--once-per 1d"),
+        ("--once v1 --change-time-zone", "cannot be used with"),
         ("--once v1 --once-per 1d", "cannot be used with"),
         ("--once v1 --shared", "cannot be used with"),
         ("--once-per 7h", "divides a day"),
@@ -512,8 +559,6 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
         assert!(said.contains(words), "{options}: {said}");
     }
     assert!(http.list("histories").await.is_empty());
-    let (_, said) = run_to_end(&mut job(&cluster, "--once 1d --quiet", "true"), 0).await;
-    assert!(said.contains("use --schedule"), "{said}");
 }
 
 #[tokio::test]

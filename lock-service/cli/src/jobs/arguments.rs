@@ -48,10 +48,15 @@ pub(crate) struct OnceArguments {
     #[arg(long, value_name = "PERIOD", help_heading = ONCE, value_parser = Period::parse)]
     pub(crate) once_per: Option<Period>,
 
-    /// The scheduler's time zone, such as Europe/Berlin. It must be the same on all machines [default: CRON_TZ, TZ, or the
+    /// The scheduler's time zone, such as Europe/Berlin. The job keeps the zone of its first start, and a start in
+    /// another zone is rejected [default: CRON_TZ, TZ, or the
     /// machine's zone. For --once-per: UTC]
     #[arg(long, value_name = "ZONE", help_heading = ONCE, requires = "calendar", conflicts_with = "once", value_parser = parse_zone)]
     pub(crate) time_zone: Option<TimeZone>,
+
+    /// Move the job to the time zone of this start. Use it once, because the run can then repeat under its new name
+    #[arg(long, help_heading = ONCE, requires = "calendar", conflicts_with = "once")]
+    pub(crate) change_time_zone: bool,
 
     /// Maximum number of attempts per run, across all machines [default: 3]
     #[arg(long, value_name = "N", help_heading = ONCE, requires = "run", value_parser = clap::value_parser!(u32).range(1..))]

@@ -1,6 +1,7 @@
 //! Jobs: their schedules, and the commands for their histories. `lock/job.rs` runs them.
 
 pub(crate) mod arguments;
+pub(crate) mod calendar;
 pub(crate) mod forget;
 pub(crate) mod history;
 pub(crate) mod period;

@@ -40,7 +40,7 @@ impl Period {
     /// of up to an hour are always counted in UTC, because a local hour can occur twice.
     pub(crate) fn run_at(self, now: Timestamp, zone: Option<&TimeZone>) -> String {
         let zone = zone.filter(|_| self.seconds > HOUR);
-        let local = now.as_second() + zone.map_or(0, |zone| offset_seconds(zone, now));
+        let local = now.as_second() + zone.map_or(0, |zone| self.offset_seconds(zone, now));
         let beginning = Timestamp::from_second(self.beginning(local)).unwrap_or(now);
         // Machines of different versions must agree on this text, so it does not use what shows durations to people.
         let (format, length) = match self.seconds {
@@ -54,6 +54,20 @@ impl Period {
         };
         let suffix = if zone.is_none() { "Z" } else { "" };
         format!("{}{suffix}/{length}", beginning.strftime(format))
+    }
+
+    /// When the period of [`Self::run_at`] has begun, if the zone's offset has not changed since.
+    pub(crate) fn start_at(self, now: Timestamp, zone: &TimeZone) -> Timestamp {
+        let offset = self.offset_seconds(zone, now);
+        Timestamp::from_second(self.beginning(now.as_second() + offset) - offset).unwrap_or(now)
+    }
+
+    fn offset_seconds(self, zone: &TimeZone, now: Timestamp) -> i64 {
+        if self.seconds > HOUR {
+            offset_seconds(zone, now)
+        } else {
+            0
+        }
     }
 
     /// In seconds since 1970, like `time`.

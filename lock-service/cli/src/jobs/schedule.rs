@@ -42,8 +42,6 @@ pub(crate) struct Schedule {
     cron: Cron,
     /// When the clocks change, cron starts a job once for each of its times, unless its minute or hour begins with `*`.
     follows_clock: bool,
-    /// Whether a weekday has the form `6#3` or `6L`. That comes from Quartz and AWS, where Sunday is 1 and not 0.
-    pub(crate) has_quartz_weekday: bool,
 }
 
 /// When a run is meant to start, and when the next one is.
@@ -95,14 +93,17 @@ impl Schedule {
             );
         }
         let cron = parser.parse(&text)?;
+        let mut weekdays = fields
+            .iter()
+            .skip(4)
+            .flat_map(|it| it.as_bytes().windows(2));
+        ensure!(
+            !weekdays.any(|pair| matches!(pair, [b'0'..=b'9', b'#' | b'l'])),
+            "6 is Saturday in cron, but Friday in Quartz and AWS. Write the day's name before # or L, as in fri#3 or friL"
+        );
         Ok(Self {
             cron,
             follows_clock,
-            has_quartz_weekday: fields.get(4).is_some_and(|days| {
-                days.as_bytes()
-                    .windows(2)
-                    .any(|pair| matches!(pair, [b'0'..=b'9', b'#' | b'l']))
-            }),
         })
     }
 
@@ -212,7 +213,9 @@ pub(crate) fn zone_of_variables() -> anyhow::Result<Option<TimeZone>> {
 /// passes to the job.
 pub(crate) fn machine_zone() -> TimeZone {
     let rules = std::fs::read("/etc/localtime").unwrap_or_default();
-    TimeZone::tzif("localtime", &rules).unwrap_or(TimeZone::UTC)
+    let target = std::fs::read_link("/etc/localtime").unwrap_or_default();
+    let name = target.to_str().and_then(|it| it.rsplit_once("zoneinfo/"));
+    TimeZone::tzif(name.map_or("/etc/localtime", |(_, name)| name), &rules).unwrap_or(TimeZone::UTC)
 }
 
 #[cfg(test)]
@@ -263,16 +266,16 @@ mod tests {
     }
 
     #[test]
-    fn only_numbered_weekdays_of_quartz_are_doubted() {
-        for (days, is_doubted) in [
+    fn only_numbered_weekdays_of_quartz_are_rejected() {
+        for (days, is_rejected) in [
             ("6#3", true),
             ("6L", true),
             ("fri#3", false),
             ("friL", false),
             ("6", false),
         ] {
-            let schedule = Schedule::parse(&format!("0 0 * * {days}")).unwrap();
-            assert_eq!(schedule.has_quartz_weekday, is_doubted, "{days}");
+            let schedule = Schedule::parse(&format!("0 0 * * {days}"));
+            assert_eq!(schedule.is_err(), is_rejected, "{days}");
         }
     }
 

@@ -4,13 +4,13 @@
 //!   machine does. A start that does not fit the node's date or the job's history always says so.
 //! - A lost run is overdue some minutes before the next one starts, so that the next success cannot hide it.
 //!
-//! A mismatch never keeps a job from running, because it may be the node or the other machine that is wrong.
+//! What would double a run or use up a future one is rejected elsewhere: by `calendar`, and by the node.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use lock_api::{HistoryResponse, HoldState, RecordedHold, RunName};
+use lock_api::{HistoryResponse, HoldState, MAX_RUN_LEAD_MS, RecordedHold, RunName};
 
 use super::schedule::{Schedule, ScheduledRun};
 use crate::text::time;
@@ -23,8 +23,6 @@ const TIME_FOR_ALERT: Duration = Duration::from_mins(5);
 pub(super) const ALERT_DELAY_MS: u64 = 90_000;
 /// Timers can delay a start at random. From this delay on, a wrong schedule or zone is the more likely cause.
 const TWIN_DELAY: Duration = Duration::from_hours(1);
-/// How much the clocks of a healthy fleet may differ.
-const CLOCK_TOLERANCE_MS: u64 = 15 * 60_000;
 const HOUR_MS: u64 = 3_600_000;
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 
@@ -161,7 +159,7 @@ impl ScheduledStart {
             return Some("This run is not in the recent history".to_owned());
         };
         let early_ms = self.dates.scheduled.saturating_sub(other.began_unix_ms);
-        (early_ms > CLOCK_TOLERANCE_MS).then(|| {
+        (early_ms > MAX_RUN_LEAD_MS).then(|| {
             format!(
                 "It started {} before its scheduled time. Check the clock of that machine",
                 time(early_ms)
@@ -197,7 +195,7 @@ impl ScheduledStart {
 fn find_wrong_clock(own: u64, of_node: u64) -> Option<String> {
     let side = if own > of_node { "ahead of" } else { "behind" };
     let difference_ms = own.abs_diff(of_node);
-    (difference_ms > CLOCK_TOLERANCE_MS).then(|| {
+    (difference_ms > MAX_RUN_LEAD_MS).then(|| {
         format!(
             "This machine's clock is {} {side} the node's. Set the clock that is wrong",
             time(difference_ms)
@@ -257,6 +255,6 @@ fn run_name(unix_ms: u64) -> String {
     ScheduledRun::name_at(time.unwrap_or(Timestamp::MAX))
 }
 
-fn unix_ms(time: Timestamp) -> u64 {
+pub(super) fn unix_ms(time: Timestamp) -> u64 {
     u64::try_from(time.as_millisecond()).unwrap_or(0)
 }

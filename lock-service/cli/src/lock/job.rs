@@ -7,13 +7,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, HistoryResponse, Problem};
+use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, HistoryResponse, Problem, TimeZoneRequest};
 use lock_client::{Client, Error, JobResult, LockGuard, LockRequest, RunName, RunState};
 
 use super::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::hold::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
-use crate::jobs::period::Period;
+use crate::jobs::calendar::{Calendar, Naming};
 use crate::jobs::schedule::{Schedule, ScheduledRun, machine_zone, zone_of_variables};
 use crate::jobs::start::{Dates, ScheduledStart, estimate_dates};
 use crate::text::{date, unix_time};
@@ -25,6 +25,8 @@ pub(super) struct Run {
     name: RunName,
     /// With `--schedule`.
     start: Option<ScheduledStart>,
+    /// With `--schedule` or `--once-per`.
+    naming: Option<Naming>,
 }
 
 fn now() -> Timestamp {
@@ -34,13 +36,17 @@ fn now() -> Timestamp {
 /// Returns the run, if there is one. Sets the options that it implies.
 pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option<Run>> {
     let (once, now) = (&arguments.once, now());
+    let mut naming = None;
+    let mut name_by = |calendar, zone| {
+        let changes_zone = once.change_time_zone;
+        naming = Some(Naming {
+            calendar,
+            zone,
+            now,
+            changes_zone,
+        });
+    };
     let (name, wait, start) = if let Some(schedule) = &once.schedule {
-        if schedule.has_quartz_weekday {
-            say(
-                "warning: --schedule counts weekdays as cron does, so 6 is Saturday. In Quartz and AWS, it is Friday. \
-                 Write the day's name, as in fri#3 or friL",
-            );
-        }
         let zone = once
             .time_zone
             .clone()
@@ -52,6 +58,7 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
             once.overdue_after,
             arguments.maximum_hold,
         )?;
+        name_by(Calendar::Schedule(schedule.clone().into()), zone);
         (start.run.clone(), start.time_until_next_run(), Some(start))
     } else if let Some(period) = once.once_per {
         if once.time_zone.is_none() && period.is_moved_by_summer_time(&TimeZone::system(), now) {
@@ -61,18 +68,16 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
                  instead",
             );
         }
+        name_by(
+            Calendar::Period(period),
+            once.time_zone.clone().unwrap_or(TimeZone::UTC),
+        );
         (
             RunName::new(period.run_at(now, once.time_zone.as_ref()))?,
             period.length(),
             None,
         )
     } else if let Some(run) = &once.once {
-        if run.as_str().ends_with(['m', 'h', 'd']) && Period::parse(run.as_str()).is_ok() {
-            say(format_args!(
-                "warning: --once {run} names a single run, so the command is skipped after its first success. For a \
-                 recurring job, use --schedule"
-            ));
-        }
         (run.clone(), Duration::MAX, None)
     } else {
         return Ok(None);
@@ -83,7 +88,11 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
         // Only a machine that still waits can take over.
         request.wait.get_or_insert(wait.min(LONGEST_DEFAULT_WAIT));
     }
-    Ok(Some(Run { name, start }))
+    Ok(Some(Run {
+        name,
+        start,
+        naming,
+    }))
 }
 
 /// The zone in which the scheduler most likely counts.
@@ -151,15 +160,106 @@ pub(super) async fn ask_once(
     }
 }
 
-/// Warns if a start that has got the lock does not fit the node's date or the job's history.
+/// Fails if the run must not start with this machine's clock and time zone. Returns the history that allows it, or `None`
+/// if there is nothing to check, or the cluster does not respond.
+pub(super) async fn check_naming(
+    client: &Client,
+    run: Option<&Run>,
+    arguments: &LockArguments,
+) -> Result<Option<HistoryResponse>, Failure> {
+    let Some(naming) = run.and_then(|run| run.naming.as_ref()) else {
+        return Ok(None);
+    };
+    let read = tokio::time::timeout(HOLDER_TIMEOUT, read_history(client, arguments));
+    let Ok(Some(history)) = read.await else {
+        return Ok(None);
+    };
+    let checked = naming.check(&history);
+    checked.map_err(|error| Failure::usage(format_args!("\"{}\": {error:#}", history.lock)))?;
+    Ok(Some(history))
+}
+
+/// Completes the checks of a granted run, and tells the user of an earlier attempt. Returns the variables that tell the
+/// command. `is_checked` says whether [`check_naming`] has had a response before the request.
+pub(super) async fn begin_attempt(
+    client: &Client,
+    held: &LockGuard,
+    run: Option<&Run>,
+    is_checked: bool,
+    arguments: &LockArguments,
+) -> Result<Vec<(&'static str, String)>, Failure> {
+    let Some(attempt) = held.attempt() else {
+        return Ok(Vec::new());
+    };
+    let mut previous = attempt.previous.clone();
+    // The cluster can have been restored while the request waited.
+    if let Some(naming) = run.and_then(|run| run.naming.as_ref())
+        && (!is_checked || naming.period_start().is_some())
+        && let Some(history) = check_naming(client, run, arguments).await?
+        && naming.may_follow_lost_attempt(&history)
+    {
+        previous.get_or_insert(RunState::Unfinished);
+    }
+    let (lock, run, number) = (held.name(), &attempt.run, attempt.number);
+    if let Some(previous) = &previous {
+        let what = match previous {
+            RunState::Failed => "The previous attempt has failed",
+            _ if number == 1 => {
+                "The cluster was restored from a backup, so an earlier attempt may have run"
+            }
+            _ => "The previous attempt did not finish",
+        };
+        say(format_args!(
+            "\"{lock}\": this is attempt {number} of the run \"{run}\". {what}"
+        ));
+    }
+    let previous = previous.as_ref().map(RunState::to_string);
+    Ok(vec![
+        ("PALISADE_RUN", run.to_string()),
+        ("PALISADE_ATTEMPT", number.to_string()),
+        ("PALISADE_PREVIOUS_ATTEMPT", previous.unwrap_or_default()),
+    ])
+}
+
+/// Stores the job's time zone, and warns if a start that has got the lock does not fit the job's history.
 pub(super) async fn check_start(client: &Client, run: Option<&Run>, arguments: &LockArguments) {
-    if let Some(start) = run.and_then(|run| run.start.as_ref())
-        && let Some(history) = read_history(client, arguments).await
-        && let Some(warning) = start.find_warning(&history, now())
+    let Some(run) = run.filter(|run| run.naming.is_some()) else {
+        return;
+    };
+    let Some(history) = read_history(client, arguments).await else {
+        return;
+    };
+    if let Some(warning) = run
+        .start
+        .as_ref()
+        .and_then(|start| start.find_warning(&history, now()))
     {
         say(format_args!(
             "warning: \"{}\": this is the run \"{}\". {warning}",
-            history.lock, start.run
+            history.lock, run.name
+        ));
+    }
+    store_zone(client, Some(run), &history).await;
+}
+
+pub(super) async fn store_zone(client: &Client, run: Option<&Run>, history: &HistoryResponse) {
+    let naming = run.and_then(|run| run.naming.as_ref());
+    let Some(time_zone) = naming.and_then(|it| it.zone_to_store(history)) else {
+        return;
+    };
+    let lock = history.lock.clone();
+    // A cluster whose upgrade is not finished cannot store it yet.
+    if let Err(error) = client
+        .set_time_zone(&TimeZoneRequest { lock, time_zone })
+        .await
+        && !matches!(
+            error.code(),
+            Some(ErrorCode::NotFound | ErrorCode::InvalidRequest)
+        )
+    {
+        say(format_args!(
+            "warning: \"{}\": the time zone may not be stored: {error}",
+            history.lock
         ));
     }
 }
@@ -200,7 +300,13 @@ pub(super) async fn explain_run_over(
     run: Option<Run>,
     arguments: &LockArguments,
 ) -> Outcome {
-    let (Some(lock), Some(Run { name: run, start })) = (&arguments.request.name, run) else {
+    let (
+        Some(lock),
+        Some(Run {
+            name: run, start, ..
+        }),
+    ) = (&arguments.request.name, run)
+    else {
         return Err(Failure::new(exit::UNAVAILABLE, problem));
     };
     let is_done = problem.code == ErrorCode::RunDone;
@@ -253,30 +359,6 @@ pub(super) async fn explain_run_over(
     let message =
         format!("\"{lock}\": the run \"{run}\" is not retried, because {why}{details};{advice}");
     Err(Failure::new(exit::RUN_FAILED, message))
-}
-
-/// Tells the user of an earlier attempt. Returns the variables that tell the command.
-pub(super) fn begin_attempt(held: &LockGuard) -> Vec<(&'static str, String)> {
-    let Some(attempt) = held.attempt() else {
-        return Vec::new();
-    };
-    let (lock, run, number) = (held.name(), &attempt.run, attempt.number);
-    if let Some(previous) = &attempt.previous {
-        let what = if *previous == RunState::Failed {
-            "has failed"
-        } else {
-            "did not finish"
-        };
-        say(format_args!(
-            "\"{lock}\": this is attempt {number} of the run \"{run}\". The previous attempt {what}"
-        ));
-    }
-    let previous = attempt.previous.as_ref().map(RunState::to_string);
-    vec![
-        ("PALISADE_RUN", run.to_string()),
-        ("PALISADE_ATTEMPT", number.to_string()),
-        ("PALISADE_PREVIOUS_ATTEMPT", previous.unwrap_or_default()),
-    ]
 }
 
 /// Tells the history why a hold has no result. The user has been told already, so a cluster that is down or too old

@@ -38,6 +38,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
 pub(super) async fn run(
     client: &Client,
     held: LockGuard,
+    attempt: Vec<(&'static str, String)>,
     value: Option<LockValue>,
     arguments: &LockArguments,
     grace: Duration,
@@ -48,7 +49,9 @@ pub(super) async fn run(
         // On a terminal, these signals stop and continue the whole job, including this process.
         signals.add(&[libc::SIGTSTP, libc::SIGCONT])?;
     }
-    let error = match Supervisor::start(client, &held, arguments, grace, signals, terminal).await {
+    let error = match Supervisor::start(client, &held, attempt, arguments, grace, signals, terminal)
+        .await
+    {
         Ok(Some(mut supervisor)) => {
             let follow_value = async {
                 match &arguments.value_file {
@@ -148,6 +151,7 @@ impl Supervisor {
     async fn start(
         client: &Client,
         held: &LockGuard,
+        attempt: Vec<(&'static str, String)>,
         arguments: &LockArguments,
         grace: Duration,
         signals: Signals,
@@ -159,7 +163,7 @@ impl Supervisor {
             ("PALISADE_LOCKS", serde_json::to_string(held.holds())?),
             ("PALISADE_ENDPOINTS", client.endpoints().iter().join(",")),
         ];
-        environment.extend(job::begin_attempt(held));
+        environment.extend(attempt);
         let timer = BootTimer::new()?;
         // If the watchdog is killed, the work becomes ours.
         work::become_root()?;
