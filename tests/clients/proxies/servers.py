@@ -1,4 +1,4 @@
-"""Real proxies on loopback, in front of a cluster: HAProxy as a load balancer and a gateway, and tinyproxy."""
+"""Real proxies on loopback, in front of a cluster: HAProxy as a load balancer and a gateway, nginx, and tinyproxy."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def make_certificates(folder: Path) -> None:
     commands = [f"{new} -subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign"]
     commands += [
         f"{new} -subj /CN={name} -keyout {name}.key -out {name}.crt -CA ca.crt -CAkey ca.key "
-        "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+        "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1,DNS:locks.example"
         for name in ("server", "client")
     ]
     for command in commands:
@@ -45,19 +45,30 @@ def make_certificates(folder: Path) -> None:
         (folder / f"{name}.pem").write_text("".join(parts))
 
 
-def configure_haproxy(folder: Path, nodes: list[str], ports: list[int]) -> str:
-    """Puts this cluster's addresses and paths into the handbook's file, and adds the other ports."""
-    balancer, talkative, gateway, inner_http, inner_https = ports
-    tls = f"ssl crt {folder}/server.pem"
-    addresses = [url.removeprefix("https://") for url in nodes]
-    text = (ROOT / "lock-service/deploy/haproxy.cfg").read_text()
-    for old, new in [
-        (":443 ssl crt /etc/haproxy/locks.pem", f"127.0.0.1:{balancer} {tls}"),
-        ("/etc/haproxy/palisade-ca.crt", f"{folder}/ca.crt"),
-        *((f"10.0.0.{number}:7101", address) for number, address in enumerate(addresses, 1)),
-    ]:
+def adapt(file: str, nodes: list[str], *replacements: tuple[str, str]) -> str:
+    """Puts this cluster's addresses into a shipped file."""
+    text = (ROOT / "lock-service/deploy" / file).read_text()
+    addresses = ((f"10.0.0.{number}:7101", url.removeprefix("https://")) for number, url in enumerate(nodes, 1))
+    for old, new in [*replacements, *addresses]:
         assert old in text, old
         text = text.replace(old, new)
+    return text
+
+
+def configure_nginx(folder: Path, nodes: list[str], port: int) -> str:
+    paths = [("/etc/nginx/locks", f"{folder}/server"), ("/etc/nginx/palisade-ca", f"{folder}/ca")]
+    text = adapt("nginx.conf", nodes, ("443 ssl", f"127.0.0.1:{port} ssl"), *paths)
+    temporary = "".join(f"{kind}_temp_path {folder};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    process = f"daemon off; master_process off; user root; pid {folder}/pid;"
+    return f"{process} events {{}} http {{ access_log off; {temporary}\n{text}}}"
+
+
+def configure_haproxy(folder: Path, nodes: list[str], ports: list[int]) -> str:
+    """Adds the other ports to the shipped file."""
+    balancer, talkative, gateway, inner_http, inner_https = ports
+    tls = f"ssl crt {folder}/server.pem"
+    bind = (":443 ssl crt /etc/haproxy/locks.pem", f"127.0.0.1:{balancer} {tls}")
+    text = adapt("haproxy.cfg", nodes, bind, ("/etc/haproxy/palisade-ca.crt", f"{folder}/ca.crt"))
     return f"""{text}
 frontend talkative
     bind 127.0.0.1:{talkative}
@@ -67,7 +78,7 @@ frontend talkative
     default_backend compressing
 backend compressing
     compression algo gzip
-    server a {addresses[0]} ssl verify none
+    server a {nodes[0].removeprefix("https://")} ssl verify none
 frontend gateway
     bind 127.0.0.1:{gateway} {tls} ca-file {folder}/ca.crt verify required
     http-request deny unless {{ req.hdr(x-api-key) -m str {API_KEY} }} {{ path_beg /team/locks/ }}
