@@ -463,6 +463,21 @@ async fn force_release_takes_the_name_of_a_database() {
     assert_eq!(client.run("SET job you NX").await, "+OK");
 }
 
+#[tokio::test]
+async fn errors_keep_names_as_text() {
+    let (cluster, port) = start(Cluster::builder(1)).await;
+    let acquire = Acquire::new("-$(id)").ttl_ms(600_000);
+    acquire.granted(&cluster.http(0)).await;
+    let mut client = Client::connect(port, 0).await;
+    for (command, words) in [
+        ("DEL -$(id)", "`palisade force-release -- '-$(id)'`"),
+        ("\u{1b}[2J", "unknown command '\\u{1b}[2j'"),
+    ] {
+        let error = client.run(command).await;
+        assert!(error.contains(words), "{error:?}");
+    }
+}
+
 mod real_time {
     use super::*;
 

@@ -5,6 +5,7 @@ use std::str::Utf8Error;
 
 use lock_api::{InvalidText, NEVER_MS};
 use lock_model::LockName;
+use user_input::shell_operand;
 
 use super::protocol::Reply;
 use super::script::ScriptError;
@@ -54,6 +55,16 @@ pub enum CommandError {
         .command.to_lowercase()
     )]
     UnknownCommand { command: String },
+    #[error(
+        "PUBLISH is not supported: this is Palisade, a lock service, and it delivers no messages. Keep using Redis for \
+         Pub/Sub"
+    )]
+    Publish,
+    #[error(
+        "this port only announces freed locks: subscribe to the pattern 'free:*' for all of them. Keep using Redis for \
+         Pub/Sub"
+    )]
+    UnknownPattern,
     #[error("this subcommand of {command} is not supported")]
     UnknownSubcommand { command: String },
     #[error("'{}' is not supported in transactions here", .command.to_lowercase())]
@@ -76,7 +87,8 @@ pub enum CommandError {
     // Redis would do it, but it would break a rule of locks.
     #[error(
         "the lock '{0}' was not acquired through this port, so only its holder can release or extend it; an \
-         administrator can with `palisade force-release '{0}'`"
+         administrator can with `palisade force-release {operand}`",
+        operand = shell_operand(.0.as_str())
     )]
     AcquiredElsewhere(LockName),
     #[error(

@@ -292,6 +292,8 @@ mod tests {
             MULTI; DEL a b; DISCARD; EXISTS a b; EXEC; DISCARD | +OK +QUEUED +OK :2 -ERR -ERR
             MULTI; MULTI; WATCH a; DEL a b; EXEC | +OK -ERR -ERR +QUEUED *1 :2
             MULTI; EXEC; RESET | +OK *0 +RESET
+            PUBLISH orders 17; PSUBSCRIBE orders:* | -ERR -ERR
+            MULTI; PUBLISH free:a a; EXEC | +OK +QUEUED *1 :0
             MULTI; SET a me; RESET; EXEC | +OK +QUEUED +RESET -ERR";
         for case in cases.trim().lines() {
             let (commands, expected) = case.trim().split_once(" | ").unwrap();
@@ -333,14 +335,14 @@ mod tests {
             "+OK +OK"
         );
         let mut subscriber = TcpStream::connect(address).await.unwrap();
-        let subscribe = "SUBSCRIBE free\r\nPSUBSCRIBE free:*\r\nGET job\r\n";
+        let subscribe = "SUBSCRIBE news\r\nPSUBSCRIBE free:*\r\nGET job\r\n";
         subscriber.write_all(subscribe.as_bytes()).await.unwrap();
         let confirmed = receive(&mut subscriber, "RESET\r\n").await;
-        let expected = "*3 $9 subscribe $4 free :1 *3 $10 psubscribe $6 free:* :2 -ERR";
+        let expected = "*3 $9 subscribe $4 news :1 *3 $10 psubscribe $6 free:* :2 -ERR";
         assert!(confirmed.starts_with(expected), "{confirmed}");
         assert_eq!(replies(address, "SELECT 1; DEL job\r\n").await, "+OK :1");
         let messages = receive(&mut subscriber, "$3\r\njob\r\n").await;
-        let expected = "*3 $7 message $4 free $3 job ";
+        let expected = "*4 $8 pmessage $6 free:* $8 free:job $3 job ";
         assert!(messages.starts_with(expected), "{messages}");
         service.node().stop().await.unwrap();
     }

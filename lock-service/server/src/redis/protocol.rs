@@ -233,7 +233,7 @@ impl Reply {
             (Self::NilArray, Version::Two) => line('*', &-1),
             (Self::Nil | Self::NilArray, Version::Three) => line('_', &""),
             (Self::Status(text), _) => line('+', &one_line(text)),
-            (Self::Error(text), _) => line('-', &one_line(text)),
+            (Self::Error(text), _) => line('-', &user_input::printable(&one_line(text))),
             (Self::Integer(number), _) => line(':', number),
             (Self::Bulk(bytes), _) => {
                 line('$', &bytes.len());

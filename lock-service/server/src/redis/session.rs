@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use lock_api::Outcome;
 use tokio::time::timeout;
 
+use super::command_error::CommandError;
 use super::database::Database;
 use super::own_holds::OwnHolds;
 use super::protocol::{CommandLimits, Reply, Version};
@@ -192,6 +193,7 @@ impl Session {
                 self.transaction.begin();
                 Ok(Reply::ok())
             }
+            ("PUBLISH", _) => Err(CommandError::Publish.into()),
             ("WATCH", keys) => self.watch(keys).await,
             ("SELECT", [number]) => self.select(number).await,
             ("SCAN" | "SUBSCRIBE" | "PSUBSCRIBE", _)

@@ -1,19 +1,27 @@
 //! Implements SUBSCRIBE and PSUBSCRIBE, which tell waiting Redis clients that a lock is free.
 //!
-//! In Redis, the script that releases a lock publishes the lock's name on a channel. Here PUBLISH sends nothing.
-//! Instead, every node learns from the lock table that a lock has become free, even if its holder has died. A
-//! subscriber gets the names of all such locks on each of its channels. With the pattern `free:*`, the message about
-//! the lock `job` comes from the channel `free:job`. As in Redis, channels belong to no database.
+//! In Redis, the script that releases a lock publishes the lock's key on a channel. Here that PUBLISH sends nothing.
+//! Instead, every node learns from the lock table that a lock has become free, even if its holder has died. It sends the
+//! key only where lock libraries listen, because other subscribers would take it for one of their own messages: after
+//! each message on its channel, StackExchange.Redis reads the server's configuration. As in Redis, channels belong to no
+//! database.
 
 use lock_api::{EventType, LockEvent, LockName, ResponseBody};
 use lock_model::LockTable;
 
+use super::command_error::CommandError;
 use super::protocol::Reply;
 use crate::events::{Filter, Update, Watch};
 use crate::service::Service;
 
 /// The limit for one client. A client rarely has more than one channel.
 const MAX_CHANNELS: usize = 100;
+/// The pattern for all locks.
+const ALL_LOCKS: &[u8] = b"free:*";
+/// Spring's `RedisLockRegistry` has the keys `REGISTRY:NAME`. Its waiters listen on `REGISTRY-channel:*`, or in older
+/// versions on `REGISTRY-channel`.
+const SPRING_PATTERN_END: &[u8] = b"-channel:*";
+const SPRING_CHANNEL_END: &[u8] = b"-channel";
 
 #[derive(Default)]
 pub struct Subscriptions {
@@ -28,6 +36,25 @@ struct Channel {
     is_pattern: bool,
 }
 
+impl Channel {
+    /// Whether the subscriber waits for the lock with this key.
+    fn announces(&self, key: &[u8]) -> bool {
+        let is_in_registry = |end| {
+            let name = self
+                .name
+                .strip_suffix(end)
+                .and_then(|registry| key.strip_prefix(registry));
+            name.is_some_and(|name| name.starts_with(b":"))
+        };
+        if self.is_pattern {
+            return self.name == ALL_LOCKS || is_in_registry(SPRING_PATTERN_END);
+        }
+        // A channel for one lock is named `KEY` or `PREFIX:KEY`.
+        matches!(self.name.strip_suffix(key), Some([] | [.., b':']))
+            || is_in_registry(SPRING_CHANNEL_END)
+    }
+}
+
 impl Subscriptions {
     pub fn is_active(&self) -> bool {
         !self.channels.is_empty()
@@ -36,8 +63,8 @@ impl Subscriptions {
     /// Runs SUBSCRIBE, UNSUBSCRIBE, PSUBSCRIBE or PUNSUBSCRIBE. `command` is in capital letters.
     pub fn change(&mut self, command: &str, names: &[Vec<u8>], service: &Service) -> Reply {
         let is_pattern = command.starts_with('P');
-        if is_pattern && names.iter().any(|name| !is_supported_pattern(name)) {
-            return Reply::error("this port supports only patterns with one `*`, at their end");
+        if command == "PSUBSCRIBE" && names.iter().any(|name| !is_supported_pattern(name)) {
+            return CommandError::UnknownPattern.into();
         }
         let ends = command.ends_with("UNSUBSCRIBE");
         let names: Vec<Vec<u8>> = if ends && names.is_empty() {
@@ -100,9 +127,11 @@ impl Subscriptions {
         }
     }
 
-    /// Returns one message for each channel, which says that the lock with the key `lock` is free.
+    /// Returns the messages that say that the lock with the key `lock` is free.
     pub fn messages(&self, lock: &str) -> impl Iterator<Item = Reply> {
-        self.channels.iter().map(move |channel| {
+        let channels = self.channels.iter();
+        let channels = channels.filter(|channel| channel.announces(lock.as_bytes()));
+        channels.map(move |channel| {
             let name = Reply::Bulk(channel.name.clone());
             Reply::Push(if channel.is_pattern {
                 let prefix = channel.name.strip_suffix(b"*").unwrap_or(&channel.name);
@@ -121,8 +150,7 @@ impl Subscriptions {
 }
 
 fn is_supported_pattern(pattern: &[u8]) -> bool {
-    let special = pattern.iter().position(|byte| b"*?[\\".contains(byte));
-    special.is_some_and(|at| at + 1 == pattern.len() && pattern.ends_with(b"*"))
+    pattern == ALL_LOCKS || pattern.ends_with(SPRING_PATTERN_END)
 }
 
 /// Watches all locks from now on.
@@ -141,4 +169,31 @@ fn freed_locks(events: &[u8]) -> Vec<LockName> {
     let ends = [EventType::Released, EventType::Expired, EventType::Forced];
     let ended = events.filter(|event| ends.contains(&event.event_type));
     ended.map(|event| event.lock).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn freed_lock_is_announced_only_to_those_who_wait_for_it() {
+        for (name, expected) in [
+            ("free:*", true),
+            ("locks-channel:*", true),
+            ("locks-channel", true),
+            ("locks:job", true),
+            ("released:locks:job", true),
+            ("lock-channel:*", false),
+            ("other-channel", false),
+            ("unlocks:job", false),
+            ("locks", false),
+            ("__Booksleeve_MasterChanged", false),
+        ] {
+            let channel = Channel {
+                name: name.into(),
+                is_pattern: name.ends_with('*'),
+            };
+            assert_eq!(channel.announces(b"locks:job"), expected, "{name}");
+        }
+    }
 }
