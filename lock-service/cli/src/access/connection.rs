@@ -112,6 +112,15 @@ impl Connection {
             let ca = || stored.ca.clone().map(String::into_bytes);
             connection.authorities = connection.authorities.or_else(ca);
             connection.token = connection.token.or_else(|| stored.token.clone());
+        } else if !has_given_endpoints {
+            // Cron or sudo may have dropped the endpoints. A lock in a local cluster would exclude nobody.
+            ensure!(
+                connection.token.is_none()
+                    && connection.authorities.is_none()
+                    && connection.is_direct(),
+                "no endpoints: with an access token, a CA or a proxy, palisade does not fall back to `palisaded dev`. \
+                 Name the cluster's nodes with --endpoints or PALISADE_ENDPOINTS, or run `palisade login`"
+            );
         }
         Ok(connection)
     }

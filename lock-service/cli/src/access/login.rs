@@ -2,23 +2,30 @@
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
+use std::slice;
+use std::time::Duration;
 
 use clap::Args;
+use futures::future::try_join_all;
+use itertools::Itertools;
 use lock_api::ErrorCode;
 use lock_client::{Endpoint, Error, StoredCluster, StoredClusters, parse_endpoints, token_in};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionArguments, EndpointList};
 use crate::exit::{Failure, Outcome, say, write_to_stderr};
 
 /// The limit for the line that is read. It is longer than any access token.
 const MAX_LINE_BYTES: u64 = 1024 * 1024;
+/// How long an endpoint may take to say to which cluster it belongs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Save a cluster's endpoints and credentials, so that other commands need no options
 ///
 /// Reads the access token from standard input, or asks for it, unless --token-file or PALISADE_TOKEN gives it. Checks
-/// the access token, and stores it with the addresses and the CAs of --ca in ~/.config/palisade/clusters.json, which
-/// only you can read. The cluster becomes the current cluster.
+/// the access token, and that all reachable nodes belong to one cluster. Stores the access token with the addresses and
+/// the CAs of --ca in ~/.config/palisade/clusters.json, which only you can read. The cluster becomes the current cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: palisade login https://locks.example --ca ca.crt")]
 pub(crate) struct LoginArguments {
@@ -63,6 +70,7 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
             _ => return Err(error.into()),
         }
     }
+    check_one_cluster(&connection).await?;
     let (endpoints, ca) = (connection.endpoints, connection.authorities);
     // Store only the certificates, as plain PEM. The file may be binary, or have comments and keys.
     let ca = ca
@@ -86,6 +94,51 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
         "`{name}` is now your cluster, stored in {path}"
     ));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the endpoints belong to several clusters, because each of these could grant the same lock.
+async fn check_one_cluster(connection: &Connection) -> Result<(), Failure> {
+    if connection.endpoints.len() == 1 {
+        return Ok(());
+    }
+    let ask = async |endpoint| {
+        let client = connection.client_of(slice::from_ref(endpoint));
+        let answer = timeout(ANSWER_TIMEOUT, client.map_err(Failure::usage)?.cluster()).await;
+        Ok::<_, Failure>((endpoint, answer))
+    };
+    let (mut clusters, mut unchecked) = (Vec::new(), Vec::new());
+    for (endpoint, answer) in try_join_all(connection.endpoints.iter().map(ask)).await? {
+        match answer {
+            Ok(Ok(cluster)) => clusters.push((endpoint, cluster.cluster_id)),
+            // The nodes of one cluster share their CA and their access tokens.
+            Ok(Err(error))
+                if error.is_rejected_certificate()
+                    || error.code() == Some(&ErrorCode::Unauthenticated) =>
+            {
+                return Err(Failure::usage(format_args!(
+                    "{endpoint} may belong to a different cluster than the other endpoints, so nothing was stored: {error}"
+                )));
+            }
+            _ => unchecked.push(endpoint),
+        }
+    }
+    if !clusters.iter().map(|(_, id)| id).all_equal() {
+        let lines = clusters
+            .iter()
+            .map(|(endpoint, id)| format!("\n  {endpoint}  cluster {id}"));
+        return Err(Failure::usage(format_args!(
+            "these nodes belong to different clusters, so two clients could hold the same lock. Nothing was stored. Name \
+             the nodes of one cluster:{}",
+            lines.format("")
+        )));
+    }
+    if !unchecked.is_empty() {
+        say(format_args!(
+            "no response from {}. Once all nodes run, `palisade status` checks that they belong to one cluster",
+            unchecked.iter().join(", ")
+        ));
+    }
+    Ok(())
 }
 
 pub(crate) fn logout(name: Option<&str>) -> Outcome {

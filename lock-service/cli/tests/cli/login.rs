@@ -5,8 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::fake_server::{FakeServer, cancelled, granted, problem, released, renewed};
-use crate::support::{assert_ends, palisade_of};
+use serde_json::json;
+
+use crate::fake_server::{FakeServer, answer, cancelled, granted, problem, released, renewed};
+use crate::support::{assert_ends, cluster_of, palisade_of};
 
 /// A cluster that knows the access token `good`, which may lock but not see the cluster.
 fn cluster() -> FakeServer {
@@ -87,4 +89,49 @@ fn login_stores_no_rejected_access_token() {
         assert_ends(&login(home.path(), &server, "main", token), 2, &[expected]);
         assert!(!home.path().join(".config").exists());
     }
+}
+
+#[test]
+fn login_rejects_nodes_of_two_clusters_but_not_a_node_that_is_down() {
+    let node = |id: &str| {
+        let mut cluster = cluster_of(&["a"]);
+        cluster["cluster_id"] = json!(id.repeat(16));
+        FakeServer::start(move |_| answer(cluster.clone()))
+    };
+    let (one, same, other, secured) = (node("c0"), node("c0"), node("c1"), cluster());
+    for (second, status, words) in [
+        (other.endpoint.as_str(), 2, "different clusters"),
+        (&secured.endpoint, 2, "stored"),
+        (&same.endpoint, 0, "is now your cluster"),
+        ("http://127.0.0.1:1", 0, "no response from"),
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        let mut login = palisade_of(home.path());
+        login.args(["login", &one.endpoint, second]);
+        assert_ends(&login.output().unwrap(), status, &[words]);
+        assert_eq!(home.path().join(".config").exists(), status == 0);
+    }
+}
+
+#[test]
+fn settings_for_a_real_cluster_need_its_endpoints() {
+    let (home, server) = (tempfile::tempdir().unwrap(), cluster());
+    let file = home.path().join("token");
+    std::fs::write(&file, "good").unwrap();
+    let file = file.to_str().unwrap();
+    let with = |variable, value| {
+        let mut palisade = palisade_of(home.path());
+        palisade.env(variable, value);
+        lock(palisade)
+    };
+    for (variable, value) in [
+        ("PALISADE_TOKEN", "good"),
+        ("PALISADE_TOKEN_FILE", file),
+        ("PALISADE_CA", file),
+        ("PALISADE_PATH_PREFIX", "/locks"),
+    ] {
+        assert_ends(&with(variable, value), 2, &["no endpoints"]);
+    }
+    assert!(login(home.path(), &server, "main", "good").status.success());
+    assert_ends(&with("PALISADE_TOKEN_FILE", file), 0, &[]);
 }
