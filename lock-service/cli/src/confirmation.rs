@@ -2,6 +2,8 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
+use user_input::printable;
+
 use crate::exit::{self, Failure};
 
 /// Whether somebody at a terminal can answer a question.
@@ -14,7 +16,7 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
     if yes || !is_interactive() {
         return Ok(());
     }
-    exit::write_to_stderr(&format!("{question} [y/N] "));
+    exit::write_to_stderr(&format!("{} [y/N] ", printable(question)));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes") {

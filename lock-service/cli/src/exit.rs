@@ -11,9 +11,10 @@ use itertools::Itertools;
 use lock_api::{BlockReason, ErrorCode, Problem};
 use lock_client::Error;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use user_input::printable;
 
 use crate::duration;
-use crate::text::{plain, time};
+use crate::text::time;
 
 /// The arguments are wrong, or the cluster rejected the request as invalid.
 pub(crate) const USAGE: u8 = 2;
@@ -136,8 +137,7 @@ pub(crate) fn outside_limits(problem: &Problem, flag: &str, given: Duration) -> 
 
 /// Prints a line to standard error.
 pub(crate) fn say(message: impl Display) {
-    let message = plain(&message.to_string());
-    write_to_stderr(&format!("palisade: {message}\n"));
+    write_to_stderr(&printable(&format!("palisade: {message}\n")));
 }
 
 /// How long to wait for a slow or stopped reader of standard error. No lock is renewed during this wait.

@@ -58,8 +58,13 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(mut error) => {
             add_tip(&mut error);
-            // Prints help to standard output, and a usage error to standard error. A failure cannot be reported.
-            let _ = error.print();
+            if error.use_stderr() {
+                // The message quotes the wrong argument.
+                exit::write_to_stderr(&user_input::printable(&error.render().to_string()));
+            } else {
+                // This is the help. A failure cannot be reported.
+                let _ = error.print();
+            }
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(exit::USAGE));
         }
     };

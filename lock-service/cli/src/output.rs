@@ -4,14 +4,17 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::Serialize;
-use user_input::is_hidden;
+use user_input::{printable, printable_json};
 
 use crate::exit::{self, Failure, Outcome};
 pub(crate) use crate::text::time;
-use crate::text::{BOLD, NOT_BOLD, plain};
+
+/// Begins the header of a table, until [`for_terminal`] makes it bold. It is random, so that no user's text contains it.
+static HEADER_MARK: LazyLock<String> = LazyLock::new(|| format!("{:032x}", rand::random::<u128>()));
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
@@ -38,7 +41,7 @@ impl Output {
         let text = if self.json {
             json(serde_json::to_string_pretty(result))?
         } else {
-            plain(&format_text(result))
+            for_terminal(&format_text(result))
         };
         self.print(&text)
     }
@@ -52,7 +55,7 @@ impl Output {
         self.write(&if self.json {
             json(serde_json::to_string(result))?
         } else {
-            plain(&format_text(result))
+            for_terminal(&format_text(result))
         })
     }
 
@@ -79,8 +82,9 @@ impl Output {
     ) -> String {
         let mut lines: Vec<Vec<String>> = vec![header.split("  ").map(str::to_owned).collect()];
         // Escape hidden characters before measuring the widths, because the escapes are wider.
+        let escape = |cell: &String| printable(cell).replace('\n', "\\n");
         let rows = rows.into_iter();
-        lines.extend(rows.map(|row| row.iter().map(|cell| plain(cell)).collect()));
+        lines.extend(rows.map(|row| row.iter().map(escape).collect()));
         let mut widths = [0; N];
         for (column, cell) in lines.iter().flat_map(|cells| (0..N).zip(cells)) {
             widths[column] = widths[column].max(cell.chars().count());
@@ -99,29 +103,27 @@ impl Output {
                     + "\n"
             })
             .collect();
-        match text.split_once('\n') {
-            Some((header, rest)) if self.colour => format!("{BOLD}{header}{NOT_BOLD}\n{rest}"),
-            _ => text,
+        if self.colour {
+            format!("{}{text}", *HEADER_MARK)
+        } else {
+            text
         }
     }
 }
 
-/// Appends a newline to the JSON text, and escapes its hidden characters. Hidden characters only occur inside strings,
-/// so the escapes do not change what a parser reads.
+/// Escapes hidden characters, such as `\u{202e}`, and then makes the headers of tables bold.
+fn for_terminal(text: &str) -> String {
+    let style = |line: &str| match line.strip_prefix(HEADER_MARK.as_str()) {
+        Some(header) => format!("\x1b[1m{}\x1b[0m\n", header.trim_end()),
+        None => line.to_owned(),
+    };
+    printable(text).split_inclusive('\n').map(style).collect()
+}
+
+/// Appends a newline to the JSON text, and escapes its hidden characters.
 fn json(written: serde_json::Result<String>) -> Result<String, Failure> {
     let written = written.map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;
-    let show = |c: char| {
-        if is_hidden(c) && c != '\n' {
-            let mut units = [0; 2];
-            c.encode_utf16(&mut units)
-                .iter()
-                .map(|unit| format!("\\u{unit:04x}"))
-                .collect()
-        } else {
-            c.to_string()
-        }
-    };
-    Ok(written.chars().map(show).collect::<String>() + "\n")
+    Ok(format!("{}\n", printable_json(&written)))
 }
 
 /// How long a command waits before it explains what it is waiting for.
@@ -142,12 +144,17 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use user_input::is_hidden;
+
     use super::*;
 
     #[test]
     fn hidden_characters_of_users_are_shown_and_json_keeps_them() {
         let text = "a\u{202e}b\u{9b}31m\u{e0041}\te\u{301}\n";
-        assert_eq!(plain(text), "a\\u{202e}b\\u{9b}31m\\u{e0041}\te\u{301}\n");
+        assert_eq!(
+            for_terminal(text),
+            "a\\u{202e}b\\u{9b}31m\\u{e0041}\te\u{301}\n"
+        );
         let json = json(serde_json::to_string(text)).unwrap();
         assert!(!json.trim_end().contains(is_hidden), "{json}");
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
@@ -159,7 +166,19 @@ mod tests {
         for (colour, header) in [(false, "X    Y"), (true, "\u{1b}[1mX    Y\u{1b}[0m")] {
             let json = false;
             let table = Output { json, colour }.table("X  Y", rows.clone());
-            assert_eq!(table, format!("{header}\na    long cell\nbcd  -\n"));
+            let expected = format!("{header}\na    long cell\nbcd  -\n");
+            assert_eq!(for_terminal(&table), expected);
+        }
+    }
+
+    #[test]
+    fn text_of_users_becomes_neither_bold_nor_a_row() {
+        let (json, colour) = (false, true);
+        for text in ["\u{1b}[1m", "\\u{1b}[1m"] {
+            let table = Output { json, colour }.table("X", [[format!("{text}\nrow")]]);
+            let shown = for_terminal(&format!("{text}\n{table}"));
+            let expected = "\\u{1b}[1m\n\u{1b}[1mX\u{1b}[0m\n\\u{1b}[1m\\nrow\n";
+            assert_eq!(shown, expected);
         }
     }
 }

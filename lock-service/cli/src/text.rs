@@ -1,21 +1,10 @@
-//! Formats text for people: escapes hidden characters, and shows times.
+//! Formats text for people: quotes names for the shell, and shows times.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use lock_api::NEVER_MS;
-use user_input::printable;
 pub(crate) use user_input::{shell_operand, shell_word};
-
-pub(crate) const BOLD: &str = "\x1b[1m";
-pub(crate) const NOT_BOLD: &str = "\x1b[0m";
-
-/// Escapes hidden characters in text from users, such as `\u{202e}`. Keeps newlines, tabs and our own bold headers.
-pub(crate) fn plain(text: &str) -> String {
-    let [bold, not_bold] = [BOLD, NOT_BOLD].map(|escape| printable(escape).into_owned());
-    let text = printable(text).replace(&bold, BOLD);
-    text.replace(&not_bold, NOT_BOLD)
-}
 
 /// Formats milliseconds for people: `12.3s`, `59m58s` or `3h5m`. Returns `never` for something that does not expire.
 pub(crate) fn time(ms: u64) -> String {

@@ -19,7 +19,7 @@ pub use files::read_file;
 pub use listen::bind;
 pub use number::{AmbiguousNumber, check_unambiguous};
 pub use pem::to_pem;
-pub use printable::{is_hidden, printable, printable_except};
+pub use printable::{is_hidden, printable, printable_json};
 pub use raft_core_shared::certificate_verifier::CertificateVerifier;
 pub use raft_core_shared::certificates::{
     InvalidCertificates, certificates, crypto_provider, is_der, tidy_pem,
@@ -28,4 +28,4 @@ pub use raft_core_shared::input_file::InputFile;
 pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
 pub use replacement::{copy_owner_and_mode, follow_links};
 pub use shell::{shell_operand, shell_word};
-pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};
+pub use text::{NotText, UnreplacedTilde, decode_text, path, prefix, split_list, unquote};

@@ -12,19 +12,28 @@ pub fn is_hidden(c: char) -> bool {
 
 /// Writes hidden characters as escapes, such as `\u{202e}`. Line ends and tabs stay.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    printable_except(text, |_| false)
+    escape_hidden(text, |c| c.escape_default().to_string())
 }
 
-/// Like [`printable`], but does not escape the characters for which `is_kept` returns `true`.
-pub fn printable_except(text: &str, is_kept: impl Fn(char) -> bool) -> Cow<'_, str> {
-    let is_escaped = |c: char| is_hidden(c) && !matches!(c, '\n' | '\t') && !is_kept(c);
+/// Writes the hidden characters of JSON as escapes, such as `\u202e`. They only occur inside strings, so the escapes do
+/// not change what a parser reads.
+pub fn printable_json(json: &str) -> Cow<'_, str> {
+    escape_hidden(json, |c| {
+        let mut units = [0; 2];
+        let units = c.encode_utf16(&mut units).iter();
+        units.map(|unit| format!("\\u{unit:04x}")).collect()
+    })
+}
+
+fn escape_hidden(text: &str, escape: impl Fn(char) -> String) -> Cow<'_, str> {
+    let is_escaped = |c: char| is_hidden(c) && !matches!(c, '\n' | '\t');
     if !text.contains(is_escaped) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
         if is_escaped(c) {
-            shown.extend(c.escape_default());
+            shown.push_str(&escape(c));
         } else {
             shown.push(c);
         }

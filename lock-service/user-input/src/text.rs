@@ -58,6 +58,33 @@ pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(is_separator).filter(|part| !part.is_empty())
 }
 
+/// Reads one item of `--prefixes`. Removes the spaces and quotes around it, and `*` at its end.
+///
+/// # Errors
+/// Fails if the item is empty, or looks like a list with other separators than commas.
+pub fn prefix(text: &str) -> Result<&str, &'static str> {
+    let prefix = unquote(text);
+    if prefix.is_empty() {
+        return Err("a prefix is empty; omit --prefixes to allow all locks");
+    }
+    // `my team/` is one prefix, because only its last word ends like a prefix.
+    let ends_like_prefix = |word: &str| !word.ends_with(char::is_alphanumeric);
+    let is_list = match prefix.split_whitespace().collect::<Vec<_>>()[..] {
+        [] | [_] => prefix.contains(';'),
+        [ref words @ .., last] => {
+            !ends_like_prefix(last) || words.iter().copied().any(ends_like_prefix)
+        }
+    };
+    let is_quoted = prefix != trim_spaces(text);
+    if is_list && !is_quoted {
+        return Err(
+            "separate prefixes with commas, as in a/,b/. If this is one prefix, put a second pair of quotes around it, \
+             as in '\"a b\"'",
+        );
+    }
+    Ok(prefix.trim_end_matches('*'))
+}
+
 /// Removes the quotes around a path, unless a file exists whose name includes the quotes.
 ///
 /// # Errors
@@ -108,6 +135,21 @@ mod tests {
             ("", ""),
         ] {
             assert_eq!(unquote(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn prefix_is_no_list() {
+        for text in ["a/ b/", "a/* b/*", "a b", "a/;b/", "a/; b/", "a/\nb/", " "] {
+            assert!(prefix(text).is_err(), "{text}");
+        }
+        for (text, expected) in [
+            (" a/*", "a/"),
+            ("my team/", "my team/"),
+            ("\"a b\"", "a b"),
+            ("'a;b'", "a;b"),
+        ] {
+            assert_eq!(prefix(text), Ok(expected));
         }
     }
 

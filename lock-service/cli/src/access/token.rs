@@ -136,9 +136,8 @@ fn role_parser() -> impl TypedValueParser<Value = TokenRole> {
     PossibleValuesParser::new(names).map(|name| TokenRole::from(name.as_str()))
 }
 
-/// Parses one prefix. Ignores the spaces that people write after commas, and a `*` at the end.
 fn parse_token_prefix(text: &str) -> anyhow::Result<LockName> {
-    let prefix = text.trim().trim_end_matches('*');
+    let prefix = user_input::prefix(text).map_err(anyhow::Error::msg)?;
     ensure!(
         !prefix.is_empty(),
         "the prefix is empty; omit --prefixes to allow all locks"

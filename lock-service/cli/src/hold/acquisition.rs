@@ -32,27 +32,11 @@ pub(crate) enum NotAcquired {
     Reported(ExitCode),
 }
 
-/// A lock's name may contain spaces and semicolons, so they do not separate names.
-fn warn_of_unsplit_names(arguments: &RequestArguments) {
-    let names = arguments.one_of();
-    let is_suspect = |name: &&&LockName| {
-        let name = name.as_str();
-        name.contains([';', '"']) || (names.len() == 1 && name.contains(' '))
-    };
-    if let Some(name) = names.iter().find(is_suspect) {
-        exit::say(format_args!(
-            "warning: --one-of takes {:?} as the name of one lock. Separate names with commas",
-            name.as_str()
-        ));
-    }
-}
-
 pub(crate) fn request(
     client: &Client,
     arguments: &RequestArguments,
     value: Option<LockValue>,
 ) -> LockRequest {
-    warn_of_unsplit_names(arguments);
     let with_mode =
         |request: LockRequest| match (arguments.shared, arguments.permits, arguments.limit) {
             (true, ..) => request.shared(),
@@ -87,6 +71,9 @@ pub(crate) async fn acquire(
     signals: &mut Signals,
     has_terminal: bool,
 ) -> Result<LockGuard, NotAcquired> {
+    if let Err(error) = arguments.check_one_of() {
+        return Err(NotAcquired::Reported(Failure::usage(error).report()));
+    }
     let name = quote_names(arguments);
     let wait = if arguments.try_once {
         Duration::ZERO

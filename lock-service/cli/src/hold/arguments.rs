@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use clap::Args;
 use itertools::Itertools;
 use lock_client::{LockName, Owner};
 use user_input::unquote;
 
 use crate::duration;
+use crate::text::shell_word;
 
 /// The options that ask for more than one exclusive lock.
 pub(crate) const NOT_ONE_LOCK: [&str; 5] = ["others", "one_of", "shared", "permits", "limit"];
@@ -118,6 +119,25 @@ impl RequestArguments {
 
     pub(crate) fn one_of(&self) -> Vec<&LockName> {
         self.one_of.iter().flat_map(|names| &names.0).collect()
+    }
+
+    /// A lock's name may contain spaces and semicolons, so they do not separate names. But a worker that took `a b` for one
+    /// name would not exclude the holders of `a` and `b`.
+    pub(super) fn check_one_of(&self) -> anyhow::Result<()> {
+        let names = self.one_of();
+        let is_separator =
+            |c: char| c == '"' || (names.len() == 1 && (c.is_whitespace() || c == ';'));
+        if let Some(name) = names
+            .iter()
+            .find(|name| name.as_str().contains(is_separator))
+        {
+            bail!(
+                "--one-of would take {} as the name of one lock. Separate the names with commas, as in a,b. For a \
+                 single lock, give its name without --one-of",
+                shell_word(name.as_str())
+            );
+        }
+        Ok(())
     }
 }
 

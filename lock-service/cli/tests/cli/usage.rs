@@ -646,3 +646,32 @@ fn history_advises_a_prefix_if_the_list_is_forbidden() {
     let server = FakeServer::start(|_| problem("forbidden"));
     assert_ends(&run(&server, "history"), 2, &["--prefix"]);
 }
+
+#[test]
+fn list_with_other_separators_than_commas_is_rejected() {
+    let server = FakeServer::start(|_| problem("lock_held"));
+    let run = |line: &str| palisade(&server.endpoint).args(line.split('|')).output();
+    for line in [
+        "lock|--one-of|a b|--|true",
+        "lock|--one-of|a;b|--|true",
+        "acquire|--one-of|[\"a\",\"b\"]",
+        "token|add|team|--prefixes|a/ b/",
+    ] {
+        assert_ends(&run(line).unwrap(), 2, &["with commas"]);
+    }
+    assert!(server.requests(path::ACQUIRE).is_empty());
+    run("lock|--try|--one-of|room 1|--one-of|room 2|--|true").unwrap();
+    let names = &server.requests(path::ACQUIRE)[0].body["one_of"];
+    assert_eq!(*names, json!(["room 1", "room 2"]));
+}
+
+#[test]
+fn wrong_argument_does_not_control_the_terminal() {
+    let mut command = palisade(NOBODY);
+    // With this variable, clap treats a pipe like a terminal.
+    command.env("CLICOLOR_FORCE", "1");
+    command.args(["lock-info", "a\u{1b}[2J\u{202e}"]);
+    let output = command.output().unwrap();
+    assert_ends(&output, 2, &["without control characters"]);
+    assert!(!stderr(&output).contains(['\u{1b}', '\u{202e}']));
+}

@@ -5,10 +5,11 @@ use std::io::{self, IsTerminal, Write};
 use anyhow::{Context, ensure};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
+use tracing_subscriber::fmt::format::{FormatFields, debug_fn};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, reload};
-use user_input::{printable_except, unquote};
+use user_input::{printable, printable_json, unquote};
 
 use super::log_queue::{ALWAYS, LogQueue};
 use super::traces::{self, SpanRecorder};
@@ -72,7 +73,7 @@ pub fn init_logging(queue: Option<&LogQueue>) -> (LogLevel, SpanRecorder) {
     };
     let output = tracing_subscriber::fmt::layer().with_writer(writer);
     let output = if std::io::stderr().is_terminal() {
-        output.boxed()
+        output.fmt_fields(printable_fields()).boxed()
     } else {
         output.json().flatten_event(true).boxed()
     };
@@ -87,21 +88,30 @@ pub fn init_logging(queue: Option<&LogQueue>) -> (LogLevel, SpanRecorder) {
 
 pub fn log_output() -> Box<dyn Write + Send> {
     if io::stderr().is_terminal() {
-        Box::new(TerminalLog)
-    } else {
         Box::new(io::stderr())
+    } else {
+        Box::new(JsonLog)
     }
 }
 
-/// Writes log lines to a terminal, without the invisible characters that names from users may contain. Escape
-/// characters stay, because only the log's own colours use them: `tracing_subscriber` replaces them in values.
-struct TerminalLog;
+/// Escapes hidden characters in all values. `tracing_subscriber` escapes only some of them, and only in the message.
+fn printable_fields() -> impl for<'a> FormatFields<'a> {
+    let fields = debug_fn(|line, field, value| {
+        if field.name() != "message" {
+            write!(line, "{field}=")?;
+        }
+        line.write_str(&printable(&format!("{value:?}")))
+    });
+    fields.delimited(" ")
+}
 
-impl Write for TerminalLog {
+/// Escapes the hidden characters that JSON allows in strings, because people read these lines on terminals too.
+struct JsonLog;
+
+impl Write for JsonLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        let shown = printable_except(&text, |c| c == '\u{1b}');
-        io::stderr().write_all(shown.as_bytes())?;
+        io::stderr().write_all(printable_json(&text).as_bytes())?;
         Ok(line.len())
     }
 
@@ -190,6 +200,18 @@ mod tests {
     use tracing::Level;
 
     use super::*;
+
+    #[test]
+    fn no_value_in_the_log_controls_a_terminal() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().fmt_fields(printable_fields());
+        let log = log.with_ansi(false).with_writer(file.reopen().unwrap());
+        let text = "\u{1b}[2J\u{202e}";
+        tracing::subscriber::with_default(log.finish(), || tracing::info!(%text, "of {text}"));
+        let line = std::fs::read_to_string(&file).unwrap();
+        let expected = r"of \u{1b}[2J\u{202e} text=\u{1b}[2J\u{202e}";
+        assert!(line.trim_end().ends_with(expected), "{line:?}");
+    }
 
     #[test]
     fn log_filter_adds_to_the_defaults() {
