@@ -34,17 +34,18 @@ pub enum Start {
 /// Everything a [`Node`](crate::Node) needs to start.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The directory for the node's identity, log and snapshots. Only one process can use it at a time.
+    /// The directory for the node's identity, log and snapshots. Only one process can use it at a time. A new directory
+    /// is only for its owner. An existing one keeps its group's access, but other users lose theirs.
     pub data_directory: PathBuf,
     /// Name and addresses of this node in the membership. If they differ from what the cluster
     /// knows, the node updates the membership once it reaches the leader.
     pub member: Member,
     /// What to do with an empty data directory.
     pub start: Start,
-    /// The time until which this node may bootstrap a cluster with [`Start::InitialPeers`]. With `None`, the default,
-    /// the node may bootstrap only if it has never belonged to a cluster. To know this, the node records its cluster in
-    /// a folder beside the data directory. Without these rules, nodes that lost all their disks would begin a new
-    /// cluster without the old state.
+    /// The time until which this node may bootstrap a cluster with [`Start::InitialPeers`]. `None`, the default,
+    /// is no deadline. A node that has belonged to a cluster may bootstrap only if this time was set or changed since.
+    /// To know this, the node records its cluster in a folder beside the data directory. Without these rules, nodes that
+    /// lost all their disks would begin a new cluster without the old state.
     pub bootstrap_until: Option<SystemTime>,
     /// How often a leader sends heartbeats. Default 50 ms.
     pub heartbeat_interval: Duration,

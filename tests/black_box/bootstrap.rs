@@ -154,7 +154,7 @@ async fn restored_backup_makes_no_second_cluster() {
 }
 
 #[tokio::test]
-async fn nodes_remember_their_cluster_without_bootstrap_until() {
+async fn nodes_remember_their_cluster_with_and_without_bootstrap_until() {
     let mut cluster = Cluster::builder(3).prepare();
     cluster.set_variables(0..3, &[(UNTIL, "9999-12-30")]);
     cluster.restart_all_and_wait().await;
@@ -163,14 +163,15 @@ async fn nodes_remember_their_cluster_without_bootstrap_until() {
         (0..3).all(|node| note(node).join("cluster_id").exists())
     })
     .await;
-    cluster.kill9_all();
-    cluster.set_variables(0..3, &[]);
-    for node in 0..3 {
-        cluster.wipe(node);
-        cluster.restart(node);
-        cluster
-            .until_logged(node, &["will not bootstrap a new cluster"])
-            .await;
+    for variables in [&[(UNTIL, "9999-12-30")][..], &[]] {
+        cluster.kill9_all();
+        cluster.set_variables(0..3, variables);
+        for node in 0..3 {
+            cluster.wipe(node);
+            cluster.restart(node);
+            let words = ["will not bootstrap a new cluster", "it belonged to cluster"];
+            cluster.until_logged(node, &words).await;
+        }
     }
 }
 
@@ -251,8 +252,8 @@ async fn bootstrap_until_limits_when_a_cluster_begins() {
             .until_logged(node, &["allowed one until 2020-01-01"])
             .await;
     }
-    cluster.set_variables(0..3, &[(UNTIL, "9999-12-30")]);
-    for _ in 0..2 {
+    for until in ["9999-12-29", "9999-12-30"] {
+        cluster.set_variables(0..3, &[(UNTIL, until)]);
         for node in cluster.running() {
             cluster.terminate(node).await;
             cluster.wipe(node);

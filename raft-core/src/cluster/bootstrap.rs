@@ -619,6 +619,16 @@ pub async fn bootstrap_alone(
 }
 
 impl Config {
+    /// Whether the data directory belongs to a cluster, so that the node would not bootstrap or join one. Changes
+    /// nothing. Blocking.
+    ///
+    /// # Errors
+    /// Fails like [`Node::open`](crate::Node::open) if the directory is in use or unusable.
+    pub fn has_cluster(&self) -> Result<bool, StartError> {
+        let identity = DataDirectory::check(&self.data_directory)?;
+        Ok(identity.is_some_and(|identity| identity.cluster().is_some()))
+    }
+
     /// Checks whether a node could start with these settings, without asking its peers and without changing anything.
     /// Returns `Some(reason)` if the node would wait because it may not begin a new cluster. Blocking. Fails like
     /// [`Node::open`](crate::Node::open).

@@ -4,15 +4,14 @@
 //! second case, a new cluster would break what the old one has promised. So the initial peers begin a cluster only
 //! if each of them has permission:
 //!
-//! - If [`Config::bootstrap_until`] is set, a node has permission until that time.
-//! - Otherwise a node has permission only if it has never belonged to a cluster. The node records its cluster in a
-//!   folder beside its data directory, so that the record remains if the data disk is missing, replaced or erased. It
-//!   does so even while `bootstrap_until` is set, because people delete a setting whose date has passed.
+//! - A node that has belonged to a cluster has no permission, unless [`Config::bootstrap_until`] was set or changed
+//!   since. The node records its cluster and that setting in a folder beside its data directory, so that the record
+//!   remains if the data disk is missing, replaced or erased.
+//! - No node has permission after `bootstrap_until`. This covers new machines, which have no record.
 //!
 //! The folder also has the peer addresses of the other members, because the lists in the settings go stale when members
-//! are replaced. A node without data asks these members, too. If one of them is no initial peer, the node has no
-//! permission: that member may have data, and the initial peers could begin a cluster without it. The addresses count
-//! only until somebody changes the settings, for example to use the machine for another cluster.
+//! are replaced. A node without data asks these members, too. The addresses count
+//! only until somebody changes the peers in the settings, for example to use the machine for another cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -41,6 +40,8 @@ pub(crate) struct BootstrapPermission {
     config: Config,
     /// The cluster to which this node has belonged, according to the file.
     pub earlier_cluster: Option<String>,
+    /// Whether `bootstrap_until` is set, and the record has another value. Records without that value allow nothing.
+    is_allowed_anew: bool,
     /// `None` if there is no such file, or if it was written with other peers in the settings.
     members: Mutex<Option<NotedMembers>>,
 }
@@ -101,12 +102,15 @@ impl BootstrapPermission {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(_) => Some("of an unknown id".to_owned()),
         });
-        let members = folder
-            .and_then(|folder| NotedMembers::read(&folder.join(MEMBERS)))
-            .filter(|noted| noted.peers_in_settings == peers_in_settings(config));
+        let noted = folder.and_then(|folder| NotedMembers::read(&folder.join(MEMBERS)));
+        let until = bootstrap_until_unix(config);
+        let has_changed = |noted: &NotedMembers| noted.bootstrap_until_unix != until;
+        let is_allowed_anew = until.is_some() && noted.as_ref().is_some_and(has_changed);
+        let members = noted.filter(|noted| noted.peers_in_settings == peers_in_settings(config));
         Self {
             config: config.clone(),
             earlier_cluster,
+            is_allowed_anew,
             members: Mutex::new(members),
         }
     }
@@ -121,16 +125,6 @@ impl BootstrapPermission {
         note_folder(&self.config.data_directory).unwrap_or_default()
     }
 
-    /// Returns a member that is no initial peer, unless somebody has allowed a new cluster since it was recorded.
-    fn later_member(&self) -> Option<String> {
-        let noted = self.members.lock().clone()?;
-        let is_allowed_anew = noted.bootstrap_until_unix != bootstrap_until_unix(&self.config);
-        let mut members = noted.peer_addresses.into_iter();
-        members
-            .find(|member| !noted.peers_in_settings.contains(member))
-            .filter(|_| !is_allowed_anew)
-    }
-
     /// Says why this node may not begin a cluster, and what to do; `None` if it may.
     pub fn refusal(&self, now: SystemTime) -> Option<String> {
         let reason = match (self.config.bootstrap_until, &self.earlier_cluster) {
@@ -138,11 +132,10 @@ impl BootstrapPermission {
                 "`bootstrap_until` allowed one until {}",
                 format_rfc3339_seconds(until)
             ),
-            (None, Some(cluster)) => format!("it belonged to cluster {cluster}"),
-            _ => format!(
-                "its cluster also had the member {}, which is no initial peer",
-                self.later_member()?
-            ),
+            (_, Some(cluster)) if !self.is_allowed_anew => {
+                format!("it belonged to cluster {cluster}")
+            }
+            _ => return None,
         };
         // Use only the date, so that the message stays the same all day.
         let timestamp = format_rfc3339_seconds(now + DAY).to_string();
@@ -151,8 +144,8 @@ impl BootstrapPermission {
             "the data directory {} is empty, and this node will not bootstrap a new cluster, which would lose \
              everything that the old one committed: {reason}. If its disk is not mounted, mount it and restart the \
              node. If the data of all nodes is lost, restore a backup on one node; the others then join it. Only for \
-             a first start, set `bootstrap_until` to {tomorrow} on all nodes, or remove that setting and delete the \
-             directory in which each node records its cluster, here {}",
+             a first start, change `bootstrap_until` to a new time such as {tomorrow} on all nodes, or remove that \
+             setting and delete the directory in which each node records its cluster, here {}",
             self.config.data_directory.display(),
             self.folder().display(),
         ))
@@ -244,27 +237,36 @@ mod tests {
     }
 
     #[test]
-    fn later_member_prevents_a_new_cluster_until_the_settings_change() {
+    fn record_prevents_a_new_cluster_until_bootstrap_until_changes() {
         let list = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        for (members, peers, days, is_refused, knows_members) in [
-            ("b:1", "a:1 b:1", 1, false, true),
-            ("b:1 d:1", "a:1 b:1", 1, true, true),
-            ("b:1 d:1", "a:1 b:1", 2, false, true),
-            ("b:1 d:1", "a:1 x:1", 1, false, false),
+        for (recorded_days, peers, days, is_refused, knows_members) in [
+            (Some(1), "a:1 b:1", Some(1), true, true),
+            (Some(1), "a:1 b:1", None, true, true),
+            (Some(1), "a:1 x:1", Some(1), true, false),
+            (Some(1), "a:1 b:1", Some(2), false, true),
+            (Some(1), "a:1 x:1", Some(2), false, false),
+            (None, "a:1 b:1", Some(1), false, true),
+            (Some(1), "a:1 b:1", Some(0), true, true),
         ] {
             let folder = tempfile::tempdir().unwrap();
-            let read = |peers, days: u32| {
+            let read = |peers, days: Option<u32>| {
                 let (member, start) = (Member::new("a", "a:1"), Start::InitialPeers(list(peers)));
                 let mut config = Config::new(folder.path().join("data"), member, start);
-                config.bootstrap_until = Some(SystemTime::UNIX_EPOCH + days * DAY);
+                config.bootstrap_until = days.map(|days| SystemTime::UNIX_EPOCH + days * DAY);
                 BootstrapPermission::read(&config)
             };
-            read("a:1 b:1", 1).remember(ClusterId(7), list(members).into_iter().collect());
+            let first = read("a:1 b:1", recorded_days);
+            assert_eq!(first.refusal(SystemTime::UNIX_EPOCH), None);
+            first.remember(ClusterId(7), list("b:1").into_iter().collect());
             let later = read(peers, days);
             let refusal = later.refusal(SystemTime::UNIX_EPOCH);
             let found = (refusal.is_some(), later.members().is_some());
-            let case = format!("{members}, {peers}, {days}");
+            let case = format!("{recorded_days:?}, {peers}, {days:?}");
             assert_eq!(found, (is_refused, knows_members), "{case}");
+
+            fs::write(later.folder().join(MEMBERS), "corrupt").unwrap();
+            let refusal = read(peers, days).refusal(SystemTime::UNIX_EPOCH);
+            assert!(refusal.is_some(), "{case}");
         }
     }
 }

@@ -151,7 +151,7 @@ fn first_nodes_wait_for_a_later_member_on_the_first_day() {
         for node in NODES {
             let log = cluster.log(node);
             assert!(
-                log.contains("no initial peer") && !log.contains("agreed"),
+                log.contains("belonged to cluster") && !log.contains("agreed"),
                 "{log}"
             );
         }
