@@ -11,7 +11,7 @@ pub(super) const LOCK: &str = "lock";
 
 /// Creates the directory `path` if necessary, and locks it until the file is dropped. Blocking.
 pub(crate) fn open_locked(path: &Path) -> Result<File, StartError> {
-    durable_fs::create_durable(path).map_err(in_directory(path))?;
+    durable_fs::create_private(path, durable_fs::OWNER_ONLY).map_err(in_directory(path))?;
     let mut builder = OpenOptions::new();
     let options = builder.create(true).truncate(false).write(true);
     let file = options.open(path.join(LOCK)).map_err(in_directory(path))?;

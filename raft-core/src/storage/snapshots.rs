@@ -126,7 +126,7 @@ pub(crate) fn stream_snapshot(input: impl BufRead) -> io::Result<(Position, impl
 impl SnapshotStore {
     /// Opens or creates the folder and removes incomplete files.
     pub fn open(folder: &Path) -> io::Result<Self> {
-        durable_fs::create_durable(folder)?;
+        durable_fs::create_private(folder, durable_fs::OWNER_AND_GROUP)?;
         for partial in durable_fs::files(folder, "partial")? {
             fs::remove_file(partial)?;
         }

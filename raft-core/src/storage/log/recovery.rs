@@ -18,7 +18,7 @@ use super::synced_mark::{Mark, Reading};
 use super::{table_files, wal_damage};
 use crate::error::{DataFault, corrupt_data};
 use crate::storage::codec;
-use crate::storage::durable_fs::{create_durable, sync};
+use crate::storage::durable_fs::{OWNER_AND_GROUP, create_private, sync};
 use crate::types::format::{HasFormat, Record};
 use crate::types::{Entry, LogId, NodeId, StoredMembership, Vote};
 
@@ -90,7 +90,7 @@ fn options() -> Options {
 }
 
 pub(super) fn open(directory: &Path) -> io::Result<(DB, Mark, Contents)> {
-    create_durable(directory)?;
+    create_private(directory, OWNER_AND_GROUP)?;
     let reject = |error| rejection_error(directory, error);
     let database = directory.join(DATABASE);
     let mark_path = directory.join(MARK);
