@@ -179,6 +179,14 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
         None
     }
 
+    /// Returns why this node admits no new member, for example because its peers have no credentials. A node that asks
+    /// to join then fails with [`Rejected`](crate::StartError::Rejected) and this text. A node that is its cluster's
+    /// only member also rejects the proposals and Raft messages of all peers. The result may depend on the node's
+    /// settings. `None` by default.
+    fn rejects_new_members(&self) -> Option<String> {
+        None
+    }
+
     /// Captures the current state, so that the members can compare hashes of it: 10 s after an election or the
     /// return of a member, every five minutes, and in [`compare_states`](crate::RaftNode::compare_states). Only nodes
     /// with the same [`COMMAND_VERSION`](Self::COMMAND_VERSION) are compared.

@@ -23,8 +23,8 @@ use crate::liveness::Liveness;
 use crate::liveness::health::HealthWatch;
 use crate::machine::AnyMachine;
 use crate::membership::{
-    CAUGHT_UP_ENTRIES, ForwardedRequest, Membership, MembershipChange, MembershipError,
-    MembershipReply, MembershipRequest, MembershipVersion,
+    CAUGHT_UP_ENTRIES, ForwardedRequest, MemberField, Membership, MembershipChange,
+    MembershipError, MembershipReply, MembershipRequest, MembershipVersion,
 };
 use crate::network::{CallError, Dialer, Reply, Request};
 use crate::status::{ClusterView, Metrics, Status, stored_index};
@@ -195,6 +195,12 @@ impl MembershipCoordinator {
             return self.handle_on_this_node(asked.what, deadline).await;
         }
         let status = self.status();
+        // The leader may have an older build, or other settings.
+        if let MembershipRequest::Change { change, .. } = &asked.what
+            && let Err(error) = self.check_admits(&status.membership, change)
+        {
+            return MembershipReply::Refused(error);
+        }
         match status.leader() {
             Some(leader) if asked.may_forward && leader.node != self.identity.node => {
                 let address = &leader.member.peer_address;
@@ -279,6 +285,7 @@ impl MembershipCoordinator {
         {
             return Err(MembershipError::Changed { expected, actual });
         }
+        self.check_admits(&group.membership, change)?;
         self.remove_unresponsive(&mut group, deadline).await;
         if let MembershipChange::Remove { node } | MembershipChange::Replace { old: node, .. } =
             change
@@ -323,6 +330,35 @@ impl MembershipCoordinator {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
         }
+    }
+
+    /// Fails if `change` adds a member, and the machine [rejects](crate::StateMachine::rejects_new_members) that.
+    fn check_admits(
+        &self,
+        membership: &Membership,
+        change: &MembershipChange,
+    ) -> Result<(), MembershipError> {
+        if let MembershipChange::AddLearner { node, .. } = change
+            && !membership.contains(*node)
+            && let Some(why) = self.machine.rejects_new_members()
+        {
+            // Released builds could not decode a new variant, and would retry without a message.
+            let field = MemberField::PeerAddress;
+            return Err(MembershipError::Invalid { field, why });
+        }
+        Ok(())
+    }
+
+    /// Returns why this node trusts no peer: it is the only member, and admits no other.
+    pub(super) fn rejects_all_peers(&self) -> Option<String> {
+        let is_alone = {
+            let metrics = self.router.metrics.borrow_watched();
+            let members = metrics.committed_membership_config.nodes();
+            let latest = metrics.membership_config.nodes();
+            let me = self.identity.node;
+            members.chain(latest).map(|(node, _)| *node).eq([me, me])
+        };
+        is_alone.then(|| self.machine.rejects_new_members())?
     }
 
     /// Asks all members, and removes those that do not answer or are unhealthy from `group.heard`.

@@ -20,6 +20,7 @@ use super::snapshot_receiver::{QueuedPart, receive_snapshots};
 use crate::consensus::reads::confirm_read_index;
 use crate::error::ProposeError;
 use crate::liveness::votes::{answer_pre_vote, answer_vote, take_over};
+use crate::membership::{MembershipChange, MembershipRequest};
 use crate::network::{Caller, Received, Replies, Reply, Request};
 use crate::storage::erased_store::ErasedStore;
 use crate::storage::log::LogStore;
@@ -168,6 +169,11 @@ impl Connection {
     ) -> io::Result<()> {
         while self.tasks.try_join_next().is_some() {}
         let number = received.number;
+        if !is_question_of_non_member(&received.body)
+            && let Some(why) = self.node.coordinator.rejects_all_peers()
+        {
+            return self.replies.send(number, &Reply::Failed(why)).await;
+        }
         match received.body {
             Request::Append { session, request } => {
                 if let Err(refusal) = self.check_leader(request.vote, log_ids(&request)) {
@@ -258,6 +264,21 @@ impl Connection {
         });
         &self.appends.insert(pipeline).requests
     }
+}
+
+/// Whether a node may need this request to learn that it cannot join, or that it was removed.
+fn is_question_of_non_member(request: &Request) -> bool {
+    let Request::Membership(asked) = request else {
+        return false;
+    };
+    matches!(
+        asked.what,
+        MembershipRequest::Committed
+            | MembershipRequest::Change {
+                change: MembershipChange::AddLearner { .. },
+                ..
+            }
+    )
 }
 
 /// Feeds one pipeline of appends to openraft and sends its results back in order.

@@ -91,6 +91,9 @@ pub(crate) trait AnyMachine: Send + Sync {
     /// `version` is the cluster's version of commands.
     fn before_handover(&self, version: u32) -> io::Result<Option<Vec<u8>>>;
     fn after_election(&self, version: u32) -> io::Result<Option<Vec<u8>>>;
+    fn rejects_new_members(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A [`StateMachine`] without its type parameters. All code inside [`Node`](crate::Node) uses this trait, so that
@@ -129,6 +132,11 @@ impl<M: StateMachine> AnyMachine for RwLock<M> {
     fn after_election(&self, version: u32) -> io::Result<Option<Vec<u8>>> {
         let command = call("after_election", || self.read().after_election())?;
         encode_if_understood::<M>(command, version)
+    }
+
+    fn rejects_new_members(&self) -> Option<String> {
+        call("rejects_new_members", || self.read().rejects_new_members())
+            .unwrap_or_else(|panic| Some(panic.to_string()))
     }
 }
 

@@ -298,6 +298,10 @@ where
         command.version(M::version_of)
     }
 
+    fn rejects_new_members(&self) -> Option<String> {
+        self.machine.rejects_new_members()
+    }
+
     fn is_skipped(&self, entry: EntryContext) -> bool {
         self.machine.is_skipped(entry)
     }

@@ -1,5 +1,6 @@
 //! Tests groups of real nodes in one process, with real sockets and RocksDB.
 
+mod closed;
 mod divergence;
 mod failures;
 mod json;

@@ -16,6 +16,7 @@ pub(crate) struct Register {
     /// While this is `true`, `restore` does not return.
     pub restore_hangs: Arc<AtomicBool>,
     pub restored: Arc<AtomicU64>,
+    pub is_closed: Arc<AtomicBool>,
 }
 
 impl Register {
@@ -32,6 +33,11 @@ impl StateMachine for Register {
         let place = (entry.index, entry.ordinal);
         self.seen.push((place, entry.stamp, command));
         Ok(self.seen.len())
+    }
+
+    fn rejects_new_members(&self) -> Option<String> {
+        let is_closed = self.is_closed.load(Ordering::Relaxed);
+        is_closed.then(|| "closed".to_owned())
     }
 
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
@@ -61,6 +67,7 @@ impl StateMachine for Register {
             padding_bytes: self.padding_bytes,
             restore_hangs: self.restore_hangs.clone(),
             restored: self.restored.clone(),
+            is_closed: self.is_closed.clone(),
         })
     }
 }
