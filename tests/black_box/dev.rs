@@ -1,5 +1,6 @@
 //! `palisaded dev`: a cluster on this machine for development.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -129,6 +130,28 @@ async fn dev_keeps_its_data_after_ctrl_c() {
     let dev = Dev::start(folder.path(), http_port, peer_port).await;
     held.assert_held(&dev.nodes[1].http).await;
     dev.interrupt().await;
+}
+
+#[tokio::test]
+async fn dev_keeps_its_files_private_and_starts_over_without_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let (http_port, peer_port) = (free_in_a_row(3), free_in_a_row(3));
+    for _ in 0..2 {
+        let dev = Dev::start(&data, http_port, peer_port).await;
+        let job = Acquire::new("job").ttl_ms(600_000);
+        job.granted(&dev.nodes[0].http).await;
+        let is_recorded = async || data.join("n1.cluster/cluster_id").exists();
+        until("a node records its cluster", is_recorded).await;
+        dev.interrupt().await;
+        for name in ["", "n1", "n1.log"] {
+            let mode = data.join(name).metadata().unwrap().mode();
+            assert_eq!(mode & 0o077, 0, "{name}");
+        }
+        for node in ["n1", "n2", "n3"] {
+            std::fs::remove_dir_all(data.join(node)).unwrap();
+        }
+    }
 }
 
 #[tokio::test]

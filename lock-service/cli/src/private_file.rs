@@ -1,11 +1,13 @@
-//! Files with secrets, which only their owner can read.
+//! Files with secrets. A new one is only for its owner. An existing one is also for its group, but never for everybody.
 
-use std::fs::{File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
+
+use user_input::{close_to_others, copy_owner_and_group_access};
 
 use crate::exit::say;
 
@@ -15,41 +17,34 @@ pub(crate) const MODE: u32 = 0o600;
 /// A file that is younger than this counts as just created by the shell, for `> FILE`.
 const JUST_CREATED: Duration = Duration::from_secs(5);
 
-/// Protects a secret that will be written to standard output. If standard output is a file that the shell has just
-/// created, makes the file private. An older file may be meant for other users, so this function only warns if
-/// everybody can read it. Call this function before anything slow, because it depends on the age of the file.
-pub(crate) fn protect_stdout() {
-    let Ok(output) = io::stdout().as_fd().try_clone_to_owned() else {
-        return;
-    };
-    let output = File::from(output);
-    let Ok(metadata) = output.metadata() else {
-        return;
-    };
-    let mode = metadata.permissions().mode();
-    if !metadata.is_file() || mode & 0o077 == 0 {
-        return;
+const NO_LONGER_PUBLIC: &str = "the file for this secret is no longer readable by everybody. If another user needs it, \
+    give that user access with `chown` or `chgrp`";
+
+/// Protects a secret that will be written to standard output, if that is a file. A file that the shell has just created
+/// becomes private, and an older one keeps its group's access. Fails if everybody could still read the secret. Call this
+/// function before anything slow, because it depends on the age of the file.
+pub(crate) fn protect_stdout() -> io::Result<()> {
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = output.metadata()?;
+    if !metadata.is_file() || metadata.permissions().mode() & 0o077 == 0 {
+        return Ok(());
     }
     let age = metadata.created().ok().and_then(|at| at.elapsed().ok());
     let is_new = age.is_some_and(|age| age < JUST_CREATED);
     let is_private = is_new && output.set_permissions(Permissions::from_mode(MODE)).is_ok();
-    if !is_private {
-        warn_if_public(mode);
+    if !is_private && close_to_others(&output)? {
+        say(NO_LONGER_PUBLIC);
     }
+    Ok(())
 }
 
-/// Prepares `new` to replace the file at `path`, as [`user_input::copy_owner_and_mode`] does, and warns if everybody
-/// can then read it.
+/// Prepares `new` to replace the file at `path`, as [`copy_owner_and_group_access`] does. Says so if other users lose
+/// their access.
 pub(crate) fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
-    let is_copied = user_input::copy_owner_and_mode(path, new)?;
-    warn_if_public(new.metadata()?.permissions().mode());
-    Ok(is_copied)
-}
-
-fn warn_if_public(mode: u32) {
-    if mode & 0o004 != 0 {
-        say(
-            "everybody on this machine can read the file that gets this secret; run `chmod 600` on it",
-        );
+    let is_copied = copy_owner_and_group_access(path, new)?;
+    let is_public = |old: fs::Metadata| old.is_file() && old.permissions().mode() & 0o004 != 0;
+    if is_copied && fs::metadata(path).is_ok_and(is_public) {
+        say(NO_LONGER_PUBLIC);
     }
+    Ok(is_copied)
 }

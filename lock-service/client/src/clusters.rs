@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
-use user_input::{NotText, copy_owner_and_mode, decode_text, follow_links};
+use user_input::{NotText, copy_owner_and_group_access, decode_text, follow_links};
 
 use crate::{Endpoint, Error};
 
@@ -110,8 +110,8 @@ impl StoredClusters {
         })
     }
 
-    /// Replaces the file, and keeps its owner and mode. Only this user can read a new file. If the write fails, the old
-    /// file stays. Follows a symbolic link that root or this user owns, and fails on another user's.
+    /// Replaces the file, and keeps the access of its owner and group only. Only this user can read a new file. If the write
+    /// fails, the old file stays. Follows a symbolic link that root or this user owns, and fails on another user's.
     pub fn save(&self) -> Result<PathBuf, Error> {
         let path = Self::path().ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;
         self.write(&path)
@@ -128,7 +128,7 @@ impl StoredClusters {
             .create(folder)?;
         // `NamedTempFile` creates a file that only this user can read.
         let mut file = NamedTempFile::new_in(folder)?;
-        copy_owner_and_mode(path, file.as_file())?;
+        copy_owner_and_group_access(path, file.as_file())?;
         serde_json::to_writer_pretty(&mut file, self)?;
         file.write_all(b"\n")?;
         file.as_file().sync_all()?;

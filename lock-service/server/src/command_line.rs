@@ -1,6 +1,8 @@
 //! The command line of `palisaded`.
 
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -259,7 +261,7 @@ fn create_token(args: &TokenArgs) -> anyhow::Result<String> {
     let prefixes: &[String] = if reaches_all { &[] } else { &args.prefixes };
     let (token, entry) = auth::make_token(&args.name, args.role, prefixes);
     match &args.token_file {
-        None => writeln!(io::stderr(), "{token}").context("cannot write the token")?,
+        None => write_secret_to_stderr(&token).context("cannot write the token")?,
         Some(path) => {
             let target = user_input::follow_links(path)
                 .with_context(|| format!("cannot write {}", path.display()))?;
@@ -267,6 +269,12 @@ fn create_token(args: &TokenArgs) -> anyhow::Result<String> {
         }
     }
     Ok(format!("{entry}\n"))
+}
+
+fn write_secret_to_stderr(secret: &str) -> io::Result<()> {
+    let mut stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+    user_input::close_to_others(&stderr)?;
+    writeln!(stderr, "{secret}")
 }
 
 async fn serve(

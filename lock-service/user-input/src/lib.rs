@@ -26,6 +26,8 @@ pub use raft_core_shared::certificates::{
 };
 pub use raft_core_shared::input_file::InputFile;
 pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
-pub use replacement::{copy_owner_and_mode, follow_links};
+pub use replacement::{
+    close_to_others, copy_owner_and_group_access, copy_owner_and_mode, follow_links,
+};
 pub use shell::{shell_operand, shell_word};
 pub use text::{NotText, UnreplacedTilde, decode_text, path, prefix, split_list, unquote};

@@ -12,6 +12,10 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 
 const ACL: &str = "system.posix_acl_access";
+/// The tag of an ACL's entry for other users.
+const ACL_OTHER: [u8; 2] = 0x20_u16.to_le_bytes();
+/// The permissions of users who are neither the owner nor in the group.
+const OTHERS: u8 = 0o7;
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 /// The mode of a directory such as /tmp: sticky, and writable by all.
 const SHARED_DIRECTORY: u32 = 0o1002;
@@ -72,6 +76,37 @@ fn read_trusted_link(path: &Path) -> io::Result<Option<PathBuf>> {
 /// # Errors
 /// Fails if a file cannot be examined, or if the mode or the ACL cannot be set.
 pub fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
+    copy_access(path, new, OTHERS)
+}
+
+/// Like [`copy_owner_and_mode`], for a file with a secret. Users outside the group and the ACL get no access, not even
+/// for a moment: a file that they have opened would stay readable.
+pub fn copy_owner_and_group_access(path: &Path, new: &File) -> io::Result<bool> {
+    copy_access(path, new, 0)
+}
+
+/// Takes other users' access to an open file away, before a secret is written to it. Returns whether they could read
+/// it. Does nothing to a pipe or a terminal. Blocking.
+///
+/// # Errors
+/// Fails if everybody can read the file, and this process cannot change that.
+pub fn close_to_others(file: &File) -> io::Result<bool> {
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.mode() & 0o004 == 0 {
+        return Ok(false);
+    }
+    file.set_permissions(Permissions::from_mode(metadata.mode() & !u32::from(OTHERS)))
+        .map_err(|error| {
+            let message = format!(
+                "everybody can read the file, and its mode cannot be changed: {error}. Use a file of your own, or a pipe"
+            );
+            io::Error::new(error.kind(), message)
+        })?;
+    Ok(true)
+}
+
+/// `for_others` is the most that other users may keep of their permissions.
+fn copy_access(path: &Path, new: &File, for_others: u8) -> io::Result<bool> {
     let old = match fs::metadata(path) {
         Ok(old) if old.is_file() => old,
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -90,11 +125,18 @@ pub fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
         return Ok(false);
     }
     if old.mode() != own.mode() {
-        new.set_permissions(Permissions::from_mode(old.mode() & 0o777))?;
+        let mode = old.mode() & (0o770 | u32::from(for_others));
+        new.set_permissions(Permissions::from_mode(mode))?;
     }
     // This fails if the file has no ACL, or if its file system has none.
     let mut acl = vec![0; MAX_ATTRIBUTE_BYTES];
     if let Ok(length) = getxattr(path, ACL, &mut acl[..]) {
+        // An ACL also sets the mode. After four bytes, each entry has a tag, permissions and an id.
+        for entry in acl[..length].rchunks_exact_mut(8) {
+            if entry.starts_with(&ACL_OTHER) {
+                entry[2] &= for_others;
+            }
+        }
         fsetxattr(new, ACL, &acl[..length], XattrFlags::empty())?;
     }
     Ok(true)
@@ -152,6 +194,38 @@ mod tests {
             lchown(at("sub/relative"), Some(65_534), None).unwrap();
             assert!(error("chain").contains("sub/relative is a symbolic link of another user"));
         }
+    }
+
+    #[test]
+    fn file_with_a_secret_keeps_all_access_but_that_of_others() {
+        let [old, new] = [(); 2].map(|()| NamedTempFile::new().unwrap());
+        let replace = || {
+            assert!(copy_owner_and_group_access(old.path(), new.as_file()).unwrap());
+            new.as_file().metadata().unwrap().mode() & 0o777
+        };
+        fs::set_permissions(&old, Permissions::from_mode(0o664)).unwrap();
+        assert_eq!(replace(), 0o660);
+        let acl = |others: u8| {
+            let me = geteuid().as_raw();
+            let entries = [
+                (1, 6, !0),
+                (2, 4, me),
+                (4, 0, !0),
+                (16, 4, !0),
+                (32, others, !0),
+            ];
+            let encode = |(tag, access, id): (u8, u8, u32)| [[tag, 0, access, 0], id.to_le_bytes()];
+            let entries = entries.into_iter().flat_map(encode).flatten();
+            Vec::from_iter([2, 0, 0, 0].into_iter().chain(entries))
+        };
+        match fsetxattr(old.as_file(), ACL, &acl(4), XattrFlags::empty()) {
+            Err(Errno::NOTSUP) => return,
+            set => set.unwrap(),
+        }
+        assert_eq!(replace(), 0o640);
+        let mut found = [0; 44];
+        getxattr(new.path(), ACL, &mut found[..]).unwrap();
+        assert_eq!(found[..], acl(0));
     }
 
     #[test]

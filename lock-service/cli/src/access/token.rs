@@ -162,7 +162,7 @@ impl NewToken {
         let token = HEXLOWER.encode(&rand::random::<[u8; 32]>());
         let write = |path| write(&token, path).map_err(Failure::cannot_write(path));
         if out.is_none() {
-            protect_stdout();
+            protect_stdout().map_err(Failure::cannot("write to standard output"))?;
         }
         let file = out.as_deref().map(write).transpose()?;
         Ok(Self {

@@ -77,7 +77,7 @@ enum Target {
 impl Target {
     fn open(path: &Path) -> io::Result<Self> {
         if path == Path::new("-") {
-            private_file::protect_stdout();
+            private_file::protect_stdout()?;
             return Ok(Self::Stdout(io::stdout()));
         }
         if path.try_exists()? {

@@ -80,7 +80,7 @@ pub(crate) async fn acquire(
             Some((prepare_file(client, &target).await?, target))
         }
         None => {
-            private_file::protect_stdout();
+            private_file::protect_stdout().map_err(Failure::cannot("write to standard output"))?;
             None
         }
     };

@@ -511,7 +511,8 @@ fn files_with_secrets_are_private() {
         let messages = stderr(&output.unwrap());
         assert_eq!((mode(&printed), &*messages), (0o600, ""));
     } else {
-        assert_ends(&output.unwrap(), 0, &["chmod 600"]);
+        assert_ends(&output.unwrap(), 0, &["no longer readable by everybody"]);
+        assert_eq!(mode(&printed), 0o640);
     }
     tokens.insert(std::fs::read_to_string(printed).unwrap());
     assert_eq!(tokens.len(), 3);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use tempfile::{NamedTempFile, TempDir};
-use user_input::{copy_owner_and_mode, follow_links};
+use user_input::{copy_owner_and_group_access, copy_owner_and_mode, follow_links};
 
 use crate::files::toml_file;
 
@@ -76,7 +76,7 @@ pub fn write_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
 }
 
 /// Replaces a file or the target of a link atomically, and keeps its owner and mode. `mode` is for a file that does not
-/// exist yet.
+/// exist yet. If `mode` gives other users no access, they also lose it in an existing file.
 pub fn replace_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
     replace_files([(path, mode, text)])
 }
@@ -105,7 +105,11 @@ fn write_partial(path: &Path, mode: u32, text: &str) -> io::Result<NamedTempFile
     partial.write_all(text.as_bytes())?;
     let file = partial.as_file();
     file.set_permissions(Permissions::from_mode(mode))?;
-    copy_owner_and_mode(path, file)?;
+    if mode & 0o007 == 0 {
+        copy_owner_and_group_access(path, file)?;
+    } else {
+        copy_owner_and_mode(path, file)?;
+    }
     file.sync_all()?;
     Ok(partial)
 }

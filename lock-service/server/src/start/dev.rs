@@ -2,10 +2,10 @@
 //! restart nodes that end.
 
 use std::collections::HashSet;
-use std::fs::{File, TryLockError};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, DEFAULT_REDIS_PORT, path};
+use raft_core::{Config, Member, Start};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
@@ -43,7 +44,8 @@ const REQUEST_LIMITS: Limits = Limits {
 };
 
 /// The nodes do not inherit these variables, because they conflict with the settings of a development cluster.
-const CONFLICTING_VARIABLES: [&str; 5] = [
+const CONFLICTING_VARIABLES: [&str; 6] = [
+    "PALISADE_BOOTSTRAP_UNTIL",
     "PALISADE_INITIAL_PEERS",
     "PALISADE_JOIN",
     "PALISADE_LEARNER",
@@ -95,6 +97,7 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
         check_ports_are_free(&args, earlier.iter())?;
         peer = earlier;
     }
+    forget_deleted_cluster(&args)?;
     let (nodes, data) = (args.nodes, args.data.display());
     say!("Palisade, {nodes} nodes, data in {data}");
     // Start the nodes.
@@ -204,7 +207,10 @@ fn lock_data_dir(
     peers: &[SocketAddr],
 ) -> io::Result<(File, Option<Vec<SocketAddr>>)> {
     let data = args.data.display();
-    std::fs::create_dir_all(&args.data)
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&args.data)
         .map_err(|error| io::Error::new(error.kind(), format!("--data {data}: {error}")))?;
     let path = args.data.join("dev.json");
     let in_file =
@@ -254,6 +260,24 @@ fn lock_data_dir(
     }
 }
 
+/// Lets the nodes bootstrap a new cluster if somebody has deleted the data of all of them.
+fn forget_deleted_cluster(args: &DevArgs) -> io::Result<()> {
+    let mut nodes = (1..=args.nodes).map(|number| args.data.join(format!("n{number}")));
+    let is_deleted = |node: PathBuf| {
+        let config = Config::new(node, Member::default(), Start::Existing);
+        matches!(config.has_cluster(), Ok(false))
+    };
+    if !nodes.clone().all(is_deleted) {
+        return Ok(());
+    }
+    nodes.try_for_each(
+        |node| match std::fs::remove_dir_all(node.with_extension("cluster")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        },
+    )
+}
+
 /// Fails if other processes already listen on the addresses. These processes would be mistaken for our nodes.
 fn check_ports_are_free<'a>(
     args: &DevArgs,
@@ -285,7 +309,13 @@ fn start_node(
     [http, peer, redis]: [SocketAddr; 3],
     peers: &str,
 ) -> io::Result<Child> {
-    let log = File::options().create(true).append(true).open(log)?;
+    // The log has the names of locks.
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(log)?;
+    user_input::close_to_others(&log)?;
     let mut command = Command::new(std::env::current_exe()?);
     command
         .args(["serve", "--name", name, "--data-dir"])
@@ -306,8 +336,7 @@ fn start_node(
     }
     match args.nodes {
         1 => command.arg("--alone"),
-        // If somebody has deleted the data, the nodes may begin a new cluster at any time.
-        _ => command.args(["--initial-peers", peers, "--bootstrap-until", "9999-12-30"]),
+        _ => command.args(["--initial-peers", peers]),
     };
     command.spawn()
 }
