@@ -55,7 +55,11 @@ impl Guarded {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("tokens.toml");
         std::fs::write(&file, entries.concat()).unwrap();
-        let builder = Cluster::builder(nodes).arguments(["--auth-file", file.to_str().unwrap()]);
+        let builder = Cluster::builder(nodes).arguments([
+            "--auth-file",
+            file.to_str().unwrap(),
+            "--insecure",
+        ]);
         let cluster = builder.start().await;
         Self { cluster, folder }
     }

@@ -351,7 +351,7 @@ async fn palisade_says_which_access_token_or_ca_it_needs() {
     let [certificate, key, ca] = files.map(|path| path.display().to_string());
     let mut cluster = Cluster::builder(3)
         .arguments(["--http-cert", &certificate, "--http-key", &key])
-        .arguments(["--auth-file", &auth_file])
+        .arguments(["--auth-file", &auth_file, "--insecure"])
         .prepare();
     cluster.restart_all();
     let plain = cluster.endpoints().join(",");

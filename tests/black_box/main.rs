@@ -26,6 +26,7 @@ mod metrics;
 mod one_of;
 mod overload;
 mod peer_tls;
+mod privacy;
 mod redis;
 mod rust_client;
 mod sidecar;

@@ -15,7 +15,7 @@ pub fn add(name: &str, role: &str, prefixes: Option<&[&str]>) -> Value {
 
 pub async fn start_with_administrator(nodes: usize) -> Cluster {
     let hash = TokenHash::of(ADMIN).to_string();
-    let builder = Cluster::builder(nodes).arguments(["--initial-admin", &hash]);
+    let builder = Cluster::builder(nodes).arguments(["--initial-admin", &hash, "--insecure"]);
     let cluster = builder.start().await;
     until("the cluster has its administrator", async || {
         let tokens = admin(&cluster, 0).get(path::TOKENS).await.expect(200);
@@ -168,7 +168,7 @@ async fn access_tokens_survive_the_death_of_all_nodes() {
     assert_eq!(statuses(&cluster, "").await, [401; 3]);
 
     // A new node must require access tokens too, although its own settings name none.
-    let mut open = Cluster::start().await;
+    let mut open = Cluster::builder(3).arguments(["--insecure"]).start().await;
     let http = open.http(0);
     let body = add("ops", "admin", None);
     http.post(path::TOKENS, &body).await.expect(200);

@@ -106,6 +106,7 @@ async fn initial_admin_of_a_node_that_never_leads_closes_the_cluster() {
     let mut cluster = Cluster::builder(1).start().await;
     cluster.join(&[
         "--learner",
+        "--insecure",
         "--initial-admin",
         &TokenHash::of(ADMIN).to_string(),
     ]);
@@ -119,7 +120,12 @@ async fn node_without_the_auth_file_of_the_others_is_reported() {
     let mut cluster = Cluster::builder(1).start().await;
     let file = cluster.folder().join("tokens.toml");
     fs::write(&file, make_token("ops --role admin").await.1).unwrap();
-    cluster.join(&["--learner", "--auth-file", file.to_str().unwrap()]);
+    cluster.join(&[
+        "--learner",
+        "--insecure",
+        "--auth-file",
+        file.to_str().unwrap(),
+    ]);
     until("the open node is named", async || {
         cluster
             .http(0)

@@ -199,7 +199,7 @@ impl Target {
             let (greedy, greedy_entry) = make_token("greedy --role lock").await;
             let file = authority.ca().with_file_name("tokens.toml");
             std::fs::write(&file, entry + &greedy_entry).expect("a file of tokens");
-            builder = builder.arguments(["--auth-file", &file.display().to_string()]);
+            builder = builder.arguments(["--auth-file", &file.display().to_string(), "--insecure"]);
             client = client.bearer_token(&token);
             authorization = format!("authorization: Bearer {greedy}\r\n");
             administrator = Some(token);

@@ -8,10 +8,12 @@ use std::time::Duration;
 use raft_core::simulated_host::spawn_blocking;
 use raft_core::{
     Config, DataFault, MachineFailure, Member, Node, NodeFailure, SecondCluster, Start, StartError,
+    StateMachine,
 };
 use tokio::time::sleep;
 
 use crate::replica::machine::LockMachine;
+use crate::settings::config::PROTECT_PEERS;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// An empty node that finds its cluster has joined it after this time.
@@ -120,8 +122,19 @@ pub async fn warn_of_new_cluster<T>(config: &Config, start: impl Future<Output =
 /// Logs advice on the problems that a running node notices. Runs for the life of the node.
 pub async fn log_advice(node: Arc<Node<LockMachine>>) {
     let (mut was_slow, mut diverged_before) = (false, BTreeSet::new());
+    let mut has_warned_of_peers = false;
     loop {
         sleep(CHECK_INTERVAL).await;
+        if !has_warned_of_peers
+            && node.read(StateMachine::rejects_new_members).is_some()
+            && node.membership().members.len() > 1
+        {
+            has_warned_of_peers = true;
+            tracing::warn!(
+                "the cluster has access tokens, but no TLS between peers. It admits no new member, but a process on \
+                 this machine could impersonate one. {PROTECT_PEERS}"
+            );
+        }
         let needed_ms = node.view().needed_election_timeout_ms();
         if let (false, Some(needed_ms)) = (was_slow, needed_ms) {
             tracing::warn!(

@@ -59,6 +59,10 @@ impl StateMachine for LockMachine {
     type Command = Command;
     type Response = EntryOutcome;
 
+    fn rejects_new_members(&self) -> Option<String> {
+        self.context.rejects_new_members()
+    }
+
     fn apply(
         &mut self,
         entry: EntryContext,

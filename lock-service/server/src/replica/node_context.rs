@@ -13,6 +13,7 @@ use crate::replica::applied_record::AppliedRecord;
 use crate::replica::event_dates::EventDates;
 use crate::replica::waiters::Waiters;
 use crate::replica::watched_locks::WatchedLocks;
+use crate::settings::config::PROTECT_PEERS;
 use crate::throttle::Throttles;
 
 #[derive(Clone, Debug, Default)]
@@ -22,6 +23,8 @@ pub struct NodeContext {
     pub clock: AppliedClock,
     pub deadline_timer: DeadlineTimer,
     pub auth: Arc<Auth>,
+    /// Whether peers have no certificates, and nobody has declared them trusted.
+    pub has_unverified_peers: bool,
     pub throttles: Arc<Throttles>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,
@@ -32,6 +35,16 @@ pub struct NodeContext {
     pub check_invariants: bool,
     /// Where to record each entry and its outcome, before anybody sees the outcome.
     pub record: Option<AppliedRecord>,
+}
+
+impl NodeContext {
+    /// Returns why this node admits no new member. A member needs no access token to read and change everything.
+    pub fn rejects_new_members(&self) -> Option<String> {
+        let is_closed = self.has_unverified_peers && self.auth.requires_token() == Some(true);
+        is_closed.then(|| {
+            format!("the cluster has access tokens, so it admits no new member without TLS. {PROTECT_PEERS}")
+        })
+    }
 }
 
 /// Wakes the ticker if a new deadline is earlier than the deadline that the ticker waits for.

@@ -19,6 +19,7 @@ mod events;
 mod extract;
 mod fence;
 mod hints;
+mod host;
 mod jobs;
 mod leases;
 mod locks;
@@ -38,13 +39,14 @@ use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::HeaderValue;
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use lock_api::*;
 use lock_model::LockTable;
 use tracing::{Instrument, Span};
 
 use self::api::Api;
 use self::extract::RequestOptions;
+pub use self::host::OwnHosts;
 use self::openapi::{fence_check, file, public, public_file, read};
 use self::schema::{Document, JobMetricsQuery, LastEventId, Locks, PathOfLease};
 use crate::auth::{Auth, Caller};
@@ -66,6 +68,8 @@ pub struct Shared {
     /// Measurements of this node from the last hour, for the console.
     pub last_hour: LastHour,
     pub verdicts: Arc<Verdicts>,
+    /// `None` if requests may have any `Host`.
+    pub own_hosts: Option<OwnHosts>,
     exposition: Exposition,
     oldest_lock: OldestLock,
     auth: Arc<Auth>,
@@ -78,6 +82,7 @@ impl Shared {
         Self {
             service: OnceLock::new(),
             verdicts: Arc::new(Verdicts::new(auth.clone(), details.clone())),
+            own_hosts: None,
             exposition,
             oldest_lock: OldestLock::default(),
             last_hour: LastHour::default(),
@@ -274,7 +279,7 @@ pub fn router(app: App, sampling: Option<Sampling>) -> Router {
 }
 
 /// Records the metrics of a request, and names the leader in its response. Also traces the request if [`request_span`]
-/// selects it.
+/// selects it. The `Host` is checked here, because a layer of its own would slow every request.
 async fn observe_request(
     State((app, sampling)): State<(App, Option<Sampling>)>,
     request: Request,
@@ -283,7 +288,10 @@ async fn observe_request(
     let began = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let span = sampling.map_or_else(Span::none, |sampling| request_span(&request, sampling));
-    let mut response = next.run(request).instrument(span.clone()).await;
+    let mut response = match app.check_host(request.headers()) {
+        Ok(()) => next.run(request).instrument(span.clone()).await,
+        Err(failure) => failure.into_response(),
+    };
     if let Some(leader) = leader_header(&app) {
         response.headers_mut().insert(LEADER_HEADER, leader);
     }

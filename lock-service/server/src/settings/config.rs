@@ -21,6 +21,8 @@ use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
 /// An idle node needs about this much.
 const MIN_MEMORY_BYTES: u64 = 64 << 20;
+pub(crate) const PROTECT_PEERS: &str = "Set --peer-cert, --peer-key and --peer-ca on all nodes, or --insecure if you \
+    trust every process that can reach their peer ports";
 /// The last heading of the help.
 const RARE: &str = "Rarely needed";
 
@@ -95,8 +97,8 @@ pub struct ServeArgs {
     pub initial_peers: Option<Vec<String>>,
 
     /// With --initial-peers: the latest time at which nodes without data may bootstrap a new cluster, for example
-    /// 2027-01-31T08:00:00Z. After this time, such nodes wait until you mount their disks or restore a backup [default:
-    /// no deadline, but a node that has belonged to a cluster never bootstraps a second cluster]
+    /// 2027-01-31T08:00:00Z. After this time, such nodes wait until you mount their disks or restore a backup. A node
+    /// that has belonged to a cluster always waits, unless you have changed this time since [default: no deadline]
     #[arg(long, env = "PALISADE_BOOTSTRAP_UNTIL", value_name = "TIME", value_parser = values::time_limit)]
     pub bootstrap_until: Option<SystemTime>,
 
@@ -162,8 +164,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_INITIAL_ADMIN", value_name = "SHA256", value_parser = values::token_hash)]
     pub initial_admin: Option<TokenHash>,
 
-    /// Allow addresses other than loopback even if --http-cert, --auth-file or --peer-cert is missing. Anyone who can
-    /// reach the node can then read and change everything
+    /// Trust everyone who can reach the node: allow addresses other than loopback without TLS or access tokens, new
+    /// members without --peer-cert despite access tokens, and any `Host` header. They can then read and change everything
     #[arg(
         long,
         env = "PALISADE_INSECURE",
@@ -286,6 +288,29 @@ impl ServeConfig {
     /// Empty for the default. It is not validated, because an invalid one does not prevent a start.
     pub fn log_level(&self) -> &str {
         self.given.log_level.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_insecure(&self) -> bool {
+        self.given.insecure == Some(true)
+    }
+
+    /// Whether peers have no certificates, and nobody has declared them trusted.
+    pub(crate) fn has_unverified_peers(&self) -> bool {
+        self.node.security == PeerSecurity::Plaintext && !self.is_insecure()
+    }
+
+    /// Fails if this node has access tokens, and would bootstrap or join a cluster with unverified peers. Blocking.
+    pub(crate) fn check_new_peers(&self) -> anyhow::Result<()> {
+        let has_peers = matches!(self.node.start, Start::InitialPeers(_) | Start::Join(_));
+        // The start reports an unusable data directory.
+        let is_new = || matches!(self.node.has_cluster(), Ok(false));
+        if self.given.requires_token() && self.has_unverified_peers() && has_peers && is_new() {
+            bail!(
+                "this node has access tokens, so it bootstraps or joins no cluster without TLS between peers: every \
+                 process on this machine could become a member, and then read and change everything. {PROTECT_PEERS}"
+            );
+        }
+        Ok(())
     }
 
     /// Returns the settings that differ in `new`, and that a running node cannot apply.
@@ -504,6 +529,10 @@ impl ServeArgs {
         log_level check_invariants
     }
 
+    fn requires_token(&self) -> bool {
+        self.auth_file.is_some() || self.initial_admin.is_some()
+    }
+
     /// Rejects addresses at which strangers could change the locks.
     fn check_exposure(
         &self,
@@ -514,7 +543,6 @@ impl ServeArgs {
         if self.insecure == Some(true) {
             return Ok(());
         }
-        let requires_token = self.auth_file.is_some() || self.initial_admin.is_some();
         let for_clients = [
             ("--listen-http", Some(listen_http)),
             ("--listen-redis", self.listen_redis),
@@ -523,7 +551,7 @@ impl ServeArgs {
             .into_iter()
             .filter_map(|(flag, address)| Some((flag, address?)))
             .filter(|(_, address)| !address.ip().is_loopback());
-        if !(self.http_cert.is_some() && requires_token)
+        if !(self.http_cert.is_some() && self.requires_token())
             && let Some((flag, address)) = exposed.next()
         {
             bail!(

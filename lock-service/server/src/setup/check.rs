@@ -97,7 +97,7 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
         let found = started
             .map(|refusal| refusal.map(|why| format!("{why}. {AGAINST_NEW_CLUSTER}")))
             .map_err(|error| anyhow!(explain_error(&error)));
-        report.add("start", found)?;
+        report.add("start", config.check_new_peers().and(found))?;
     }
     let can_always_begin = matches!(config.node.start, Start::InitialPeers(_))
         && config.node.bootstrap_until.is_none();

@@ -30,7 +30,7 @@ use crate::replica::applied_record::AppliedRecord;
 use crate::replica::expiry_ticker::Ticker;
 use crate::replica::machine::LockMachine;
 use crate::replica::node_context::NodeContext;
-use crate::routes::{Shared, router};
+use crate::routes::{OwnHosts, Shared, router};
 use crate::service::{MemoryLimit, Service};
 use crate::settings::config::{ServeArgs, ServeConfig};
 use crate::settings::machine_memory;
@@ -181,6 +181,7 @@ pub async fn run(
     let peers = listen(config.listen_peer)?.into_std()?;
     let redis = config.listen_redis.map(bind).transpose()?;
     let protection = Protection::open(&config)?;
+    config.check_new_peers().map_err(ServeError::Settings)?;
     let reloader = Reloader {
         args,
         config: config.clone(),
@@ -230,7 +231,9 @@ pub(crate) async fn serve<P: Ports>(
         .map(|traces| traces.sampling);
     let details = NodeDetails::new(&config, protection.certificate, protection.restart_check);
     let auth = protection.auth.clone();
-    let app = Arc::new(Shared::new(exposition.clone(), auth, details));
+    let mut app = Shared::new(exposition.clone(), auth, details);
+    app.own_hosts = OwnHosts::of(&config);
+    let app = Arc::new(app);
     // Accept clients from now on. Until the node has started, they get 503.
     let stopping = CancellationToken::new();
     let router = router(app.clone(), sampling);
@@ -537,6 +540,7 @@ async fn start_node(
         check_invariants: config.check_invariants,
         record,
         auth: auth.clone(),
+        has_unverified_peers: config.has_unverified_peers(),
         ..NodeContext::default()
     };
     loop {

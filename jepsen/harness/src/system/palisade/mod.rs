@@ -168,6 +168,8 @@ impl Palisade {
             // With these low limits, a run of a few minutes has snapshots, log purges and snapshot transfers.
             .args(["--snapshot-after-entries", "2000", "--keep-entries", "500"])
             .args(["--free-space-floor", "0"])
+            // Peers have no TLS, and must be able to join a cluster that has access tokens.
+            .arg("--insecure")
             .arg("--record-applied")
             .arg(&node.applied)
             .env("PALISADE_LOG", "info,openraft=error");
