@@ -9,6 +9,8 @@ use raft_core::StartError;
 use rustix::fs::OFlags;
 use rustix::process::{getegid, geteuid};
 
+use super::shell_path;
+
 /// Remembers the owner of a data directory. When this value is dropped, it gives root's new files to that owner.
 pub struct FileOwner {
     /// The data directory. If parents of it do not exist yet, the topmost missing parent.
@@ -62,7 +64,7 @@ impl Drop for FileOwner {
     fn drop(&mut self) {
         if let Err(error) = self.change_owner(&self.top) {
             let Self { top, user, group } = self;
-            let top = top.display();
+            let top = shell_path(top);
             tracing::warn!(
                 "some files in {top} belong to root, and its owner may be unable to read them: {error}. To repair \
                  that, run `chown -R {user}:{group} {top}`"
@@ -93,7 +95,7 @@ pub fn advice(directory: &Path) -> String {
     format!(
         "the user of this process cannot use all files in {directory}. If a command was run there as another user, \
          run `sudo chown -R {user}:{group} {directory}`",
-        directory = directory.display()
+        directory = shell_path(directory)
     )
 }
 

@@ -16,6 +16,15 @@ pub enum Trigger {
     Hangup,
 }
 
+/// Quotes a path for a command that people paste into a shell. No program takes the result for an option, and `scp`
+/// does not take it for a host.
+pub fn shell_path(path: impl AsRef<Path>) -> String {
+    let path = path.as_ref().to_string_lossy();
+    let is_ambiguous = !path.starts_with('/') && (path.starts_with('-') || path.contains(':'));
+    let start = if is_ambiguous { "./" } else { "" };
+    user_input::shell_word(&format!("{start}{path}"))
+}
+
 /// Whether this is a pipe or a device, which cannot be read a second time.
 pub fn is_stream(path: &Path) -> bool {
     path.metadata()

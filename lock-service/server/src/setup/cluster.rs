@@ -165,7 +165,8 @@ impl Cluster {
                     let host = &hosts[0];
                     bail!(
                         "`{other}` and `{name}` have the same address {host}; give each node its own machine. To reuse \
-                         the machine of a member, first run `palisade members remove {other}`"
+                         the machine of a member, first run `palisade members remove {}`",
+                        user_input::shell_operand(other)
                     );
                 }
             }

@@ -29,10 +29,12 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use itertools::Itertools;
 use lock_api::TokenHash;
+use user_input::shell_word;
 
 use crate::auth::{self, FileRole, Role};
 use crate::cluster_clock::unix_ms;
 use crate::files::new_files::{NewFolder, create_folder, read_file, write_file};
+use crate::files::shell_path;
 use certificates::{Ca, Purpose};
 pub use check::check;
 use cluster::{Cluster, NodeHosts, parse_node};
@@ -278,7 +280,7 @@ impl Authorities {
 }
 
 fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
-    let (folder, config_dir) = (args.out.display(), cluster.config_dir.display());
+    let folder = args.out.display();
     let mut text = String::new();
     if cluster.nodes.len() == 2 {
         text += "Two nodes serve only while both of them run. Add a third one with --add, and the cluster survives the \
@@ -292,7 +294,10 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     text += &copy_commands(args, cluster);
     text += "\nInstall the package on each of them, and start the service:\n    apt install ./palisade.deb\n";
     if args.single {
-        text += &format!("    palisaded init --config {config_dir}/{SETTINGS}    # only once\n");
+        text += &format!(
+            "    palisaded init --config {}    # only once\n",
+            settings_path(cluster)
+        );
     }
     text += "    systemctl enable --now palisaded\n";
     let login = login_command(&args.out, cluster);
@@ -319,26 +324,42 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
 
 /// The indented lines that copy the folders of the nodes in `args` to their machines.
 fn copy_commands(args: &SetupArgs, cluster: &Cluster) -> String {
-    let (folder, config_dir) = (args.out.display(), cluster.config_dir.display());
     let command = |NodeHosts { name, hosts }: &NodeHosts| {
-        let target = scp_target(&hosts[0]);
-        format!("    scp -r {folder}/{name}/. {target}:{config_dir}\n")
+        format!(
+            "    {}\n",
+            copy_command(&args.out.join(name), &hosts[0], cluster)
+        )
     };
     args.nodes.iter().map(command).collect()
 }
 
+/// The command that copies the files in `folder` to the settings on `host`.
+fn copy_command(folder: &Path, host: &str, cluster: &Cluster) -> String {
+    let target = scp_target(host, &cluster.config_dir);
+    format!("scp -r {} {target}", shell_path(folder.join(".")))
+}
+
+/// Where a node has its settings, quoted for the shell.
+fn settings_path(cluster: &Cluster) -> String {
+    shell_path(cluster.config_dir.join(SETTINGS))
+}
+
+/// The URLs of all nodes, as one word for the shell.
 fn endpoints(cluster: &Cluster) -> String {
     let addresses = cluster.addresses(Purpose::Http);
-    addresses.iter().map(|it| format!("https://{it}")).join(",")
+    let urls = addresses.iter().map(|it| format!("https://{it}")).join(",");
+    // Of the characters in addresses, only the brackets of IPv6 mean something to a shell.
+    if urls.contains('[') {
+        shell_word(&urls)
+    } else {
+        urls
+    }
 }
 
 fn login_command(out: &Path, cluster: &Cluster) -> String {
-    let operator_path = out.join(OPERATOR);
-    let operator = operator_path.display();
-    format!(
-        "palisade login {} --ca {operator}/http-ca.crt < {operator}/{ADMIN_TOKEN}",
-        endpoints(cluster)
-    )
+    let [ca, token] =
+        ["http-ca.crt", ADMIN_TOKEN].map(|it| shell_path(out.join(OPERATOR).join(it)));
+    format!("palisade login {} --ca {ca} < {token}", endpoints(cluster))
 }
 
 /// The option with which a printed command finds the folder `out`, with a space before it. Empty for the default.
@@ -346,7 +367,7 @@ fn out_option(out: &Path) -> String {
     if out == Path::new("palisade-cluster") {
         String::new()
     } else {
-        format!(" --out {}", out.display())
+        format!(" --out {}", shell_path(out))
     }
 }
 
@@ -355,11 +376,13 @@ fn moved_folder(out: &Path, node: &str) -> PathBuf {
     out.join(format!("{node}.moved"))
 }
 
-fn scp_target(host: &str) -> String {
+/// A path on a node's machine, as an argument of `scp`.
+fn scp_target(host: &str, path: impl AsRef<Path>) -> String {
+    let path = shell_path(path);
     if host.contains(':') {
-        format!("root@[{host}]")
+        format!("'root@[{host}]':{path}")
     } else {
-        format!("root@{host}")
+        format!("root@{host}:{path}")
     }
 }
 

@@ -10,7 +10,9 @@ use super::certificates::{Ca, Purpose};
 use super::cluster::NodeHosts;
 use super::members::open_current;
 use super::settings::settings_after_move;
-use super::{OPERATOR, SETTINGS, finish_folders, login_command, moved_folder, scp_target};
+use super::{
+    OPERATOR, SETTINGS, copy_command, finish_folders, login_command, moved_folder, settings_path,
+};
 use crate::files::new_files::NewFolder;
 
 /// Writes a folder with certificates for each node, and returns what to do. If it fails, it leaves no files. Blocking.
@@ -53,11 +55,10 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts], offline: bool) -> anyhow::Res
             ca.issue(&node.name, &node.hosts, folder.path())?;
         }
         text += &format!(
-            "\nCopy the new certificates to `{}`:\n    scp -r {}/. {}:{config_dir}\n\
+            "\nCopy the new certificates to `{}`:\n    {}\n\
              In its {SETTINGS}, remove `initial_peers`, and set:\n",
             node.name,
-            path.display(),
-            scp_target(&node.hosts[0])
+            copy_command(&path, &node.hosts[0], &cluster)
         );
         for line in settings_after_move(&cluster, before.hosts_of(&node.name)?, &node.hosts) {
             text += &format!("    {line}\n");
@@ -70,9 +71,10 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts], offline: bool) -> anyhow::Res
     }
     Ok(format!(
         "{text}\nThen install the package on each new machine. Check and start each node:\n    \
-         palisaded check --config {config_dir}/{SETTINGS}\n    \
+         palisaded check --config {}\n    \
          systemctl enable --now palisaded\n\n\
          Give your clients the new addresses. Here:\n    {}\n",
+        settings_path(&cluster),
         login_command(out, &cluster)
     ))
 }

@@ -3,17 +3,19 @@
 //!
 //! The nodes get `join` instead of `initial_peers`. So they wait for the restored node, in whatever order they start.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{anyhow, bail};
 use itertools::Itertools;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, NodeHosts};
 use super::running_node::http_certificate;
 use super::{
     ADMIN_TOKEN, Authorities, OPERATOR, SETTINGS, SetupArgs, check_node_count, copy_commands,
-    endpoints, finish_folders, login_command, scp_target,
+    endpoints, finish_folders, login_command, scp_target, settings_path,
 };
+use crate::files::shell_path;
 use crate::replica::advice::explain_error;
 use crate::replica::machine::LockMachine;
 use crate::replica::node_context::NodeContext;
@@ -35,7 +37,7 @@ pub fn replace_all_nodes(args: &SetupArgs, backup: &Path) -> anyhow::Result<Stri
     }
     let folders = ca.write_joining_nodes(&cluster, args)?;
     finish_folders(folders, &cluster, &operator)?;
-    Ok(warn_of_dropped_hosts(&before, &cluster) + &next_steps(args, &cluster, backup))
+    Ok(offer_old_hosts(&before, args) + &next_steps(args, &cluster, backup))
 }
 
 /// Asks for certificates and not for the members, because that needs neither a quorum nor a valid access token.
@@ -55,23 +57,52 @@ fn check_nodes_are_stopped(old: &Cluster, ca: &Authorities) -> anyhow::Result<()
     Ok(())
 }
 
-/// Clients may use a further host of the old certificates, such as one DNS name for all nodes.
-fn warn_of_dropped_hosts(old: &Cluster, new: &Cluster) -> String {
-    let is_kept = |host: &String| new.nodes.values().any(|hosts| hosts.contains(host));
-    let further = old.nodes.values().flat_map(|hosts| hosts.iter().skip(1));
-    let dropped = further.filter(|host| !is_kept(host)).unique().join(",");
-    if dropped.is_empty() {
+/// Running clients know only the old host names. They need no restart if these names lead to the new nodes.
+fn offer_old_hosts(old: &Cluster, args: &SetupArgs) -> String {
+    let Some(nodes) = with_old_hosts(old, &args.nodes) else {
         return String::new();
-    }
+    };
     format!(
-        "Unlike the old certificates, the new ones are not valid for {dropped}. If clients use such a host, remove the \
-         new directories, and repeat this command with NAME=HOST,OTHER_HOST.\n\n"
+        "The new certificates lack host names of the old nodes. To restart no client, point these DNS names at the new \
+         machines, remove the new directories in {}, and repeat this command with `{nodes}`.\n\n",
+        args.out.display()
     )
+}
+
+/// Returns the new nodes as arguments, with the old hosts that they lack. `None` if they lack none.
+fn with_old_hosts(old: &Cluster, new: &[NodeHosts]) -> Option<String> {
+    let is_kept = |host: &String| new.iter().any(|node| node.hosts.contains(host));
+    // A node takes the hosts of its namesake, or else of an old node that has none.
+    let mut unmatched = (old.nodes.iter())
+        .filter(|(name, _)| new.iter().all(|node| node.name != **name))
+        .map(|(_, hosts)| hosts);
+    let mut offered = new.to_vec();
+    let mut is_lacking = false;
+    let mut add = |node: &mut NodeHosts, hosts: &[String]| {
+        for (position, host) in hosts.iter().enumerate() {
+            // A machine's own address does not move, but a further one may be that of a proxy.
+            let can_move = position > 0 || host.parse::<IpAddr>().is_err();
+            if can_move && !is_kept(host) && !node.hosts.contains(host) {
+                node.hosts.push(host.clone());
+                is_lacking = true;
+            }
+        }
+    };
+    for node in &mut offered {
+        if let Some(hosts) = old.nodes.get(&node.name).or_else(|| unmatched.next()) {
+            add(node, hosts);
+        }
+    }
+    for hosts in unmatched {
+        add(offered.first_mut()?, hosts);
+    }
+    let argument = |node: &NodeHosts| format!("{}={}", node.name, node.hosts.join(","));
+    is_lacking.then(|| offered.iter().map(argument).join(" "))
 }
 
 fn next_steps(args: &SetupArgs, cluster: &Cluster, backup: &Path) -> String {
     let first = &args.nodes[0];
-    let (name, target) = (&first.name, scp_target(&first.hosts[0]));
+    let (name, host) = (&first.name, &first.hosts[0]);
     format!(
         "Never start the old nodes again: they would grant the same locks as the new ones.\n\n\
          1. Install the package on each new machine. Do this first, or it starts the node too early:\n    \
@@ -80,30 +111,26 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster, backup: &Path) -> String {
          repeat these changes:\n{copy}\n\
          3. Restore the backup on `{name}` only, in root's home directory. This revokes its access tokens: to keep \
          some, add --keep-tokens NAME,NAME.\n    \
-         scp {backup} {target}:palisade.backup\n    \
-         palisaded restore --backup palisade.backup --config {config_dir}/{SETTINGS}    # on {name}\n\n\
+         scp {backup} {backup_there}\n    \
+         palisaded restore --backup palisade.backup --config {settings}    # on {name}\n\n\
          4. If that has written restored-admin.token, move the file here:\n    \
-         scp {target}:restored-admin.token {token}\n    \
+         scp {token_there} {token}\n    \
          rm restored-admin.token    # on {name}\n\n\
          5. Start all nodes, in any order:\n    \
          systemctl enable --now palisaded    # on each node\n\n\
          6. Log in. The status shows when the cluster will grant locks again:\n    {login}\n    palisade status\n\n\
-         If the hosts have changed, update your clients, the backup job and the targets in prometheus.yml:\n    \
+         Unless the old host names now lead to the new nodes, update your clients, the backup job and the targets in prometheus.yml:\n    \
          PALISADE_ENDPOINTS={endpoints}\n\n\
          Then continue with step 5 of \"Restore\" in docs/operating/backup.md.\n",
         copy = copy_commands(args, cluster),
-        backup = scp_source(backup),
-        config_dir = cluster.config_dir.display(),
-        token = args.out.join(OPERATOR).join(ADMIN_TOKEN).display(),
+        backup = shell_path(backup),
+        backup_there = scp_target(host, "palisade.backup"),
+        settings = settings_path(cluster),
+        token_there = scp_target(host, "restored-admin.token"),
+        token = shell_path(args.out.join(OPERATOR).join(ADMIN_TOKEN)),
         login = login_command(&args.out, cluster),
         endpoints = endpoints(cluster),
     )
-}
-
-/// Names of backups often contain a time. The shell would split it at a space, and scp would take `12:00` for a host.
-fn scp_source(file: &Path) -> String {
-    let path = Path::new(".").join(file).display().to_string();
-    format!("'{}'", path.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
@@ -112,18 +139,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warning_names_only_further_hosts_that_are_dropped() {
-        let cluster = |text: &str| Cluster {
-            config_dir: ".".into(),
-            data_dir: "data".into(),
-            initial_admin: None,
-            nodes: (text.split(' ').map(|it| parse_node(it).unwrap()))
-                .map(|node| (node.name, node.hosts))
-                .collect(),
-            other_nodes: [].into(),
-        };
-        let warning = |new| warn_of_dropped_hosts(&cluster("a=a,all b=b,all"), &cluster(new));
-        assert!(warning("x=x y=y").contains("not valid for all."));
-        assert_eq!(warning("x=x,all y=y,all"), "");
+    fn old_hosts_that_can_move_are_offered() {
+        let nodes = |text: &str| Vec::from_iter(text.split(' ').map(|it| parse_node(it).unwrap()));
+        for (old, new, offered) in [
+            ("a=db1 b=db2", "b=y a=x", Some("b=y,db2 a=x,db1")),
+            (
+                "a=db1,all b=db2,all",
+                "c=x a=y",
+                Some("c=x,db2,all a=y,db1,all"),
+            ),
+            ("a=db1 b=db2", "c=x", Some("c=x,db1,db2")),
+            ("a=10.0.0.1,10.0.0.9", "a=x", Some("a=x,10.0.0.9")),
+            ("a=10.0.0.1 b=10.0.0.2", "a=x b=y", None),
+            ("a=db1 b=db2", "a=db1 b=y,db2", None),
+        ] {
+            let old = Cluster {
+                config_dir: ".".into(),
+                data_dir: "data".into(),
+                initial_admin: None,
+                nodes: (nodes(old).into_iter())
+                    .map(|node| (node.name, node.hosts))
+                    .collect(),
+                other_nodes: [].into(),
+            };
+            assert_eq!(with_old_hosts(&old, &nodes(new)).as_deref(), offered);
+        }
     }
 }

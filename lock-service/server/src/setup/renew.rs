@@ -16,7 +16,7 @@ use super::running_node::{
     PeerCertificate, ProbeError, details, http_certificate, peer_certificate,
 };
 use super::trust::{check_nodes_accept, other_ca_error};
-use super::{ADMIN_TOKEN, OPERATOR, SETTINGS, out_option, scp_target};
+use super::{ADMIN_TOKEN, OPERATOR, copy_command, out_option, settings_path};
 use crate::files::new_files::{NewFolder, read_file};
 
 #[derive(Args, Clone, Debug)]
@@ -86,15 +86,14 @@ impl Renewal<'_> {
             self.ask_nodes(folder.path())?
         };
         folder.finish(&self.folder, 0o750)?;
-        let config_dir = self.cluster.config_dir.display();
+        let settings = settings_path(self.cluster);
         Ok(format!(
             "{unchecked}Copy the new certificates to the node, check and load them there, and confirm that it uses them:\n    \
-             scp -r {}/. {}:{config_dir}\n    \
-             palisaded check --config {config_dir}/{SETTINGS}    # on the node\n    \
+             {}\n    \
+             palisaded check --config {settings}    # on the node\n    \
              systemctl reload palisaded    # on the node\n    \
              palisaded renew {} --confirm{}\n",
-            self.folder.display(),
-            scp_target(&self.hosts[0]),
+            copy_command(&self.folder, &self.hosts[0], self.cluster),
             self.node,
             out_option(&args.out)
         ))
@@ -165,9 +164,6 @@ impl Renewal<'_> {
     }
 
     fn check_command(&self) -> String {
-        format!(
-            "`palisaded check --config {}/{SETTINGS}`",
-            self.cluster.config_dir.display()
-        )
+        format!("`palisaded check --config {}`", settings_path(self.cluster))
     }
 }

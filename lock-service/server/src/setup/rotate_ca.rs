@@ -17,6 +17,7 @@ use super::running_node::{
 };
 use super::{OPERATOR, out_option, scp_target};
 use crate::files::new_files::{NewFolder, replace_file, replace_files};
+use crate::files::shell_path;
 
 #[derive(Args, Clone, Debug)]
 pub struct RotateCaArgs {
@@ -47,7 +48,11 @@ pub fn rotate_ca(args: &RotateCaArgs) -> anyhow::Result<String> {
     } else {
         begin(args, &cluster, &file)?
     };
-    Ok(unasked + &next_steps)
+    Ok(format!(
+        "{unasked}{next_steps}\nBack up {} again now. With an older copy, `setup --restore` would issue certificates from \
+         the old CA, or make nodes that trust it.\n",
+        operator.display()
+    ))
 }
 
 fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result<String> {
@@ -128,12 +133,12 @@ fn finish(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result
 }
 
 fn how_to_hand_out(purpose: Purpose, cluster: &Cluster, file: &Path) -> String {
-    let (file, config_dir) = (file.display(), cluster.config_dir.display());
+    let file = shell_path(file);
     match purpose {
         Purpose::Peer => {
             let mut text = "Copy this file to all nodes. They use it without a reload:\n".to_owned();
             for (_, host) in cluster.first_hosts() {
-                text += &format!("    scp {file} {}:{config_dir}\n", scp_target(host));
+                text += &format!("    scp {file} {}\n", scp_target(host, &cluster.config_dir));
             }
             text
         }

@@ -59,7 +59,7 @@ fn setup_writes_settings_that_a_node_accepts() {
     let config_dir = out.join("b").display().to_string();
     let nodes = "a=10.0.0.1,a.example b=db2.example c=fd00::3";
     let printed = setup(&out, &format!("{nodes} --config-dir {config_dir}")).unwrap();
-    let names_target = printed.contains("scp -r") && printed.contains("root@[fd00::3]:");
+    let names_target = printed.contains("scp -r") && printed.contains("'root@[fd00::3]':");
     assert!(names_target, "{printed}");
     let settings = ServeArgs::with_config_file(&out.join("b/palisaded.toml"))
         .resolve()
@@ -78,6 +78,30 @@ fn setup_writes_settings_that_a_node_accepts() {
         assert!(is_operators || !path.to_string_lossy().contains("ca.key"));
     }
     assert_eq!(out.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+}
+
+#[test]
+fn printed_commands_pass_paths_to_their_programs_unchanged() {
+    let folder = tempfile::tempdir().unwrap();
+    let out = folder.path().join("Ada's $HOME;*");
+    let printed = setup(&out, "a=fd00::3 --single --config-dir /etc/$x").unwrap();
+    let is_command = |line: &&str| {
+        line.starts_with("    ") && line.contains("/etc/") || line.starts_with("    palisade login")
+    };
+    let commands = printed.lines().filter(is_command).join("\n");
+    let functions =
+        ["scp", "palisade", "palisaded"].map(|it| format!("{it}() {{ printf '<%s>' \"$@\"; }}\n"));
+    let script = functions.concat() + &commands;
+    let ran = std::process::Command::new("sh")
+        .args(["-ec", &script])
+        .output()
+        .unwrap();
+    let expected = format!(
+        "<-r><{0}/a/.><root@[fd00::3]:/etc/$x><init><--config></etc/$x/palisaded.toml>\
+         <login><https://[fd00::3]:7101><--ca><{0}/operator/http-ca.crt>",
+        out.display()
+    );
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), expected, "{script}");
 }
 
 #[test]
