@@ -7,6 +7,10 @@ fullnameOverride: ""
 # The number of nodes: 1, 3 or 5. Before you reduce it, run `palisade members remove` for the pods that will be deleted.
 replicaCount: 3
 
+# For how long after `helm install` pods without data may bootstrap a cluster. Later, they wait for their volumes or a backup. Use 0 to
+# restore a backup. With `helm template`, use null: then only `bootstrap-until` in the secret counts, which always applies too.
+bootstrapMinutes: 15
+
 image:
   repository: palisade
   # By default, the chart's `appVersion`. Put a tag such as "1.10" in quotes, or YAML reads it as 1.1.
@@ -100,8 +104,10 @@ serviceMonitor:
   # A secret with an access token of the role `read`. By default, the one that `make-secrets` writes.
   tokenSecret: {name: "", key: token}
 
-# `preferred` puts the pods on different machines if there are enough. With `required`, a pod waits for a machine of its own.
-antiAffinity: preferred
+# With `required`, a pod waits for a machine of its own. `preferred` lets pods share a machine, whose loss can stop the cluster. By
+# default, an install uses `required`, and an upgrade keeps what the release has. Set it if you use `helm template`, as Argo CD does,
+# which cannot tell an upgrade from an install.
+antiAffinity: ""
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

@@ -33,6 +33,21 @@ labels:
 `helm upgrade --reuse-values` ignores values.yaml. So the values below, which older releases lack, have their defaults here too.
 */}}
 
+{{- /* `required` or `preferred`. Without the value, a release keeps what it has. Releases up to 0.8.0 had `preferred` by default. */}}
+{{- define "palisade.antiAffinity" -}}
+{{- if .Values.antiAffinity -}}
+{{ .Values.antiAffinity }}
+{{- else -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "palisade.name" .) -}}
+{{- $rules := dig "spec" "template" "spec" "affinity" "podAntiAffinity" dict $running -}}
+{{- $isNew := and .Release.IsInstall (not $running) -}}
+{{ if or $isNew $rules.requiredDuringSchedulingIgnoredDuringExecution }}required{{ else }}preferred{{ end }}
+{{- end }}
+{{- end }}
+
+{{- /* Not empty if the release has its own deadline for the bootstrap. */}}
+{{- define "palisade.limitsBootstrap" }}{{ if not (kindIs "invalid" .Values.bootstrapMinutes) }}true{{ end }}{{ end }}
+
 {{- /* The port for Redis clients, or nothing. */}}
 {{- define "palisade.redisPort" -}}
 {{- if (.Values.settings).PALISADE_LISTEN_REDIS -}}

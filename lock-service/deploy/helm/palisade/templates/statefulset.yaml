@@ -65,7 +65,8 @@ spec:
         {{- include "palisade.podSecurityContext" . | nindent 8 }}
       affinity:
         podAntiAffinity:
-        {{- if eq .Values.antiAffinity "required" }}
+        {{- if eq (include "palisade.antiAffinity" .) "required" }}
+          # Each pod waits for a machine of its own. The chart's value antiAffinity=preferred allows fewer machines.
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -96,6 +97,11 @@ spec:
           command: [sh, -c]
           args:
             - |
+              {{- if include "palisade.limitsBootstrap" . }}
+              if [ -n "$RELEASE_UNTIL" ] && [ "$(date -d "$RELEASE_UNTIL" +%s)" -lt "$(date -d "$PALISADE_BOOTSTRAP_UNTIL" +%s)" ]; then
+                  PALISADE_BOOTSTRAP_UNTIL=$RELEASE_UNTIL
+              fi
+              {{- end }}
               if [ "${POD_NAME##*-}" -ge {{ min .Values.replicaCount 3 }} ]; then
                   export PALISADE_JOIN="$PALISADE_INITIAL_PEERS"
                   unset PALISADE_INITIAL_PEERS PALISADE_BOOTSTRAP_UNTIL
@@ -128,6 +134,12 @@ spec:
             - name: PALISADE_BOOTSTRAP_UNTIL
               valueFrom:
                 secretKeyRef: {name: {{ include "palisade.tokens" . }}, key: bootstrap-until}
+            {{- if include "palisade.limitsBootstrap" . }}
+            # The earlier of the two times counts.
+            - name: RELEASE_UNTIL
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-bootstrap, key: until}
+            {{- end }}
             - name: PALISADE_INITIAL_PEERS
               value: {{ range $i := until $initialPeers }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $domain }}:7201{{ end }}
             - name: PALISADE_PEER_CERT
