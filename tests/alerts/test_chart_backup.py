@@ -50,7 +50,7 @@ def test_backup_job_of_the_chart_resolves_the_alert(tmp_path: Path) -> None:
         secrets = {it["metadata"]["name"]: it["data"] for it in yaml.safe_load_all(shell.run("cat secrets/*.yaml"))}
         values = "replicaCount=1,backup.enabled=true,backup.keepDays=7"
         chart = shell.run(f"helm template locks {DEPLOY}/helm/palisade --namespace prod --set {values}")
-        specs = {it["kind"]: it["spec"] for it in yaml.safe_load_all(chart)}
+        specs = {it["kind"]: it.get("spec", {}) for it in yaml.safe_load_all(chart)}
         server, job = specs["StatefulSet"]["template"], specs["CronJob"]["jobTemplate"]["spec"]["template"]
         assert not server["metadata"]["labels"].items() <= job["metadata"]["labels"].items(), "services select the job"
 

@@ -231,12 +231,14 @@ spec:
           type: RuntimeDefault
       affinity:
         podAntiAffinity:
-          # Each pod waits for a machine of its own. The chart's value antiAffinity=preferred allows fewer machines.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/name: palisade
+          # Each pod on a machine of its own, if there are enough.
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: palisade
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
