@@ -8,6 +8,16 @@ metadata:
     app.kubernetes.io/name: app-leader
 data:
   haproxy.cfg: |
+    resolvers default
+        parse-resolv-conf
+        # The default of 512 bytes has room for fewer than 30 pods.
+        accepted_payload_size 8192
+        # While DNS fails, keep the pods that are known. By default, HAProxy drops them all after 30 s.
+        hold timeout 24h
+        hold refused 24h
+        hold other 24h
+        # This response can also be true, and then other apps get the addresses of the pods.
+        hold nx 5m
     listen app
         bind :8080
         # HAProxy would exit on a kernel without IPv6.
@@ -23,7 +33,8 @@ data:
         # A new server counts as up until its first check. So stay with one server until it fails a check.
         stick-table type integer size 1
         stick on int(1)
-        server-template pod 8 app.default.svc.cluster.local:8080 resolvers default init-addr none
+        # Further pods get no traffic, even as the leader. Unused slots cost next to nothing.
+        server-template pod 250 app.default.svc.cluster.local:8080 resolvers default init-addr none
 ---
 apiVersion: v1
 kind: Service
