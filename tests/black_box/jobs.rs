@@ -544,6 +544,7 @@ async fn wrong_requests_name_their_field_and_change_nothing() {
     for (options, words) in [
         ("--once=", "--once"),
         ("--once 1d --quiet", "--once-per 1d"),
+        ("--once $VERSION", "sh -c"),
         ("--once v1 --change-time-zone", "cannot be used with"),
         ("--once v1 --once-per 1d", "cannot be used with"),
         ("--once v1 --shared", "cannot be used with"),

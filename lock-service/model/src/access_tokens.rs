@@ -127,7 +127,7 @@ pub enum TokenRefusal {
     NoLastingAdministrator,
     #[error(
         "`{name}` has the same issuer, audience and subject; choose another audience, or give it all keys that it \
-         needs with `palisade token rotate {name} --keys FILE`"
+         needs with `palisade token rotate --keys`"
     )]
     WorkloadTaken { name: Principal },
 }

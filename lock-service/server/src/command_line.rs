@@ -125,12 +125,8 @@ struct TokenArgs {
     token_file: Option<PathBuf>,
 }
 
-/// Parses a prefix. Removes spaces around it and `*` at its end, because people often type these.
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
-    match text.trim() {
-        "" => Err("a prefix is empty; omit --prefixes to allow all locks"),
-        prefix => Ok(prefix.trim_end_matches('*').to_owned()),
-    }
+    user_input::prefix(text).map(str::to_owned)
 }
 
 /// Runs the command in the process's arguments and returns its exit status.
@@ -400,6 +396,7 @@ mod tests {
         };
         assert_eq!(parse("a/, b/").unwrap(), ["a/", "b/"]);
         assert_eq!(parse("a/, "), None);
+        assert_eq!(parse("a/ b/"), None);
         assert_eq!(parse("billing/*,*").unwrap(), ["billing/", ""]);
     }
 }

@@ -294,9 +294,16 @@ impl Health<'_> {
         let (id, its_ms, leaders_ms) = self.facts.nearer_voter.filter(|_| is_normal)?;
         let nearer = self.voters.iter().find(|it| it.node_id == id)?;
         let name = &nearer.name;
+        // The id needs no quotes in a shell.
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
+        let member = if name.chars().all(is_plain) && !name.starts_with('-') {
+            name.clone()
+        } else {
+            id.to_string()
+        };
         let text = format!(
             "to a majority: {leaders_ms} ms from the leader, but {its_ms} ms from {name}. For faster locks, run \
-             `palisade members transfer {name}`"
+             `palisade members transfer {member}`"
         );
         Some(warning("distance", text, &[nearer]))
     }

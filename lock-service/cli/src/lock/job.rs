@@ -16,7 +16,7 @@ use crate::hold::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
 use crate::jobs::calendar::{Calendar, Naming};
 use crate::jobs::schedule::{Schedule, ScheduledRun, machine_zone, zone_of_variables};
 use crate::jobs::start::{Dates, ScheduledStart, estimate_dates};
-use crate::text::{date, unix_time};
+use crate::text::{date, shell_operand, unix_time};
 
 /// The longest wait that a cluster allows by default.
 const LONGEST_DEFAULT_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -384,7 +384,8 @@ pub(super) async fn record_result(
     };
     let then = if has_run { ", so it can run again" } else { "" };
     say(format_args!(
-        "the command has exited, but its result {what}{then}: {error}. See `palisade history {name}`"
+        "the command has exited, but its result {what}{then}: {error}. See `palisade history {}`",
+        shell_operand(&name)
     ));
     (has_run && result == JobResult::Succeeded).then_some(status)
 }

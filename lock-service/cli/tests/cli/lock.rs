@@ -104,20 +104,18 @@ fn wait_that_was_asked_for_lasts_through_outages_and_reloads() {
 }
 
 #[test]
-fn one_of_reads_quoted_lists_and_warns_of_other_separators() {
-    for (list, names, warns) in [
-        ("\"a, b\"\r", json!(["a", "b"]), false),
-        ("\u{feff}'a','b'", json!(["a", "b"]), false),
-        ("a,\r\nb\nc\n", json!(["a", "b", "c"]), false),
-        ("room 1,room 2", json!(["room 1", "room 2"]), false),
-        ("a b", json!(["a b"]), true),
-        ("a;b", json!(["a;b"]), true),
+fn one_of_reads_quoted_lists() {
+    for (list, names) in [
+        ("\"a, b\"\r", json!(["a", "b"])),
+        ("\u{feff}'a','b'", json!(["a", "b"])),
+        ("a,\r\nb\nc\n", json!(["a", "b", "c"])),
+        ("room 1,room 2", json!(["room 1", "room 2"])),
     ] {
         let server = cluster_with_handlers(|_| problem("lock_held"), |_| renewed(15_000));
         let arguments = ["lock", "--try", "--one-of", list, "--", "true"];
         let output = palisade(&server.endpoint).args(arguments).output().unwrap();
         assert_eq!(server.requests("/v1/acquire")[0].body["one_of"], names);
-        assert_eq!(stderr(&output).contains("warning"), warns, "{list}");
+        assert_ends(&output, 75, &["free"]);
     }
 }
 

@@ -11,6 +11,7 @@ use raft_core::{BackupInfo, Inspection, StartError, back_up_directory};
 
 use crate::cluster_clock::unix_ms;
 use crate::files::file_owner::FileOwner;
+use crate::files::shell_path;
 use crate::replica::machine::LockMachine;
 use crate::replica::node_context::NodeContext;
 use crate::settings::config::data_directory;
@@ -77,7 +78,7 @@ fn explain(
             .filter(|node| known.is_voter(**node))
             .count()
     });
-    let (path, data_dir) = (args.backup.display(), data_dir.display());
+    let (path, data_dir) = (shell_path(&args.backup), shell_path(data_dir));
     writeln!(
         out,
         "{path} has all that this node has stored, up to entry {} of term {}.",
@@ -93,7 +94,7 @@ fn explain(
         )?;
     }
     let settings = match &args.config {
-        Some(config) => format!("--config {}", config.display()),
+        Some(config) => format!("--config {}", shell_path(config)),
         None => format!("--data-dir {data_dir}"),
     };
     writeln!(
