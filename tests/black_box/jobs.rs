@@ -7,7 +7,9 @@ use std::time::UNIX_EPOCH;
 use lock_api::path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tests::{Cluster, Scrape, holder, patiently, queue, run_to_end, send_signal, until};
+use tests::{
+    Acquire, Cluster, Scrape, SendAcquire, holder, patiently, queue, run_to_end, send_signal, until,
+};
 use tokio::process::{Child, Command};
 
 fn job(cluster: &Cluster, options: &str, script: &str) -> Command {
@@ -313,7 +315,7 @@ async fn quiet_try_is_silent_only_if_the_holder_does_the_same_run() {
 #[tokio::test]
 async fn run_that_was_not_announced_runs_with_a_warning() {
     let cluster = Cluster::pooled().await;
-    succeed_daily(&cluster, minutes_ago(60)).await;
+    run_to_end(&mut daily(&cluster, minutes_ago(60), "", "true"), 0).await;
     let (output, said) = run_to_end(&mut daily(&cluster, minutes_ago(0), "", "echo ran"), 0).await;
     assert_eq!(output, "ran\n");
     assert!(said.contains("time zones differ"), "{said}");
@@ -343,6 +345,31 @@ async fn start_in_another_time_zone_is_rejected_unless_it_moves_the_job() {
         start("--time-zone Pacific/Kiritimati", 2).await;
         print(&cluster, "forget job --all", 0).await;
     }
+}
+
+#[tokio::test]
+async fn waiter_in_another_time_zone_is_rejected_without_using_an_attempt() {
+    let cluster = Cluster::pooled().await;
+    let pause = Acquire::new("job")
+        .ttl_ms(600_000)
+        .granted(&cluster.http(0))
+        .await;
+    let start = |options| {
+        job(
+            &cluster,
+            &format!("--schedule @yearly --wait 10m {options}"),
+            "echo $PALISADE_ATTEMPT",
+        )
+    };
+    let first = spawn(start("--time-zone UTC"));
+    until_queued(&cluster, 1).await;
+    let second = spawn(start("--time-zone Asia/Tokyo"));
+    until_queued(&cluster, 2).await;
+    pause.release(&cluster.http(0)).await.expect(200);
+    assert_eq!(end_of(first).await, (Some(0), "1\n".into()));
+    assert_eq!(end_of(second).await, (Some(2), String::new()));
+    let moved = spawn(start("--time-zone Asia/Tokyo --change-time-zone"));
+    assert_eq!(end_of(moved).await, (Some(0), "1\n".into()));
 }
 
 #[tokio::test]

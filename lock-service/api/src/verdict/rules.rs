@@ -436,7 +436,7 @@ impl Health<'_> {
         });
         let blocked = (self.facts.locks_blocked_forever > 0).then(|| {
             format!(
-                "since a restore: {} of the locks had no TTL. When a holder has stopped, free its lock with \
+                "since a restore: {} of the locks had no TTL. After the wait, stop each holder, and free its lock with \
                  `palisade force-release NAME --now`",
                 self.facts.locks_blocked_forever
             )

@@ -298,13 +298,22 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
             }
         }
         TokenCommand::Remove { name, yes } => {
-            if find_token(client, &name).await?.is_none() {
+            let Some(seen) = find_token(client, &name).await? else {
                 return Err(no_such_token(&name));
-            }
+            };
             say(format_args!(
                 "requests with the token of `{name}` will fail, and its clients lose their locks."
             ));
             confirm(yes, "Remove it?")?;
+            let grants = |it: TokenView| (it.role, it.prefixes, it.expires_unix_ms, it.workload);
+            if find_token(client, &name)
+                .await?
+                .is_some_and(|it| grants(it) != grants(seen))
+            {
+                let message =
+                    format!("the access token `{name}` has changed meanwhile; nothing was removed");
+                return Err(Failure::new(exit::NOT_ACQUIRED, message));
+            }
             let request = RemoveTokenRequest { name };
             let changed = client.remove_token(&request).await?;
             let name = &request.name;

@@ -129,9 +129,15 @@ async fn end_delay(
 }
 
 fn describe_delay(view: &LockView, delay: &LockDelay) -> String {
-    if delay.remaining_ms >= NEVER_MS && delay.reason == BlockReason::HeldBack {
+    if delay.remaining_ms >= NEVER_MS {
+        let first = match delay.reason {
+            BlockReason::Restored => {
+                &format!(" It can only be freed after the restore's wait. {END_EARLIER}.")
+            }
+            _ => "",
+        };
         return format!(
-            "\"{}\" is blocked, because it was held without a TTL before a restore.",
+            "\"{}\" is blocked, because it was held without a TTL before a restore.{first}",
             view.lock
         );
     }

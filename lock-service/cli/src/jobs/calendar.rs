@@ -2,28 +2,22 @@
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
-use lock_api::{HistoryResponse, MAX_RUN_LEAD_MS, TimeZoneName};
+use jiff::tz::{Offset, TimeZone};
+use lock_api::{EndReason, HistoryResponse, MAX_RUN_LEAD_MS, RecordedHold, TimeZoneName};
 
 use super::period::Period;
 use super::schedule::{Schedule, parse_zone};
-use super::start::unix_ms;
+use super::start::{HOUR_MS, unix_ms};
 use crate::text::{shell_word, time};
+
+const OR_CHANGE: &str = "or start the job once with --change-time-zone";
 
 /// How runs get their names.
 #[derive(Debug, Clone)]
 pub(crate) enum Calendar {
     Schedule(Box<Schedule>),
-    Period(Period),
-}
-
-impl Calendar {
-    fn run_at(&self, now: Timestamp, zone: &TimeZone) -> anyhow::Result<String> {
-        Ok(match self {
-            Self::Schedule(schedule) => schedule.run_at(now, zone)?.name(),
-            Self::Period(period) => period.run_at(now, Some(zone)),
-        })
-    }
+    /// With the name of this machine's run.
+    Period(Period, String),
 }
 
 /// What this machine has named its run from.
@@ -48,40 +42,84 @@ impl Naming {
             "the run is {} ahead of the nodes' clocks; nothing was run. Set this machine's clock",
             time(lead_ms)
         );
-        let Some(stored) = history
-            .health
-            .time_zone
-            .as_ref()
-            .filter(|_| !self.changes_zone)
-        else {
+        let stored = history.health.time_zone.as_ref();
+        if self.changes_zone {
+            ensure!(
+                stored.is_none() || self.zone_name().is_some(),
+                "this machine's time zone has no name that the job could store; nothing was run. Add --time-zone"
+            );
             return Ok(());
-        };
-        // Two names can stand for the same rules, and many schedules do not depend on the zone.
+        }
+        let mut used = history
+            .holds
+            .iter()
+            .filter(|it| it.end != Some(EndReason::Cancel));
+        match (&self.calendar, used.find(|it| it.run.is_some())) {
+            (Calendar::Period(_, run), Some(last)) => check_form(run, last)?,
+            (Calendar::Schedule(schedule), Some(last)) if stored.is_none() => {
+                self.check_last_time(schedule, last)?
+            }
+            _ => {}
+        }
+        stored.map_or(Ok(()), |stored| self.check_stored_zone(stored))
+    }
+
+    /// Compares runs, because two names can stand for the same rules, and many schedules do not depend on the zone.
+    fn check_stored_zone(&self, stored: &TimeZoneName) -> anyhow::Result<()> {
         let zone = parse_zone(stored.as_str()).with_context(|| {
             format!(
                 "this machine does not know the job's time zone, {stored}. Update its tz database"
             )
         })?;
-        let own = self.calendar.run_at(self.now, &self.zone)?;
-        let theirs = self.calendar.run_at(self.now, &zone)?;
+        let run_in = |zone| match &self.calendar {
+            Calendar::Schedule(schedule) => schedule.run_at(self.now, zone).map(|run| run.name()),
+            Calendar::Period(period, _) => Ok(period.run_at(self.now, Some(zone))),
+        };
+        let (own, theirs) = (run_in(&self.zone)?, run_in(&zone)?);
         ensure!(
             own == theirs,
-            "the job's time zone is {stored}, in which this is the run \"{theirs}\". In {}, it would run again as \
-             \"{own}\"; nothing was run. Add --time-zone {}, or --change-time-zone to move the job to this zone",
-            self.zone.iana_name().unwrap_or("this machine's zone"),
+            "the job's time zone is {stored}, in which this is the run \"{theirs}\", and not \"{own}\"; nothing was \
+             run. Add --time-zone {}, {OR_CHANGE}",
             shell_word(stored.as_str())
         );
         Ok(())
     }
 
-    /// The name to store as the job's time zone, if it has none or the user changes it.
-    pub(crate) fn zone_to_store(&self, history: &HistoryResponse) -> Option<TimeZoneName> {
-        let is_wanted = self.changes_zone || history.health.time_zone.is_none();
+    /// For a job without a stored zone: fails if its last run fits this schedule only in another zone.
+    fn check_last_time(&self, schedule: &Schedule, last: &RecordedHold) -> anyhow::Result<()> {
+        let (Some(this), Some(next)) = (last.scheduled_unix_ms, last.next_scheduled_unix_ms) else {
+            return Ok(());
+        };
+        let time = Timestamp::from_millisecond(this.cast_signed())?;
+        // Daylight saving time can change an interval by an hour.
+        let fits = |zone: &TimeZone| {
+            let run = schedule.run_at(time, zone);
+            run.is_ok_and(|run| {
+                run.start == time && unix_ms(run.next_start).abs_diff(next) <= HOUR_MS
+            })
+        };
+        let mut offsets =
+            (-12 * 4..=14 * 4).flat_map(|quarters| Offset::from_seconds(quarters * 900));
+        ensure!(
+            fits(&self.zone) || !offsets.any(|offset| fits(&TimeZone::fixed(offset))),
+            "the job's time zone seems to be another, because its last run was scheduled for {time}; nothing was run. Add \
+             the --time-zone of the other machines, {OR_CHANGE}"
+        );
+        Ok(())
+    }
+
+    fn zone_name(&self) -> Option<TimeZoneName> {
         let name = self
             .zone
             .iana_name()
-            .filter(|name| is_wanted && parse_zone(name).is_ok())?;
+            .filter(|name| parse_zone(name).is_ok())?;
         TimeZoneName::new(name).ok()
+    }
+
+    /// The name to store as the job's time zone, if it has none or the user changes it.
+    pub(crate) fn zone_to_store(&self, history: &HistoryResponse) -> Option<TimeZoneName> {
+        let is_wanted = self.changes_zone || history.health.time_zone.is_none();
+        is_wanted.then(|| self.zone_name())?
     }
 
     /// Whether a restore may have lost an attempt of this run. For a schedule, the node knows that itself.
@@ -91,12 +129,34 @@ impl Naming {
     }
 
     /// A request has the scheduled time of a schedule's run, but not the start of a period.
-    pub(crate) fn period_start(&self) -> Option<u64> {
+    fn period_start(&self) -> Option<u64> {
         match self.calendar {
             Calendar::Schedule(_) => None,
-            Calendar::Period(period) => Some(unix_ms(period.start_at(self.now, &self.zone))),
+            Calendar::Period(period, _) => Some(unix_ms(period.start_at(self.now, &self.zone))),
         }
     }
+}
+
+/// The name of a period below a day has a `Z` only without `--time-zone`. So even `--time-zone UTC` gives another name.
+fn check_form(run: &str, last: &RecordedHold) -> anyhow::Result<()> {
+    let form = |name: &str| {
+        name.split_once('/')
+            .map(|(start, length)| (start.ends_with('Z'), length.to_owned()))
+    };
+    if let Some((is_utc, length)) = form(run)
+        && last.run.as_ref().and_then(|it| form(it.as_str())) == Some((!is_utc, length))
+    {
+        let (with, verb) = if is_utc {
+            ("with", "Add")
+        } else {
+            ("without", "Omit")
+        };
+        anyhow::bail!(
+            "the job's time zone differs: its last run was started {with} --time-zone; nothing was run. {verb} that \
+             option, {OR_CHANGE}"
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -107,6 +167,60 @@ mod tests {
 
     fn at(time: &str) -> Timestamp {
         format!("{time}:00Z").parse().unwrap()
+    }
+
+    /// The zone `-` stands for a period without `--time-zone`.
+    fn naming(calendar: &str, zone: &str, now: &str) -> Naming {
+        let (zone, now) = (parse_zone(zone).ok(), at(now));
+        Naming {
+            calendar: match Period::parse(calendar) {
+                Ok(period) => Calendar::Period(period, period.run_at(now, zone.as_ref())),
+                Err(_) => Calendar::Schedule(Schedule::parse(calendar).unwrap().into()),
+            },
+            zone: zone.unwrap_or(TimeZone::UTC),
+            now,
+            changes_zone: false,
+        }
+    }
+
+    #[test]
+    fn last_run_stands_in_for_a_zone_that_is_not_stored() {
+        let (this, now) = (at("2027-01-07T03:00"), "2027-01-08T12:00");
+        for (calendar, zone, last_run, end, is_rejected) in [
+            ("0 3 * * *", "UTC", "2027-01-07T03:00Z", "release", false),
+            (
+                "0 3 * * *",
+                "Asia/Tokyo",
+                "2027-01-07T03:00Z",
+                "release",
+                true,
+            ),
+            (
+                "0 3 * * *",
+                "Asia/Tokyo",
+                "2027-01-07T03:00Z",
+                "cancel",
+                false,
+            ),
+            ("0 */6 * * *", "UTC", "2027-01-07T03:00Z", "release", false),
+            ("6h", "-", "2027-01-08T06:00Z/6h", "release", false),
+            ("6h", "UTC", "2027-01-08T06:00Z/6h", "release", true),
+            ("6h", "-", "2027-01-08T06:00/6h", "release", true),
+            ("12h", "-", "2027-01-08T06:00/6h", "release", false),
+        ] {
+            let hold = json!({
+                "lease_id": "0".repeat(32), "token": 1, "began_unix_ms": 0, "duration_ms": 0, "run": last_run, "end": end,
+                "scheduled_unix_ms": unix_ms(this), "next_scheduled_unix_ms": unix_ms(this) + 24 * HOUR_MS,
+            });
+            let history = json!({"lock": "job", "holds": [hold], "position": "1.0", "unix_ms": unix_ms(at(now))});
+            let checked =
+                naming(calendar, zone, now).check(&serde_json::from_value(history).unwrap());
+            assert_eq!(
+                checked.is_err(),
+                is_rejected,
+                "{calendar} {zone} {last_run}: {checked:?}"
+            );
+        }
     }
 
     #[test]
@@ -131,15 +245,7 @@ mod tests {
                 panic!("{row}")
             };
             let words = Vec::from_iter(words.split_whitespace());
-            let naming = Naming {
-                calendar: match Period::parse(calendar) {
-                    Ok(period) => Calendar::Period(period),
-                    Err(_) => Calendar::Schedule(Schedule::parse(calendar).unwrap().into()),
-                },
-                zone: parse_zone(words[0]).unwrap(),
-                now: at(words[1]),
-                changes_zone: false,
-            };
+            let naming = naming(calendar, words[0], words[1]);
             let history = json!({
                 "lock": "job", "holds": [], "position": "1.0", "time_zone": words[2], "unix_ms": unix_ms(at(words[3])),
             });

@@ -23,7 +23,7 @@ const TIME_FOR_ALERT: Duration = Duration::from_mins(5);
 pub(super) const ALERT_DELAY_MS: u64 = 90_000;
 /// Timers can delay a start at random. From this delay on, a wrong schedule or zone is the more likely cause.
 const TWIN_DELAY: Duration = Duration::from_hours(1);
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 
 /// What a request tells the cluster, in milliseconds since 1970.

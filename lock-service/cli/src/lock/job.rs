@@ -7,10 +7,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, HistoryResponse, Problem, TimeZoneRequest};
+use lock_api::{DEFAULT_MAX_ATTEMPTS, ErrorCode, HistoryResponse, LockName, Problem};
 use lock_client::{Client, Error, JobResult, LockGuard, LockRequest, RunName, RunState};
 
 use super::arguments::LockArguments;
+use super::naming;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::hold::acquisition::{CANCEL_TIMEOUT, HOLDER_TIMEOUT};
 use crate::jobs::calendar::{Calendar, Naming};
@@ -68,15 +69,12 @@ pub(super) fn choose_run(arguments: &mut LockArguments) -> anyhow::Result<Option
                  instead",
             );
         }
+        let run = period.run_at(now, once.time_zone.as_ref());
         name_by(
-            Calendar::Period(period),
+            Calendar::Period(period, run.clone()),
             once.time_zone.clone().unwrap_or(TimeZone::UTC),
         );
-        (
-            RunName::new(period.run_at(now, once.time_zone.as_ref()))?,
-            period.length(),
-            None,
-        )
+        (RunName::new(run)?, period.length(), None)
     } else if let Some(run) = &once.once {
         (run.clone(), Duration::MAX, None)
     } else {
@@ -160,47 +158,49 @@ pub(super) async fn ask_once(
     }
 }
 
-/// Fails if the run must not start with this machine's clock and time zone. Returns the history that allows it, or `None`
-/// if there is nothing to check, or the cluster does not respond.
-pub(super) async fn check_naming(
+/// The lock and the naming of a run that this machine's clock has named.
+fn naming_of<'a>(
+    run: Option<&'a Run>,
+    arguments: &'a LockArguments,
+) -> Option<(&'a LockName, &'a Naming)> {
+    arguments.request.name.as_ref().zip(run?.naming.as_ref())
+}
+
+pub(super) async fn check_request(
     client: &Client,
     run: Option<&Run>,
     arguments: &LockArguments,
-) -> Result<Option<HistoryResponse>, Failure> {
-    let Some(naming) = run.and_then(|run| run.naming.as_ref()) else {
-        return Ok(None);
-    };
-    let read = tokio::time::timeout(HOLDER_TIMEOUT, read_history(client, arguments));
-    let Ok(Some(history)) = read.await else {
-        return Ok(None);
-    };
-    let checked = naming.check(&history);
-    checked.map_err(|error| Failure::usage(format_args!("\"{}\": {error:#}", history.lock)))?;
-    Ok(Some(history))
+) -> Result<(), Failure> {
+    match naming_of(run, arguments) {
+        Some((lock, naming)) => naming::check_before_request(client, lock, naming).await,
+        None => Ok(()),
+    }
 }
 
-/// Completes the checks of a granted run, and tells the user of an earlier attempt. Returns the variables that tell the
-/// command. `is_checked` says whether [`check_naming`] has had a response before the request.
+/// Checks a granted run, and tells the user of an earlier attempt, and of a start that does not fit the job's history.
+/// Returns the variables that tell the command.
 pub(super) async fn begin_attempt(
     client: &Client,
     held: &LockGuard,
     run: Option<&Run>,
-    is_checked: bool,
     arguments: &LockArguments,
 ) -> Result<Vec<(&'static str, String)>, Failure> {
     let Some(attempt) = held.attempt() else {
         return Ok(Vec::new());
     };
-    let mut previous = attempt.previous.clone();
-    // The cluster can have been restored while the request waited.
-    if let Some(naming) = run.and_then(|run| run.naming.as_ref())
-        && (!is_checked || naming.period_start().is_some())
-        && let Some(history) = check_naming(client, run, arguments).await?
-        && naming.may_follow_lost_attempt(&history)
-    {
-        previous.get_or_insert(RunState::Unfinished);
+    let (name, number, mut previous) = (&attempt.run, attempt.number, attempt.previous.clone());
+    if let Some((lock, naming)) = naming_of(run, arguments) {
+        let history = naming::check_under_lock(client, held, lock, naming).await?;
+        if naming.may_follow_lost_attempt(&history) {
+            previous.get_or_insert(RunState::Unfinished);
+        }
+        if let Some(warning) = run.and_then(|run| run.start.as_ref()?.find_warning(&history, now()))
+        {
+            say(format_args!(
+                "warning: \"{lock}\": this is the run \"{name}\". {warning}"
+            ));
+        }
     }
-    let (lock, run, number) = (held.name(), &attempt.run, attempt.number);
     if let Some(previous) = &previous {
         let what = match previous {
             RunState::Failed => "The previous attempt has failed",
@@ -210,56 +210,23 @@ pub(super) async fn begin_attempt(
             _ => "The previous attempt did not finish",
         };
         say(format_args!(
-            "\"{lock}\": this is attempt {number} of the run \"{run}\". {what}"
+            "\"{}\": this is attempt {number} of the run \"{name}\". {what}",
+            held.name()
         ));
     }
     let previous = previous.as_ref().map(RunState::to_string);
     Ok(vec![
-        ("PALISADE_RUN", run.to_string()),
+        ("PALISADE_RUN", name.to_string()),
         ("PALISADE_ATTEMPT", number.to_string()),
         ("PALISADE_PREVIOUS_ATTEMPT", previous.unwrap_or_default()),
     ])
 }
 
-/// Stores the job's time zone, and warns if a start that has got the lock does not fit the job's history.
-pub(super) async fn check_start(client: &Client, run: Option<&Run>, arguments: &LockArguments) {
-    let Some(run) = run.filter(|run| run.naming.is_some()) else {
-        return;
-    };
-    let Some(history) = read_history(client, arguments).await else {
-        return;
-    };
-    if let Some(warning) = run
-        .start
-        .as_ref()
-        .and_then(|start| start.find_warning(&history, now()))
-    {
+/// Gives the lock back, so that the hold does not count as an attempt.
+pub(super) async fn cancel(held: LockGuard) {
+    if let Err(error) = held.cancel().await {
         say(format_args!(
-            "warning: \"{}\": this is the run \"{}\". {warning}",
-            history.lock, run.name
-        ));
-    }
-    store_zone(client, Some(run), &history).await;
-}
-
-pub(super) async fn store_zone(client: &Client, run: Option<&Run>, history: &HistoryResponse) {
-    let naming = run.and_then(|run| run.naming.as_ref());
-    let Some(time_zone) = naming.and_then(|it| it.zone_to_store(history)) else {
-        return;
-    };
-    let lock = history.lock.clone();
-    // A cluster whose upgrade is not finished cannot store it yet.
-    if let Err(error) = client
-        .set_time_zone(&TimeZoneRequest { lock, time_zone })
-        .await
-        && !matches!(
-            error.code(),
-            Some(ErrorCode::NotFound | ErrorCode::InvalidRequest)
-        )
-    {
-        say(format_args!(
-            "warning: \"{}\": the time zone may not be stored: {error}",
-            history.lock
+            "this start may count as an unfinished attempt: {error}"
         ));
     }
 }
@@ -303,17 +270,25 @@ pub(super) async fn explain_run_over(
     let (
         Some(lock),
         Some(Run {
-            name: run, start, ..
+            name: run,
+            start,
+            naming,
         }),
     ) = (&arguments.request.name, run)
     else {
         return Err(Failure::new(exit::UNAVAILABLE, problem));
     };
     let is_done = problem.code == ErrorCode::RunDone;
-    if is_done && arguments.request.quiet && start.is_none() {
+    if is_done && arguments.request.quiet && naming.is_none() {
         return Ok(ExitCode::SUCCESS);
     }
     let history = read_history(client, arguments).await;
+    if let Some((naming, history)) = naming.as_ref().zip(history.as_ref()) {
+        naming::accept(client, naming, history).await?;
+    }
+    if is_done && arguments.request.quiet && start.is_none() {
+        return Ok(ExitCode::SUCCESS);
+    }
     let doubt = start.and_then(|start| why_no_twin(&start, history.as_ref()));
     if is_done && doubt.is_none() && may_twin_be_silent(arguments) {
         return Ok(ExitCode::SUCCESS);

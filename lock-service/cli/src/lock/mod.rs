@@ -14,6 +14,7 @@ pub(crate) mod decoy;
 mod interpreter;
 mod job;
 mod leftovers;
+mod naming;
 mod relay;
 mod supervisor;
 mod terminal;
@@ -63,7 +64,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     let request = acquisition::request(&client, &arguments.request, value.clone())
         .metadata(arguments.metadata().map_err(Failure::usage)?)
         .stop_time(grace + KILL_ALLOWANCE);
-    let checked = job::check_naming(&client, run.as_ref(), &arguments).await?;
+    job::check_request(&client, run.as_ref(), &arguments).await?;
     let request = job::ask_once(&client, request, run.as_ref(), &arguments).await;
     let mut signals = Signals::catch(&SIGNALS)?;
     let has_terminal = terminal::Terminal::open().is_some();
@@ -76,27 +77,17 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     )
     .await
     {
-        Ok(held) => {
-            let attempt =
-                job::begin_attempt(&client, &held, run.as_ref(), checked.is_some(), &arguments);
-            let attempt = match attempt.await {
-                Ok(variables) => variables,
-                Err(failure) => {
-                    drop(held);
-                    client.settle(acquisition::CANCEL_TIMEOUT).await;
-                    return Err(failure);
-                }
-            };
-            // The command does not wait for the check.
-            let command =
-                supervisor::run(&client, held, attempt, value, &arguments, grace, signals);
-            tokio::join!(command, job::check_start(&client, run.as_ref(), &arguments)).0
-        }
+        Ok(held) => match job::begin_attempt(&client, &held, run.as_ref(), &arguments).await {
+            Ok(attempt) => {
+                supervisor::run(&client, held, attempt, value, &arguments, grace, signals).await
+            }
+            Err(failure) => {
+                job::cancel(held).await;
+                Err(failure)
+            }
+        },
         Err(NotAcquired::Taken(taken)) => job::explain_taken(&client, taken, run, &arguments).await,
         Err(NotAcquired::RunOver(problem)) => {
-            if let Some(history) = &checked {
-                job::store_zone(&client, run.as_ref(), history).await;
-            }
             job::explain_run_over(&client, &problem, run, &arguments).await
         }
         Err(NotAcquired::Reported(status)) => Ok(status),
