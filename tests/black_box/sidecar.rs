@@ -142,8 +142,11 @@ async fn sidecars_name_the_same_leader() {
         assert!(leader["token"].as_u64().unwrap() > 0);
         assert!(leader["age_ms"].is_u64() && leader["since"].is_u64());
     }
-    assert!(one.leads().await);
-    assert_eq!(two.http.get("/is-leader").await.status, 503);
+    let token = &two.http.get("/leader").await.expect(200)["token"];
+    let own = one.http.get("/is-leader").await.expect(200);
+    assert_eq!(own, json!({"is_leader": true, "token": token}));
+    let other = two.http.get("/is-leader").await.expect(503);
+    assert_eq!(other, json!({"is_leader": false}));
 
     for sidecar in [&one, &two] {
         for _ in 0..200 {
@@ -240,19 +243,33 @@ async fn sidecar_resigns_without_its_watchdog() {
 }
 
 #[tokio::test]
-async fn sidecar_reports_a_failed_on_elected() {
+async fn sidecar_resigns_after_a_failed_on_elected() {
     let cluster = Cluster::pooled().await;
     let one = Sidecar::start(&cluster, "one", &["--on-elected", "exit 3"]).await;
     until("the failure is reported", async || {
         let said = one.said.lock().unwrap();
-        said.contains("--on-elected failed (exit status: 3)")
+        said.contains("--on-elected failed (exit status: 3)") && said.contains("resigned")
     })
     .await;
-    assert!(one.leads().await);
     one.send(Signal::SIGTERM);
     let options = ["--on-elected", "false || kill $PPID"];
     let mut two = Sidecar::start(&cluster, "two", &options).await;
     assert_eq!(two.wait_for_end().await, Some(0));
+}
+
+#[tokio::test]
+async fn on_leader_runs_for_a_value_with_nul() {
+    let cluster = Cluster::pooled().await;
+    let request = json!({"lock": "e", "ttl_ms": 600_000, "value": "a\0b"});
+    cluster
+        .http(0)
+        .post("/v1/acquire", &request)
+        .await
+        .expect(200);
+    let folder = HookFolder::new();
+    let hook = folder.hook(r#"echo "$PALISADE_LEADER_VALUE" > log"#);
+    let _one = Sidecar::start(&cluster, "one", &["--on-leader", &hook]).await;
+    until("the hook has run", async || folder.read("log") == "a b\n").await;
 }
 
 #[tokio::test]
@@ -408,8 +425,8 @@ async fn on_lost_waits_for_on_elected() {
 }
 
 /// Starts a leader whose `--on-elected` has a step in another process group that ignores SIGTERM, and a daemon. Ends
-/// the leadership. Checks that only the daemon runs when the next candidate leads. Returns whether the step ran when
-/// `--on-lost` began.
+/// the leadership. Checks that the step is gone when the next candidate leads, and the daemon too unless the hook
+/// has exited. Returns whether the step ran when `--on-lost` began.
 async fn end_with_step(options: &[&str], last_line: &str, end: impl FnOnce(&Sidecar)) -> bool {
     let cluster = Cluster::pooled().await;
     let folder = HookFolder::new();
@@ -424,7 +441,7 @@ async fn end_with_step(options: &[&str], last_line: &str, end: impl FnOnce(&Side
     end(&one);
     two.wait_to_lead().await;
     assert!(!is_alive(step), "the step has outlived the leadership");
-    assert!(is_alive(daemon));
+    assert_eq!(is_alive(daemon), last_line != "wait");
     assert!(
         folder.0.path().join("log").exists(),
         "--on-lost has not run"
@@ -696,7 +713,7 @@ mod real_time {
         let hooks = ["--on-elected", &elected, "--on-lost", &lost];
         let options = [&hooks[..], &SHORT_TTL, &["--maximum-hold", "1s"]].concat();
         let one = Sidecar::start(&cluster, "one", &options).await;
-        // After a TTL, the sidecar resigns although the hook hangs.
+        // Without --pid and --health-url, the sidecar resigns after a TTL, although the hook hangs.
         until("it has resigned", async || {
             assert!("start\n".starts_with(&folder.read("log")));
             one.said.lock().unwrap().contains("resigned")

@@ -13,6 +13,8 @@ from cluster import PATIENCE, Cluster, eventually, free_ports
 
 FAIL = "exit 3"
 HANG = "sleep 600"
+# The first process of the candidate's container.
+LIVING_APP = "--pid=1"
 BLOCK = "until [ -e unblocked ]; do sleep 0.05; done"
 # A broken promotion has already taken the resource, and a broken demotion keeps it.
 ON_ELECTED = "touch resource; echo elected >>calls; . ./on-elected"
@@ -65,6 +67,9 @@ class Candidate:
     def pid(self) -> int:
         return first_child(first_child(self.containers[-1].pid))
 
+    def watchdog(self) -> int:
+        return first_child(self.pid())
+
     def stop(self, number: int = signal.SIGTERM) -> int:
         """Signals the sidecar, and returns its exit status."""
         assert not self.read("status"), f"{self.name} has left the election"
@@ -97,10 +102,12 @@ class Election:
         self.cluster = Cluster(1)
         self.candidates: list[Candidate] = []
 
-    def add(self, *options: str, on_elected: str = "", on_lost: str = "") -> Candidate:
+    def add(self, *options: str, on_elected: str = "", on_lost: str = "", log: Path | None = None) -> Candidate:
         name = f"candidate{len(self.candidates)}"
         candidate = Candidate(name, self.directory / name, self.cluster.urls, options)
         self.candidates.append(candidate)
+        if log:
+            (candidate.directory / "log").symlink_to(log)
         candidate.set_hooks(on_elected, on_lost)
         candidate.start()
         return candidate

@@ -6,7 +6,7 @@ import signal
 import time
 
 import pytest
-from candidates import FAIL, HANG, Candidate, Election
+from candidates import FAIL, HANG, LIVING_APP, Candidate, Election
 from cluster import SEED
 
 TTL = 4
@@ -37,7 +37,7 @@ def inject(fault: str, seconds: float, election: Election, target: Candidate) ->
 def test_faults_end_with_exactly_one_working_leader(election: Election, seed: int) -> None:
     print(f"PALISADE_SEED={seed}")
     choices = random.Random(seed)
-    candidates = [election.add("--strict-hooks", f"--ttl={TTL}s", "--stop-time=200ms") for _ in range(3)]
+    candidates = [election.add("--strict-hooks", LIVING_APP, f"--ttl={TTL}s", "--stop-time=200ms") for _ in range(3)]
     election.wait_for_leader()
     for _ in range(STEPS):
         hooks = [choices.choices(HOOKS, k=2) for _ in candidates]

@@ -5,7 +5,7 @@ import signal
 import time
 
 import pytest
-from candidates import BLOCK, FAIL, HANG, Election, first_child, status_of
+from candidates import BLOCK, FAIL, HANG, LIVING_APP, Election, status_of
 from cluster import eventually
 
 STRICT = "--strict-hooks"
@@ -45,22 +45,12 @@ def test_failed_promotion_hands_over_and_campaigns_again(election: Election, scr
     assert election.wait_for_leader() is one
 
 
-def test_failed_promotions_back_off(election: Election) -> None:
+@pytest.mark.parametrize("options", [[], [STRICT]])
+def test_failed_promotions_back_off(election: Election, options: list[str]) -> None:
     began = time.monotonic()
-    one = election.add(STRICT, LONG_TTL, "--stop-time=0", on_elected=FAIL)
+    one = election.add(*options, LONG_TTL, "--stop-time=0", on_elected=FAIL)
     eventually("the third attempt", lambda: one.calls().count("elected") >= 3)
     assert time.monotonic() - began >= 1 + 2
-
-
-@BROKEN_HOOKS
-def test_failed_on_lost_is_retried_while_another_leads(election: Election, script: str, ttl: str) -> None:
-    one = election.add(STRICT, ttl, "--maximum-hold=100ms", on_elected=f"echo '{script}' >on-lost")
-    eventually("--on-elected runs", one.has_resource)
-    two = election.add(STRICT, LONG_TTL)
-    eventually("the standby leads", two.is_leader)
-    assert one.has_resource()
-    one.set_hooks()
-    assert election.wait_for_leader() is two
 
 
 def test_candidate_does_not_campaign_during_a_retry_of_on_lost(election: Election) -> None:
@@ -78,25 +68,25 @@ def test_candidate_does_not_campaign_during_a_retry_of_on_lost(election: Electio
 
 
 def test_on_lost_times_out_without_the_watchdog(election: Election) -> None:
-    one = election.add(STRICT, "--ttl=5s")
+    one = election.add(STRICT, LIVING_APP, "--ttl=5s")
     election.wait_for_leader()
     one.set_hooks(on_lost=f"if mkdir tried; then {HANG}; fi")
-    os.kill(first_child(one.pid()), signal.SIGKILL)
+    os.kill(one.watchdog(), signal.SIGKILL)
     eventually("it leads again", lambda: one.calls().count("elected") > 1 and one.is_leader())
 
 
-def test_failed_on_lost_sets_the_exit_status(election: Election) -> None:
-    one = election.add(STRICT, LONG_TTL, on_lost=FAIL)
-    election.wait_for_leader()
-    assert one.stop() == 70
-
-
-def test_failures_are_only_logged_without_strict_hooks(election: Election) -> None:
-    one = election.add(LONG_TTL, on_elected=FAIL, on_lost=FAIL)
-    eventually("the failure is logged", lambda: "--on-elected failed" in one.read("log"))
-    assert one.is_leader()
+def test_failed_promotion_is_undone_without_strict_hooks(election: Election) -> None:
+    one = election.add(LONG_TTL, on_elected=FAIL)
+    eventually("--on-elected runs", one.calls)
+    two = election.add(LONG_TTL)
+    eventually("only the standby has the resource", lambda: two.has_resource() and not one.has_resource())
+    assert one.calls()[:2] == ["elected", "lost"]
     assert one.stop() == 0
-    assert one.calls() == ["elected", "lost"]
+
+
+def test_on_elected_may_run_for_the_whole_leadership(election: Election) -> None:
+    one = election.add(LONG_TTL, on_elected=HANG)
+    assert election.wait_for_leader() is one
 
 
 def test_on_leader_gets_the_candidates_own_id(election: Election) -> None:

@@ -54,7 +54,7 @@ def test_old_lease_is_not_revoked_while_on_lost_runs(election: Election) -> None
     election.wait_for_leader()
     position = read_lock(election)["position"]
     election.cluster.kill(0)
-    eventually("the hook has run for a TTL", lambda: "after a whole TTL" in one.read("log"))
+    eventually("the hook has run for a TTL", lambda: "has not been stopped" in one.read("log"))
     election.cluster.restart(0)
     eventually("the lock is free", lambda: not read_lock(election)["holders"])
     one.unblock()

@@ -14,6 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use user_input::printable;
 
 use crate::duration;
+use crate::process::log;
 use crate::text::time;
 
 /// The arguments are wrong, or the cluster rejected the request as invalid.
@@ -137,10 +138,13 @@ pub(crate) fn outside_limits(problem: &Problem, flag: &str, given: Duration) -> 
 
 /// Prints a line to standard error.
 pub(crate) fn say(message: impl Display) {
-    write_to_stderr(&printable(&format!("palisade: {message}\n")));
+    let line = printable(&format!("palisade: {message}\n")).into_owned();
+    if !log::queue(line.as_bytes()) {
+        write_to_stderr(&line);
+    }
 }
 
-/// How long to wait for a slow or stopped reader of standard error. No lock is renewed during this wait.
+/// How long to wait for a slow or stopped reader of standard error.
 const STDERR_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Writes to standard error. Drops the text if the reader is gone or has stopped, or if the disk is full: there is

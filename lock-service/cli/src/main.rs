@@ -39,7 +39,7 @@ use crate::hold::pipeline;
 use crate::inspect::{locks, watch};
 use crate::jobs::{forget, history};
 use crate::output::Output;
-use crate::process::{signals, watchdog};
+use crate::process::{log, signals, watchdog};
 
 fn main() -> ExitCode {
     // Palisade starts these processes itself.
@@ -68,7 +68,9 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(exit::USAGE));
         }
     };
-    run(arguments).unwrap_or_else(Failure::report)
+    let status = run(arguments).unwrap_or_else(Failure::report);
+    log::flush();
+    status
 }
 
 fn run(arguments: Arguments) -> Outcome {
@@ -247,7 +249,7 @@ fn log_if_asked() {
     let filter = filter.to_ascii_lowercase().replace("warning", "warn");
     match filter.parse::<Targets>() {
         Ok(filter) => {
-            let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+            let output = tracing_subscriber::fmt::layer().with_writer(|| log::Writer);
             tracing_subscriber::registry()
                 .with(filter)
                 .with(output)

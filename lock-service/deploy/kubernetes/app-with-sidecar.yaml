@@ -1,5 +1,5 @@
-# An app of which one pod is active, with the election in a sidecar. Each pod asks its sidecar who leads, and works only if it
-# leads itself. It runs once the sidecar's image names your registry. Then replace the app's image, port
+# An app of which one pod is active, with the election in a sidecar. Each pod asks its sidecar whether it leads, and works
+# only then. It runs once the sidecar's image names your registry. Then replace the app's image, port
 # and health check by yours.
 apiVersion: v1
 kind: ConfigMap
@@ -17,10 +17,10 @@ data:
     server.listen(8080);
 
     async function workIfLeader() {
-      const response = await fetch("http://127.0.0.1:4040/leader");
-      const leader = response.ok ? await response.json() : {};
-      if (leader.is_self) {
-        console.log(`${leader.name} works, with the fencing token ${leader.token}`);
+      const response = await fetch("http://127.0.0.1:4040/is-leader");
+      const { token } = await response.json();
+      if (response.ok) {
+        console.log(`${process.env.HOSTNAME} works, with the fencing token ${token}`);
       }
     }
     setInterval(() => workIfLeader().catch(console.error), 1000);

@@ -68,7 +68,7 @@ class CommandLine:
         options = [f"--ttl={request['ttl_ms']}ms", "--grace=300ms", f"--wait={wait_ms}ms" if wait_ms else "--try"]
         # Every second step ends only by SIGKILL.
         step = f"trap '' TERM; {STEP}" if self.jobs % 2 else STEP
-        wrapper = "setsid" if PLANTED_BUG == "leaves-the-session" else "timeout 600"
+        wrapper = "setsid --fork" if PLANTED_BUG == "leaves-the-session" else "timeout 600"
         script = ["sh", "-c", f'{wrapper} sh -c "$0"; true', step]
         async with self.is_starting:
             job = self.job = await Job.start([*self.command, "lock", *options, request["name"], "--", *script])

@@ -55,10 +55,8 @@ class Candidate:
 
     async def own_token(self) -> int | None:
         """Returns the fencing token if the sidecar says that its application leads."""
-        if await self.get("/is-leader") is None:
-            return None
-        leader = json.loads(await self.get("/leader") or "{}")
-        return int(leader["token"]) if leader.get("is_self") else None
+        body = await self.get("/is-leader")
+        return None if body is None else int(json.loads(body)["token"])
 
     async def end(self) -> None:
         self.process.terminate()

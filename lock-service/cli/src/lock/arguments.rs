@@ -18,7 +18,7 @@ use crate::jobs::arguments::OnceArguments;
 /// The command gets PALISADE_LOCK, PALISADE_FENCING_TOKEN, PALISADE_LOCKS (JSON: all locks with their fencing tokens)
 /// and PALISADE_ENDPOINTS. If the lock is lost, the command and its descendants get SIGTERM and, after the grace
 /// period, SIGKILL, before the cluster can grant the lock to anybody else. When the command exits, palisade stops its
-/// remaining descendants before it releases the lock.
+/// remaining descendants, except daemons, before it releases the lock.
 ///
 /// With --schedule or --once, exit status 0 of the command is recorded as the run's success. If a holder crashes before
 /// that, even just before, the next one runs the command again. The command also gets PALISADE_RUN, PALISADE_ATTEMPT,
@@ -34,13 +34,14 @@ Exit status: that of the command (128+N if signal N killed it), or
   0    also if the command is skipped, because its run has already succeeded
   2    invalid usage, or a rejected access token
   69   cluster unreachable or rejecting new locks, or a run's success perhaps not recorded
-  70   lock lost, --maximum-hold exceeded, or output or a job cut off after --linger
+  70   lock lost, --maximum-hold exceeded, or unfinished descendants stopped after --linger
   75   lock not acquired in time (or --conflict-exit-code)
   76   the run of --schedule or --once has failed, and is not retried
   126  command cannot be run    127  command not found
 
 If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. Before the lock \
-expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).
+expires, the command is killed. Descendants that have left the session (setsid) are spared only if the \
+command exits by itself.
 
 Palisade cannot stop work that a server does for the command, as with ssh, docker run, systemd-run, or \
 sudo on a terminal. Such work can run concurrently with the next holder. Use ssh -tt or systemd-run --scope, or stop it \
@@ -58,7 +59,8 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
-    /// Shell command to start if the lock is lost, along with the SIGTERM. It should exit within the grace period
+    /// Shell command to start if the lock is lost, along with the SIGTERM. It also starts if palisade is killed.
+    /// Unless it succeeds within the grace period, the lock expires instead of being released
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 
@@ -76,8 +78,8 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "FILE")]
     pub(crate) value_file: Option<PathBuf>,
 
-    /// How long processes that outlive the command may keep running under the lock, before palisade stops them.
-    /// Use 0 if your script leaves a background process behind
+    /// How long processes that outlive the command may keep running under the lock, before palisade stops them
+    /// and fails. Use 0 if your script leaves a background process behind that need not finish
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
     pub(crate) linger: Duration,
 

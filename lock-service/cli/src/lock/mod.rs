@@ -15,6 +15,7 @@ mod interpreter;
 mod job;
 mod leftovers;
 mod naming;
+mod on_lost;
 mod relay;
 mod supervisor;
 mod terminal;
@@ -32,6 +33,7 @@ use crate::exit::{Failure, Outcome};
 use crate::hold::acquisition::{self, NotAcquired};
 use crate::process::signals::Signals;
 use crate::process::work::KILL_ALLOWANCE;
+use crate::process::{log, shell_hook};
 
 /// The signals to catch: SIGCHLD, and the signals that are passed on to the command. Every other signal cannot be
 /// caught, concerns only this process (SIGPIPE, SIGSEGV...), belongs to job control, or is a real-time signal, which
@@ -53,6 +55,9 @@ const DEFAULT_MIN_TTL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome {
     let grace = grace(arguments.request.ttl, arguments.grace).map_err(Failure::usage)?;
+    if arguments.on_lost.is_some() {
+        shell_hook::require_shell("--on-lost")?;
+    }
     // A program that traces passes its trace context to its children in this variable. The command inherits it.
     let trace_parent = std::env::var("TRACEPARENT").ok();
     let client = client.with_trace(trace_parent.and_then(|text| text.parse().ok()));
@@ -66,6 +71,7 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
         .stop_time(grace + KILL_ALLOWANCE);
     job::check_request(&client, run.as_ref(), &arguments).await?;
     let request = job::ask_once(&client, request, run.as_ref(), &arguments).await;
+    log::start().map_err(Failure::cannot("start a thread"))?;
     let mut signals = Signals::catch(&SIGNALS)?;
     let has_terminal = terminal::Terminal::open().is_some();
     match acquisition::acquire(

@@ -15,20 +15,19 @@ use lock_client::{
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
-use tokio::process::Child;
 
 use super::arguments::LockArguments;
+use super::on_lost::OnLost;
 use super::relay::Relay;
 use super::terminal::{self, Terminal};
 use super::watchdog::{Ended, Plan, ROLE, Report};
 use super::{interpreter, job, leftovers, value_file};
 use crate::exit::{self, Failure, Outcome, say};
 use crate::hold::acquisition::CANCEL_TIMEOUT;
-use crate::process::process_table;
-use crate::process::shell_hook::start_hook;
 use crate::process::signals::{self, END, Sender, Signals};
 use crate::process::watchdog::{self, Watchdog};
 use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
+use crate::process::{log, process_table};
 
 /// After the command has ended, its descendants have at least this long to end by themselves.
 const SHORTEST_LINGER: Duration = Duration::from_millis(100);
@@ -141,9 +140,8 @@ struct Supervisor {
     has_stopped_leftovers: bool,
     environment: Vec<(&'static str, String)>,
     on_lost: Option<String>,
-    /// The process of `--on-lost` while it runs, and the end of its grace period.
-    hook: Option<(Child, BootTime)>,
-    has_on_lost: bool,
+    /// `--on-lost`, once it is due.
+    hook: Option<OnLost>,
 }
 
 impl Supervisor {
@@ -172,6 +170,7 @@ impl Supervisor {
             program: words.next().unwrap_or_default(),
             arguments: words.collect(),
             has_own_group: terminal.is_none(),
+            on_lost: arguments.on_lost.clone(),
         };
         let mut watchdog_command = watchdog::command(ROLE);
         watchdog_command.envs(environment.clone());
@@ -188,6 +187,7 @@ impl Supervisor {
         for child in process_table::children(getpid()) {
             work.exclude(child);
         }
+        log::catch_up();
         // A Ctrl-C before the fork has missed the command. A later one is still pending there, and merges with this.
         if signals.sender(libc::SIGINT) == Sender::Terminal {
             work.signal(Signal::SIGINT);
@@ -219,7 +219,6 @@ impl Supervisor {
             environment,
             on_lost: arguments.on_lost.clone(),
             hook: None,
-            has_on_lost: arguments.on_lost.is_some(),
         }))
     }
 
@@ -255,20 +254,18 @@ impl Supervisor {
             self.relay.pass_on(&self.work);
             self.reap_children();
             self.advance_stage();
+            self.start_hook();
         }
     }
 
     fn is_done(&self) -> bool {
-        match (self.stage, &self.hook) {
-            (Stage::Stuck, _) => self.lost,
-            // `--on-lost` may be stopping work that runs elsewhere, so the release or revocation must wait for it. And if the
-            // first process of a container exits, the kernel kills `--on-lost`.
-            (Stage::Gone, Some((_, grace_end))) => {
-                grace_end.is_reached() && self.watchdog.is_none()
-            }
-            (Stage::Gone, _) => self.watchdog.is_none(),
+        let has_ended = match self.stage {
+            Stage::Stuck => self.lost,
+            Stage::Gone => self.watchdog.is_none(),
             _ => false,
-        }
+        };
+        // If the first process of a container exits, the kernel kills `--on-lost`.
+        has_ended && !self.hook.as_ref().is_some_and(OnLost::is_awaited)
     }
 
     /// Returns when the loop must check again if no event wakes it earlier.
@@ -323,12 +320,21 @@ impl Supervisor {
                 say("the command was stopped; palisade keeps renewing the lock");
             }
             Some(Report::Forked(_) | Report::Stopped) => {}
-            Some(Report::Ended(ended)) => self.ended = Some(ended),
+            Some(Report::Ended(ended)) => {
+                self.ended = Some(ended);
+                if matches!(ended, Ended::Exited(_)) && self.stop_reason.is_none() {
+                    self.work.spare_daemons();
+                }
+            }
             Some(Report::Gone) => self.stage = Stage::Gone,
-            None if self.stage == Stage::Gone => self.watchdog = None,
             None => {
+                if let Some(watchdog) = self.watchdog.take() {
+                    watchdog.reap();
+                }
+                if self.stage == Stage::Gone {
+                    return;
+                }
                 // There is no grace period, because nobody would kill the work if this process died meanwhile.
-                self.watchdog = None;
                 self.work.adopt();
                 self.work.signal(Signal::SIGKILL);
                 self.stage = Stage::Killed(BootTime::now() + KILL_TIMEOUT);
@@ -341,18 +347,21 @@ impl Supervisor {
     fn stop_command(&mut self, why: &str) {
         say(format_args!("{why}. Stopping the command."));
         self.stop_reason.get_or_insert_with(|| why.to_owned());
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.announce_stop();
+        }
         self.terminate();
-        let Some(command) = self.on_lost.take() else {
-            return;
-        };
-        match start_hook(&command, &self.environment) {
-            Ok(child) => {
-                if let Some(id) = child.id().map(|id| Pid::from_raw(id.cast_signed())) {
-                    self.work.exclude(id);
-                }
-                self.hook = Some((child, BootTime::now() + self.grace));
-            }
-            Err(error) => say(format_args!("cannot start --on-lost: {error}")),
+        if let Some(script) = self.on_lost.take() {
+            self.hook = Some(OnLost::new(script, BootTime::now() + self.grace));
+            self.start_hook();
+        }
+    }
+
+    fn start_hook(&mut self) {
+        if let Some(hook) = &mut self.hook
+            && let Some(id) = hook.start(&self.environment)
+        {
+            self.work.exclude(id);
         }
     }
 
@@ -381,8 +390,9 @@ impl Supervisor {
     fn reap_children(&mut self) {
         for (id, status) in work::reap() {
             if !status.stopped() {
-                let number = Some(id.as_raw().cast_unsigned());
-                self.hook.take_if(|(hook, _)| hook.id() == number);
+                if let Some(hook) = &mut self.hook {
+                    hook.handle_end(id, status);
+                }
             } else if self.watchdog.as_ref().is_some_and(|it| it.pid == id) {
                 // If this fails, the watchdog continues by itself at its deadline.
                 let _ = kill(id, Signal::SIGCONT);
@@ -458,7 +468,7 @@ impl Supervisor {
         };
         say(format_args!(
             "the command has exited but some of its processes are still running; stopping {}.{warning} Let the \
-             command wait for them, or change --linger",
+             command wait for them, or raise --linger. If they need not finish, use --linger 0",
             leftovers::list(&processes)
         ));
     }
@@ -523,7 +533,7 @@ impl Supervisor {
     async fn finish(self, client: &Client, held: LockGuard, is_recorded: bool) -> ExitCode {
         let result = self.result().filter(|_| is_recorded);
         let stop_of_run = self.stop_signal().filter(|_| held.attempt().is_some());
-        let is_incomplete = self.is_output_cut || (is_recorded && self.has_stopped_leftovers);
+        let is_incomplete = self.is_output_cut || self.has_stopped_leftovers;
         let why_unfinished = self.why_unfinished().filter(|_| is_recorded);
         // Dying of a signal runs no destructor.
         drop(self.relay);
@@ -534,19 +544,20 @@ impl Supervisor {
         if let Some(why) = why_unfinished {
             job::note(&held, &why).await;
         }
-        let has_stopped = self.stage == Stage::Gone && self.hook.is_none();
+        let is_hook_done = self.hook.as_ref().is_none_or(OnLost::has_succeeded);
+        let has_stopped = self.stage == Stage::Gone && is_hook_done;
         if lost && has_stopped {
             // `--on-lost` may only have signalled remote work, which then has the whole grace period to stop.
-            if self.has_on_lost && matches!(held.check(), Err(Loss::NotRenewed { .. })) {
+            if self.hook.is_some() && matches!(held.check(), Err(Loss::NotRenewed { .. })) {
                 tokio::time::sleep((self.deadline + self.grace).remaining()).await;
             }
             revoke_lost_lease(client, held).await;
         } else if lost {
             held.abandon();
-        } else if self.hook.is_some() {
+        } else if !is_hook_done {
             held.abandon();
             say(
-                "--on-lost is still running. The lock is not released and becomes free after its TTL",
+                "--on-lost has not succeeded. The lock is not released and becomes free after its TTL",
             );
         } else if let Some((result, message)) = result {
             if let Some(status) = job::record_result(client, held, result, message.as_deref()).await

@@ -1,8 +1,8 @@
 //! The watchdog of `palisade lock`: the parent of the command, and the root of its [`Work`].
 //!
-//! It kills the work at the deadline, and at once if palisade dies. It exits when the work is gone. If the watchdog is
-//! killed, the kernel kills the command, and palisade kills the rest. If both are killed at the same time, only the
-//! command itself is sure to die.
+//! It kills the work at the deadline, and at once if palisade dies. It then also starts `--on-lost`, unless palisade has.
+//! It exits when the work is gone. If the watchdog is killed, the kernel kills the command, and palisade kills the rest.
+//! If both are killed at the same time, only the command itself is sure to die.
 
 use std::ffi::OsString;
 use std::io::{self, PipeReader, Read, Write};
@@ -19,6 +19,9 @@ use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 
 use super::SIGNALS;
+use crate::exit::say;
+use crate::process::log;
+use crate::process::shell_hook::{spawn, stopping_shell};
 use crate::process::watchdog::{Event, Link};
 use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
 
@@ -33,6 +36,7 @@ pub(crate) struct Plan {
     pub(super) arguments: Vec<OsString>,
     /// Whether the command gets a process group of its own. Otherwise it stays in the group of palisade.
     pub(super) has_own_group: bool,
+    pub(super) on_lost: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,21 +89,30 @@ pub(crate) fn main(mut link: Link, plan: Plan) -> io::Result<()> {
     if plan.has_own_group {
         setpgid(command, command)?;
     }
-    let work = Work::new(getpid(), command)?;
+    let mut work = Work::new(getpid(), command)?;
     setsid()?;
     link.report(&Report::Forked(command.as_raw()));
     let kill_at = loop {
         match link.wait(BootTime::now() + IDLE)? {
             Event::Deadline(kill_at) => break kill_at,
             Event::Closed => break BootTime::now(),
-            Event::Signal { .. } => {}
+            Event::Stop | Event::Signal { .. } => {}
         }
     };
-    if !kill_at.is_reached() {
+    let has_started = !kill_at.is_reached();
+    if has_started {
         opener.write_all(&[0])?;
     }
-    watch(&mut link, &work, palisade, command, kill_at)
-        .inspect_err(|_| work.signal(Signal::SIGKILL))
+    let is_deserted = watch(&mut link, &mut work, palisade, command, kill_at)
+        .inspect_err(|_| work.signal(Signal::SIGKILL))?;
+    if let Some(script) = plan.on_lost.filter(|_| has_started && is_deserted) {
+        // Without the thread, the hook still has to run.
+        let _ = log::start();
+        if let Err(error) = spawn(stopping_shell(&script).process_group(0)) {
+            say(format_args!("cannot start --on-lost: {error}"));
+        }
+    }
+    Ok(())
 }
 
 /// Waits for a byte from the gate, and replaces this process with the command. Returns only if it does not run.
@@ -114,14 +127,16 @@ fn become_command(link: &Link, plan: &Plan, mut gate: PipeReader) -> io::Result<
     Ok(())
 }
 
+/// Returns whether palisade has died before the command exited, and before it could stop the command.
 fn watch(
     link: &mut Link,
-    work: &Work,
+    work: &mut Work,
     palisade: Pid,
     command: Pid,
     mut kill_at: BootTime,
-) -> io::Result<()> {
-    let (mut has_ended, mut was_stopped) = (false, false);
+) -> io::Result<bool> {
+    let (mut end, mut was_stopped) = (None, false);
+    let (mut is_stop_announced, mut has_exited_by_itself) = (false, false);
     // After palisade has died, processes that cannot be killed do not keep the watchdog alive for ever.
     let mut give_up_at = None;
     loop {
@@ -131,21 +146,28 @@ fn watch(
         }
         for (_, status) in work::reap().into_iter().filter(|(id, _)| *id == command) {
             if let Some(ended) = Ended::from_status(status) {
-                has_ended = true;
+                end = Some(ended);
                 link.report(&Report::Ended(ended));
             } else if !std::mem::replace(&mut was_stopped, true) {
                 link.report(&Report::Stopped);
             }
         }
-        if has_ended && work.is_gone() {
+        // Palisade announces a stop before it sends SIGTERM, so an unread message may be the reason for the exit.
+        let is_forced = is_killing || is_stop_announced;
+        if matches!(end, Some(Ended::Exited(_))) && !is_forced && !link.has_message() {
+            has_exited_by_itself = true;
+            work.spare_daemons();
+        }
+        let is_deserted = give_up_at.is_some() && !is_stop_announced && !has_exited_by_itself;
+        if end.is_some() && work.is_gone() {
             link.report(&Report::Gone);
-            return Ok(());
+            return Ok(is_deserted);
         }
         if give_up_at.is_some_and(BootTime::is_reached) {
-            return Ok(());
+            return Ok(is_deserted);
         }
         let soon = BootTime::now() + CHECK_INTERVAL;
-        let limit = match (is_killing, has_ended) {
+        let limit = match (is_killing, end.is_some()) {
             (true, _) => soon,
             (false, true) => soon.min(kill_at),
             (false, false) => kill_at,
@@ -153,6 +175,7 @@ fn watch(
         match link.wait(limit)? {
             // Work that is half killed must not go on.
             Event::Deadline(later) if !is_killing => kill_at = later,
+            Event::Stop => is_stop_announced = true,
             Event::Closed => {
                 kill_at = BootTime::now();
                 give_up_at = Some(kill_at + KILL_TIMEOUT * 5);

@@ -1,49 +1,50 @@
-//! Runs hooks: the shell commands that the user gives with options such as `--on-lost`.
+//! Starts hooks: the shell commands that the user gives with options such as `--on-lost`.
 
 use std::io;
-use std::process::Stdio;
-use std::time::Duration;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use tokio::process::{Child, Command};
 
-use crate::exit::say;
+use super::log;
+use crate::exit::Failure;
 
-/// Starts `sh -c COMMAND` in its own process group, with these variables. The command keeps running even if this
-/// process exits or drops the child.
-pub(crate) fn start_hook(command: &str, environment: &[(&str, String)]) -> io::Result<Child> {
-    Command::new("sh")
-        .args(["-c", command])
-        .envs(environment.iter().map(|(name, value)| (*name, value)))
-        .stdin(Stdio::null())
-        .process_group(0)
-        .spawn()
+/// Returns the command `sh -c SCRIPT`.
+#[expect(
+    unsafe_code,
+    reason = "a hook must not inherit a watchdog's blocked signals"
+)]
+pub(crate) fn shell(script: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]).stdin(Stdio::null());
+    // SAFETY: the closure only makes a system call.
+    unsafe { shell.pre_exec(|| Ok(SigSet::all().thread_unblock()?)) };
+    shell
 }
 
-/// Runs the command, and returns whether it succeeded. Kills its process group after `timeout`. Reports a failure under
-/// the name of `option`.
-pub(crate) async fn run_hook(
-    option: &str,
-    command: &str,
-    environment: &[(&str, String)],
-    timeout: Option<Duration>,
-) -> bool {
-    let run = async {
-        let mut child = start_hook(command, environment)?;
-        let in_time = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), child.wait()).await;
-        if in_time.is_err()
-            && let Some(id) = child.id()
-        {
-            say(format_args!("{option} timed out"));
-            killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL)?;
-        }
-        child.wait().await
-    };
-    match run.await {
-        Ok(status) if status.success() => return true,
-        Ok(status) => say(format_args!("{option} failed ({status})")),
-        Err(error) => say(format_args!("cannot run {option}: {error}")),
-    }
-    false
+/// Like [`shell`], for `--on-lost`, which must not wait for a log.
+pub(crate) fn stopping_shell(script: &str) -> Command {
+    let mut shell = shell(script);
+    let [stdout, stderr] = log::outputs_for_hook();
+    shell.stdout(stdout).stderr(stderr);
+    shell
+}
+
+/// Starts a hook. The caller reaps it with `work::reap`.
+pub(crate) fn spawn(command: &mut Command) -> io::Result<Pid> {
+    let child = command.spawn()?;
+    Ok(Pid::from_raw(child.id().cast_signed()))
+}
+
+/// Fails if no hook could start, so that the user does not find out only when the hook is needed.
+pub(crate) fn require_shell(option: &str) -> Result<(), Failure> {
+    let mut child = shell(":").spawn().map_err(|error| {
+        Failure::usage(format_args!(
+            "{option} needs `sh`, which cannot be started: {error}. Put a shell into PATH, or use an image that has one"
+        ))
+    })?;
+    // This fails if our caller has ignored SIGCHLD, and then there is nothing to reap.
+    let _ = child.wait();
+    Ok(())
 }

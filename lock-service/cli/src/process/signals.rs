@@ -10,7 +10,7 @@ use std::task::Poll;
 use nix::sys::signal::{SigHandler, raise};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::process_table;
+use super::{log, process_table};
 use crate::exit::{self, Failure};
 
 /// The signals that ask a program to end.
@@ -147,6 +147,7 @@ pub(crate) fn die_of(number: i32) -> ExitCode {
     if END.contains(&number)
         && let Ok(signal) = nix::sys::signal::Signal::try_from(number)
     {
+        log::flush();
         // SAFETY: the default action runs no code of ours.
         let _ = unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) };
         let _ = raise(signal);

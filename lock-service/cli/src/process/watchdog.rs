@@ -1,7 +1,7 @@
 //! Starts a watchdog, and connects it with palisade. A watchdog is a second process of this program. It runs the work
 //! that needs a lock, and stops it in time even if palisade is killed or paused. It never uses the network.
 //!
-//! The two talk over a socket, in lines of JSON. Palisade sends a plan, and then deadlines on `CLOCK_BOOTTIME`. The
+//! The two talk over a socket, in lines of JSON. Palisade sends a plan, and then each [`Order`]. The
 //! watchdog sends a few reports. The end of the socket tells each side that the other has ended.
 //!
 //! A watchdog blocks all signals and has a session of its own, so signals for palisade's process group do not affect it.
@@ -23,14 +23,23 @@ use nix::sys::signal::{SigEvent, SigHandler, SigSet, SigevNotify, Signal, signal
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeSpec;
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
-use nix::sys::wait::waitpid;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::time::ClockId;
 use nix::unistd::Pid;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, Lines};
 
+use super::log;
+use super::work::CHECK_INTERVAL;
 use crate::exit::{self, Failure};
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Order {
+    /// On `CLOCK_BOOTTIME`.
+    Deadline(Duration),
+    Stop,
+}
 
 /// Returns a command that starts this program with all signals blocked. `main` knows the roles.
 #[expect(
@@ -76,7 +85,7 @@ impl<R: DeserializeOwned> Watchdog<R> {
                 Ok(())
             })
         };
-        // `next_report` reaps the child.
+        // `reap` waits for the child.
         let child = command.arg(number.to_string()).spawn()?;
         drop(other_end);
         send(&socket, plan)?;
@@ -93,7 +102,16 @@ impl<R: DeserializeOwned> Watchdog<R> {
 
     pub(crate) fn set_deadline(&self, deadline: BootTime) {
         // If this fails, the watchdog has ended, or acts at the last deadline that it knows.
-        let _ = send(&self.socket, &deadline.elapsed_since_boot());
+        let _ = send(
+            &self.socket,
+            &Order::Deadline(deadline.elapsed_since_boot()),
+        );
+    }
+
+    /// Tells the watchdog that the work is being stopped.
+    pub(crate) fn announce_stop(&self) {
+        // If this fails, the watchdog has ended, or acts at the last deadline that it knows.
+        let _ = send(&self.socket, &Order::Stop);
     }
 
     /// Makes the watchdog act as if palisade had died. It still sends its reports.
@@ -111,9 +129,23 @@ impl<R: DeserializeOwned> Watchdog<R> {
             }
         }
         self.reports = None;
-        // After this, the children of the watchdog have their new parent. It fails if the watchdog is already reaped.
-        let _ = waitpid(self.pid, None);
         None
+    }
+
+    /// Reaps a watchdog that has ended. After this, its children have their new parent.
+    pub(crate) fn reap(self) {
+        // This fails if the watchdog is already reaped.
+        let _ = waitpid(self.pid, None);
+    }
+
+    /// For a watchdog with an `IoThread`, which a stalled disk can keep from exiting.
+    pub(crate) fn reap_in_background(self) {
+        let pid = self.pid;
+        tokio::spawn(async move {
+            while waitpid(pid, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        });
     }
 }
 
@@ -124,13 +156,15 @@ fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
 
 /// Runs the main function of a watchdog process.
 pub(crate) fn run<P: DeserializeOwned>(main: fn(Link, P) -> io::Result<()>) -> ExitCode {
-    match Link::open().and_then(|(link, plan)| main(link, plan)) {
+    let status = match Link::open().and_then(|(link, plan)| main(link, plan)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let message = format_args!("the watchdog failed: {error}");
             Failure::new(exit::LOST, message).report()
         }
-    }
+    };
+    log::flush();
+    status
 }
 
 /// The watchdog's end of the socket, with its timer and its signals.
@@ -145,6 +179,8 @@ pub(crate) struct Link {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Event {
     Deadline(BootTime),
+    /// See [`Watchdog::announce_stop`].
+    Stop,
     /// Palisade has died or hung up. This comes once.
     Closed,
     /// A signal has arrived. The timer sends SIGCONT.
@@ -188,6 +224,16 @@ impl Link {
         let _ = send(self.socket.get_ref(), report);
     }
 
+    /// Whether [`Link::wait`] would return a message of palisade, or its end.
+    pub(crate) fn has_message(&self) -> bool {
+        let mut socket = [PollFd::new(
+            self.socket.get_ref().as_fd(),
+            PollFlags::POLLIN,
+        )];
+        !self.socket.buffer().is_empty()
+            || self.is_open && poll(&mut socket, PollTimeout::ZERO) != Ok(0)
+    }
+
     /// Waits for an event, at most until `limit`. Messages come first, because palisade may have moved the deadline.
     pub(crate) fn wait(&mut self, limit: BootTime) -> io::Result<Event> {
         // A time of zero would switch the timer off instead of firing at once.
@@ -221,7 +267,9 @@ impl Link {
             self.is_open = false;
             return Ok(Event::Closed);
         }
-        let deadline = BootTime::since_boot(serde_json::from_str(&line)?);
-        Ok(Event::Deadline(deadline))
+        Ok(match serde_json::from_str(&line)? {
+            Order::Deadline(deadline) => Event::Deadline(BootTime::since_boot(deadline)),
+            Order::Stop => Event::Stop,
+        })
     }
 }

@@ -1,8 +1,9 @@
-//! Finds and signals the *work*: a command that runs under a lock, and all its descendants except daemons.
+//! Finds and signals the *work*: a command that runs under a lock, and all its descendants.
 //!
 //! The work is found from a *root*, the process that has started the command. The root is a subreaper (prctl(2)), so
-//! orphans become its children, and no process can leave the tree. Process groups do not matter. A daemon is a process
-//! that has left the command's session with `setsid`.
+//! orphans become its children, and no process can leave the tree. Process groups and sessions do not matter while the
+//! command runs: `su -c` starts a session for a step, just as a daemon does. Only if the command exits by itself has it
+//! shown that it does not wait for such processes. They are then *daemons*, and no longer part of the work.
 //!
 //! A walk through the tree can miss a process that forks and exits meanwhile. But the oldest ancestor of that process
 //! stays a child of the root, at least as a zombie, until the root reaps it. So only the root may call
@@ -33,8 +34,10 @@ pub(crate) struct Work {
     root: Pid,
     /// Children of this process that have nothing to do with the command.
     strangers: Vec<Pid>,
-    /// The session that the command was started in, and the one that it gets if it calls `setsid` itself.
-    sessions: [Pid; 2],
+    /// The sessions whose processes are never daemons: the one that the command was started in, the one that it gets if
+    /// it calls `setsid` itself, and those of [`Work::spare_future_daemons`].
+    sessions: Vec<Pid>,
+    spares_daemons: bool,
     /// Our own process group when the work began. It may contain both the work and whoever has called us.
     shared_group: Pid,
 }
@@ -51,7 +54,8 @@ impl Work {
         Ok(Self {
             root,
             strangers: Vec::new(),
-            sessions: [getsid(None)?, command],
+            sessions: vec![getsid(None)?, command],
+            spares_daemons: false,
             shared_group: getpgrp(),
         })
     }
@@ -64,6 +68,22 @@ impl Work {
     /// Notes a child of this process that stays outside of the work after [`Work::adopt`].
     pub(crate) fn exclude(&mut self, child: Pid) {
         self.strangers.push(child);
+    }
+
+    /// Takes the processes in other sessions out of the work, because the command has exited by itself.
+    pub(crate) fn spare_daemons(&mut self) {
+        self.spares_daemons = true;
+    }
+
+    pub(crate) fn spares_daemons(&self) -> bool {
+        self.spares_daemons
+    }
+
+    /// Like [`Work::spare_daemons`], but the sessions that are part of the work now remain so.
+    pub(crate) fn spare_future_daemons(&mut self) {
+        let sessions = self.running().into_iter().flat_map(|id| getsid(Some(id)));
+        self.sessions.extend(sessions);
+        self.spare_daemons();
     }
 
     /// Sends a signal to every process.
@@ -131,7 +151,7 @@ impl Work {
             let (Ok(session), Ok(group)) = (getsid(Some(id)), getpgid(Some(id))) else {
                 continue;
             };
-            let is_daemon = !self.sessions.contains(&session);
+            let is_daemon = self.spares_daemons && !self.sessions.contains(&session);
             // A daemon may never reap its zombies.
             if !(is_daemon || is_child_of_daemon && is_zombie(id)) {
                 found.push(Process { id, group });
@@ -170,14 +190,25 @@ pub(crate) async fn reap_orphans() {
     }
 }
 
-/// Sends SIGKILL to the processes of a session. Returns whether there were any.
-pub(crate) fn kill_session(session: Pid) -> bool {
-    let members: Vec<Pid> = process_table::all()
-        .filter(|id| getsid(Some(*id)) == Ok(session) && !is_zombie(*id))
+/// Sends SIGKILL to the processes of some sessions, and to their descendants, whose sessions it adds to the list. This is
+/// for processes without a root. Returns whether there were any. Repeat it until there are none.
+pub(crate) fn kill_sessions(sessions: &mut Vec<Pid>) -> bool {
+    let mut unvisited: Vec<Pid> = process_table::all()
+        .filter(|id| getsid(Some(*id)).is_ok_and(|it| sessions.contains(&it)) && !is_zombie(*id))
         .collect();
-    for group in members.iter().filter_map(|id| getpgid(Some(*id)).ok()) {
-        // The caller repeats this until the processes are gone.
-        let _ = killpg(group, Signal::SIGKILL);
+    let mut groups = Vec::new();
+    while let Some(id) = unvisited.pop() {
+        if let (Ok(session), Ok(group)) = (getsid(Some(id)), getpgid(Some(id))) {
+            if !sessions.contains(&session) {
+                sessions.push(session);
+            }
+            groups.push(group);
+            unvisited.extend(children(id));
+        }
     }
-    !members.is_empty()
+    for group in groups.iter().unique() {
+        // This fails if the group has just ended, or belongs to another user.
+        let _ = killpg(*group, Signal::SIGKILL);
+    }
+    !groups.is_empty()
 }

@@ -12,13 +12,13 @@ use crate::duration;
 /// Take part in an election on behalf of an app, and report the leader over HTTP
 ///
 /// GET / returns {"name": ID}, like the Kubernetes leader-elector sidecar. GET /leader adds fencing token, value and
-/// age. GET /is-leader returns 200 or 503. GET /events streams changes. The leader's own sidecar responds without
-/// asking the cluster, until its local deadline. The other sidecars ask the cluster, and return 503 if the cluster is
-/// unreachable.
+/// age. GET /is-leader returns 200 with this candidate's fencing token, or 503. GET /events streams changes. The
+/// leader's own sidecar responds without asking the cluster, until its local deadline. The other sidecars ask the
+/// cluster, and return 503 if the cluster is unreachable.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid exits, it
-resigns and exits with status 70. With --strict-hooks, the status is also 70 if the last --on-lost failed.
+resigns and exits with status 70. The status is also 70 if the last --on-lost has not succeeded.
 
 Commands run with `sh -c`. They get PALISADE_ELECTION, PALISADE_ID and PALISADE_FENCING_TOKEN.")]
 pub(crate) struct SidecarArguments {
@@ -56,20 +56,22 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse, hide = true)]
     pub(crate) max_age: Duration,
 
-    /// Shell command to start when this candidate is elected. If it fails, the candidate remains the leader, unless
-    /// --strict-hooks is set. Processes that it leaves running are stopped when the leadership ends, except for daemons
-    /// (setsid)
+    /// Shell command to start when this candidate is elected. If it fails, the sidecar runs --on-lost, resigns and backs
+    /// off. Its processes are stopped when the leadership ends, except for daemons (setsid) that it left when it exited
     #[arg(long, value_name = "CMD")]
     pub(crate) on_elected: Option<String>,
 
     /// Shell command to start when this candidate loses or gives up the leadership, also if the sidecar is killed or
     /// hangs. It starts after --on-elected has exited
+    ///
+    /// It must exit with 0 if there is nothing to stop. If it fails, the sidecar keeps the lock and retries, as long as
+    /// --pid or --health-url shows that the app is alive. With neither option, or after SIGTERM, it retries for one TTL,
+    /// resigns, and exits with 70.
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 
     /// For hooks that own a resource, such as a floating IP. Report this candidate as the leader only after --on-elected
-    /// has succeeded; if it fails, run --on-lost, resign and back off. Also run --on-lost at start-up, and retry it until
-    /// it succeeds. Both hooks time out after --ttl
+    /// has succeeded. Also run --on-lost at start-up, and retry it until it succeeds. Both hooks time out after --ttl
     #[arg(long)]
     pub(crate) strict_hooks: bool,
 

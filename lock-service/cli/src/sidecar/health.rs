@@ -1,14 +1,15 @@
 //! Watches the app: either whether its process runs, or whether it passes its HTTP health check.
 
 use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::Uri;
 use hyper::header::LOCATION;
+use hyper::{StatusCode, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
@@ -39,9 +40,20 @@ pub(super) enum HealthState {
     Ended,
 }
 
+/// Whether the app still runs. An unhealthy app often does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Life {
+    /// Its process runs, or it responds to its health check, with whatever result.
+    Alive,
+    /// Its process has exited, or its port is closed.
+    Dead,
+    Unknown,
+}
+
 /// Watches the app until this value is dropped. Without `--health-url` and `--pid`, the app always counts as healthy.
 pub(super) struct Health {
     state: watch::Receiver<HealthState>,
+    life: watch::Receiver<Life>,
     _check: JoinSet<()>,
 }
 
@@ -49,6 +61,7 @@ impl Health {
     /// Must be called inside a tokio runtime.
     pub(super) fn start(arguments: &SidecarArguments) -> anyhow::Result<Self> {
         let (sender, state) = watch::channel(HealthState::Healthy);
+        let (life_sender, life) = watch::channel(Life::Unknown);
         let mut tasks = JoinSet::new();
         match (&arguments.health_url, arguments.pid) {
             (Some(url), _) => {
@@ -62,16 +75,19 @@ impl Health {
                 let timeout = arguments.health_timeout.or(arguments.health_interval);
                 let check = HttpCheck::new(uri, timeout.unwrap_or(TIMEOUT));
                 let shortest = Duration::from_millis(10);
-                tasks.spawn(check.run(interval.max(shortest), sender));
+                tasks.spawn(check.run(interval.max(shortest), sender, life_sender));
             }
             (None, Some(number)) => {
                 let process = open_pidfd(number).with_context(|| format!("--pid {number}"))?;
+                life_sender.send_replace(Life::Alive);
                 tasks.spawn(async move {
                     // The descriptor becomes readable when the process ends.
-                    sender.send_replace(match process.readable().await {
-                        Ok(_) => HealthState::Ended,
-                        Err(_) => HealthState::Unhealthy,
-                    });
+                    let (state, life) = match process.readable().await {
+                        Ok(_) => (HealthState::Ended, Life::Dead),
+                        Err(_) => (HealthState::Unhealthy, Life::Unknown),
+                    };
+                    life_sender.send_replace(life);
+                    sender.send_replace(state);
                     sender.closed().await;
                 });
             }
@@ -81,8 +97,13 @@ impl Health {
         }
         Ok(Self {
             state,
+            life,
             _check: tasks,
         })
+    }
+
+    pub(super) fn life(&self) -> Life {
+        *self.life.borrow()
     }
 
     /// Waits for a state. Cancellation safe.
@@ -103,8 +124,8 @@ impl Health {
 }
 
 /// Opens a pidfd for the process. Unlike a process id, a pidfd never refers to another process later.
-fn open_pidfd(number: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
-    let pid = Pid::from_raw(number).ok_or(std::io::ErrorKind::InvalidInput)?;
+fn open_pidfd(number: i32) -> io::Result<AsyncFd<OwnedFd>> {
+    let pid = Pid::from_raw(number).ok_or(ErrorKind::InvalidInput)?;
     let descriptor = pidfd_open(pid, PidfdFlags::empty())?;
     #[expect(
         deprecated,
@@ -114,6 +135,10 @@ fn open_pidfd(number: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
     let process = AsyncFd::with_interest(descriptor, Interest::READABLE)?;
     Ok(process)
 }
+
+/// Why a health check has failed, and what that shows.
+#[derive(Debug, PartialEq, Eq)]
+struct Failed(String, Life);
 
 /// Checks the app's health over HTTP, as Kubernetes does: any status from 200 to 399 is good, and redirects are
 /// followed as long as they lead to the app itself.
@@ -136,16 +161,22 @@ impl HttpCheck {
         }
     }
 
-    async fn run(self, interval: Duration, state: watch::Sender<HealthState>) {
+    async fn run(
+        self,
+        interval: Duration,
+        state: watch::Sender<HealthState>,
+        life: watch::Sender<Life>,
+    ) {
         let (mut failures, mut reported) = (0_u32, None);
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let late = |_| {
-                Err(format!(
-                    "no response within {}",
-                    duration::show(self.timeout)
+                let timeout = duration::show(self.timeout);
+                Err(Failed(
+                    format!("no response within {timeout}"),
+                    Life::Unknown,
                 ))
             };
             let checked = tokio::time::timeout(self.timeout, self.check())
@@ -156,14 +187,22 @@ impl HttpCheck {
                     failures = 0;
                     HealthState::Healthy
                 }
-                Err(reason) => {
-                    if reported.as_ref() != Some(reason) {
+                Err(failed @ Failed(reason, _)) => {
+                    if reported.as_ref() != Some(failed) {
                         say(format_args!("the app's health check failed: {reason}"));
                     }
                     failures = failures.saturating_add(1);
                     HealthState::Unhealthy
                 }
             };
+            life.send_replace(match &checked {
+                Ok(()) => Life::Alive,
+                // An app that reloads may close its port for a moment.
+                Err(failed @ Failed(_, Life::Dead)) if reported.as_ref() != Some(failed) => {
+                    Life::Unknown
+                }
+                Err(Failed(_, life)) => *life,
+            });
             reported = checked.err();
             if now == HealthState::Healthy || failures >= FAILURES_TO_BE_UNHEALTHY {
                 state.send_if_modified(|state| std::mem::replace(state, now) != now);
@@ -171,14 +210,14 @@ impl HttpCheck {
         }
     }
 
-    async fn check(&self) -> Result<(), String> {
+    async fn check(&self) -> Result<(), Failed> {
         let mut uri = self.uri.clone();
         for _ in 0..=MAX_REDIRECTS {
             let response = self
                 .client
                 .get(uri.clone())
                 .await
-                .map_err(|error| root_cause(&error))?;
+                .map_err(|error| explain(&error))?;
             let (head, body) = response.into_parts();
             tokio::spawn(tokio::time::timeout(self.timeout, async {
                 // Read and discard the body. Only the status decides the result.
@@ -188,7 +227,12 @@ impl HttpCheck {
                 return Ok(());
             }
             if !head.status.is_redirection() {
-                return Err(format!("HTTP {}", head.status));
+                // These come from a proxy that cannot reach the app.
+                let life = match head.status {
+                    StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Life::Unknown,
+                    _ => Life::Alive,
+                };
+                return Err(Failed(format!("HTTP {}", head.status), life));
             }
             let location = head.headers.get(LOCATION);
             let Some(next) = location.and_then(|to| redirect_target(&uri, to.to_str().ok()?))
@@ -197,7 +241,10 @@ impl HttpCheck {
             };
             uri = next;
         }
-        Err(format!("more than {MAX_REDIRECTS} redirects"))
+        Err(Failed(
+            format!("more than {MAX_REDIRECTS} redirects"),
+            Life::Alive,
+        ))
     }
 }
 
@@ -212,10 +259,15 @@ fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
     format!("http://{}{path}", from.authority()?).parse().ok()
 }
 
-/// Returns the innermost error, because "Connection refused" helps more than "client error (Connect)".
-fn root_cause(error: &dyn Error) -> String {
+/// Names the innermost error, because "Connection refused" helps more than "client error (Connect)".
+fn explain(error: &(dyn Error + 'static)) -> Failed {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.last().unwrap_or(error).to_string()
+    let cause = causes.last().unwrap_or(error);
+    let life = match cause.downcast_ref().map(io::Error::kind) {
+        Some(ErrorKind::ConnectionRefused) => Life::Dead,
+        _ => Life::Unknown,
+    };
+    Failed(cause.to_string(), life)
 }
 
 #[cfg(test)]
@@ -272,21 +324,30 @@ mod tests {
 
     #[tokio::test]
     async fn check_explains_a_bad_answer() {
-        for (answer, said) in [
-            ("HTTP/1.1 503 Busy\r\nConnection: close\r\n\r\n", "503"),
+        for (answer, said, life) in [
+            (
+                "HTTP/1.1 503 Busy\r\nConnection: close\r\n\r\n",
+                "503",
+                Life::Alive,
+            ),
+            ("HTTP/1.1 502 Bad Gateway\r\n\r\n", "502", Life::Unknown),
             (
                 "HTTP/1.1 302 Found\r\nLocation: /health\r\n\r\n",
                 "redirects",
+                Life::Alive,
             ),
             (
                 "HTTP/1.1 302 Found\r\nLocation: /login?next=http://x/\r\n\r\n",
                 "redirects",
+                Life::Alive,
             ),
-            ("nonsense\r\n\r\n", "HTTP"),
+            ("nonsense\r\n\r\n", "HTTP", Life::Unknown),
         ] {
             let uri = app(answer, Duration::ZERO).await;
             let why = HttpCheck::new(uri, Duration::from_secs(60)).check().await;
-            assert!(why.as_ref().is_err_and(|why| why.contains(said)), "{why:?}");
+            let Failed(why, shown) = why.unwrap_err();
+            assert!(why.contains(said), "{why}");
+            assert_eq!(shown, life, "{why}");
         }
     }
 

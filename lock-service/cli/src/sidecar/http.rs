@@ -95,14 +95,18 @@ async fn show_leader(State(leader): Leader) -> Answer {
     }
 }
 
+/// The fencing token comes with the 200, because a second request could return that of the next leader.
 async fn show_whether_this_leads(State(leader): Leader) -> Answer {
-    let is_leader = leader.is_leader();
-    let status = if is_leader {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
-    (status, Json(json!({ "is_leader": is_leader })))
+    match leader.own_token() {
+        Some(token) => (
+            StatusCode::OK,
+            Json(json!({ "is_leader": true, "token": token })),
+        ),
+        None => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            Json(json!({ "is_leader": false })),
+        ),
+    }
 }
 
 fn error(status: StatusCode, error: &str) -> Answer {

@@ -115,10 +115,11 @@ impl LeaderTracker {
         own.map(|own| own.leadership)
     }
 
-    pub(super) fn is_leader(&self) -> bool {
+    /// The fencing token, if this candidate leads.
+    pub(super) fn own_token(&self) -> Option<FencingToken> {
         let own = self.own.lock();
-        own.as_ref()
-            .is_some_and(|own| own.is_announced && own.leadership.is_leader())
+        let own = own.as_ref().filter(|own| own.is_announced)?;
+        own.leadership.token().ok()
     }
 
     pub(super) fn holds_lock(&self) -> bool {

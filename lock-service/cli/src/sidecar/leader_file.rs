@@ -2,17 +2,24 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use serde::Deserialize;
 use user_input::copy_owner_and_mode;
 
 use crate::exit::say;
+use crate::process::io_thread::IoThread;
+
+/// How long a slow disk may delay the exit of a process that removes the file.
+pub(super) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes a new file and renames it to `path`, so that nobody reads a partial file. The file need not survive a crash,
 /// so it is not synced. After a failure, removes the old file, because it may name the wrong leader. Removing works
-/// even on a full disk.
-pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
+/// even on a full disk. If the text is outdated when a stalled disk has taken it, removes the file instead.
+pub(crate) fn replace(path: &Path, text: &str, is_outdated: impl Fn() -> bool) -> io::Result<()> {
     let partial = path.with_added_extension("new");
     let write = || {
         // Follow no link: whoever can write to the directory would become the owner of its target.
@@ -20,6 +27,9 @@ pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
         let mut file = File::create_new(&partial)?;
         copy_owner_and_mode(path, &file)?;
         file.write_all(format!("{text}\n").as_bytes())?;
+        if is_outdated() {
+            return remove_if_exists(path).and(remove_if_exists(&partial));
+        }
         fs::rename(&partial, path)
     };
     write().or_else(|error| {
@@ -41,14 +51,53 @@ struct Content {
     is_self: bool,
 }
 
-/// Removes the file if it says that this candidate leads. The watchdog calls this when the leadership ends.
-pub(crate) fn end_leadership(path: &Path) {
+/// Removes the file if it says that this candidate leads.
+fn end_leadership(path: &Path) -> io::Result<()> {
     let content = user_input::read_file(path).unwrap_or_default();
-    let content = serde_json::from_slice::<Content>(&content);
-    if content.is_ok_and(|content| content.is_self)
-        && let Err(error) = remove_if_exists(path)
-    {
-        say(format_args!("cannot remove {}: {error}", path.display()));
+    match serde_json::from_slice(&content) {
+        Ok(Content { is_self: true }) => remove_if_exists(path),
+        _ => Ok(()),
+    }
+}
+
+/// How the watchdog removes the file when the leadership ends, without depending on the disk.
+pub(super) struct Removal {
+    path: PathBuf,
+    thread: IoThread,
+    is_done: Arc<AtomicBool>,
+    is_pending: Arc<AtomicBool>,
+}
+
+impl Removal {
+    pub(super) fn prepare(path: impl Into<PathBuf>) -> io::Result<Self> {
+        Ok(Self {
+            path: path.into(),
+            thread: IoThread::start()?,
+            is_done: Arc::default(),
+            is_pending: Arc::default(),
+        })
+    }
+
+    /// Returns whether the file was removed within this time, or earlier. Otherwise the attempt may go on.
+    pub(super) fn attempt(&self, timeout: Duration) -> bool {
+        if !self.is_done.load(Ordering::SeqCst) && !self.is_pending.swap(true, Ordering::SeqCst) {
+            let path = self.path.clone();
+            let [is_done, is_pending] = [&self.is_done, &self.is_pending].map(Arc::clone);
+            self.thread.submit(move || {
+                match end_leadership(&path) {
+                    Ok(()) => is_done.store(true, Ordering::SeqCst),
+                    Err(error) => say(format_args!("cannot remove {}: {error}", path.display())),
+                }
+                is_pending.store(false, Ordering::SeqCst);
+            });
+            self.thread.wait_for_jobs(timeout);
+        }
+        self.is_done.load(Ordering::SeqCst)
+    }
+
+    /// Lets an attempt that is still going on finish, before the process exits.
+    pub(super) fn finish(&self) {
+        self.thread.wait_for_jobs(REMOVAL_TIMEOUT);
     }
 }
 
@@ -60,14 +109,23 @@ mod tests {
     fn replace_removes_a_file_that_it_cannot_replace() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("leader");
-        replace(&path, "old").unwrap();
+        replace(&path, "old", || false).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "old\n");
         let obstacle = folder.path().join("leader.new");
         fs::create_dir(&obstacle).unwrap();
-        assert!(replace(&path, "new").is_err());
+        assert!(replace(&path, "new", || false).is_err());
         assert!(!path.exists(), "the old leader is still named");
         fs::remove_dir(&obstacle).unwrap();
-        replace(&path, "new").unwrap();
+        replace(&path, "new", || false).unwrap();
+    }
+
+    #[test]
+    fn replace_publishes_no_outdated_text() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("leader");
+        replace(&path, "old", || false).unwrap();
+        replace(&path, "new", || true).unwrap();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 
     #[test]
@@ -76,7 +134,7 @@ mod tests {
         let (path, other) = (folder.path().join("leader"), folder.path().join("other"));
         fs::write(&other, "other").unwrap();
         std::os::unix::fs::symlink(&other, folder.path().join("leader.new")).unwrap();
-        replace(&path, "new").unwrap();
+        replace(&path, "new", || false).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new\n");
         assert_eq!(fs::read_to_string(&other).unwrap(), "other");
     }
@@ -89,8 +147,8 @@ mod tests {
             (r#"{"is_self":true}"#, false),
             (r#"{"is_self":false}"#, true),
         ] {
-            replace(&path, text).unwrap();
-            end_leadership(&path);
+            replace(&path, text, || false).unwrap();
+            end_leadership(&path).unwrap();
             assert_eq!(path.exists(), stays, "{text}");
         }
     }

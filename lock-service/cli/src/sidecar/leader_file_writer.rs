@@ -3,32 +3,74 @@
 //! If the sidecar is paused, the file can name another candidate that no longer leads. The watchdog removes a file that
 //! names this candidate when the leadership ends. If both processes are killed, the file stays until the next start.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::http::leader_json;
 use super::leader::Status;
-use super::leader_file::{remove_if_exists, replace};
+use super::leader_file::{REMOVAL_TIMEOUT, remove_if_exists, replace};
 use crate::exit::say;
+use crate::process::io_thread::IoThread;
 
 /// How often to try again after a failure, for example until the disk has space.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// Changes the file on a thread of its own, because the disk may stall.
+#[derive(Clone)]
+pub(super) struct LeaderFileWriter {
+    path: PathBuf,
+    thread: IoThread,
+}
+
+impl LeaderFileWriter {
+    pub(super) fn start(path: PathBuf) -> io::Result<Self> {
+        IoThread::start().map(|thread| Self { path, thread })
+    }
+
+    async fn change(
+        &self,
+        change: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let (path, (sender, result)) = (self.path.clone(), oneshot::channel());
+        // Sending fails if the sidecar is exiting.
+        self.thread.submit(move || _ = sender.send(change(&path)));
+        result.await.map_err(io::Error::other)?
+    }
+
+    pub(super) async fn remove(self) {
+        let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.change(remove_if_exists)).await;
+        if let Err(error) = removed.unwrap_or_else(|late| Err(late.into())) {
+            say(format_args!(
+                "cannot remove {}: {error}",
+                self.path.display()
+            ));
+        }
+    }
+}
+
 /// Writes the file when the leader changes, and removes it while the leader is unknown.
-pub(super) async fn keep_current(path: PathBuf, mut published: watch::Receiver<Status>) {
+pub(super) async fn keep_current(file: LeaderFileWriter, mut published: watch::Receiver<Status>) {
     let mut reported = None;
     loop {
         let status = published.borrow_and_update().clone();
         let done = match &status {
-            Status::Leader(leader) => replace(&path, &leader_json(leader).to_string()),
-            Status::Nobody | Status::SameId | Status::Unknown => remove_if_exists(&path),
+            Status::Leader(leader) => {
+                let (text, seen) = (leader_json(leader).to_string(), published.clone());
+                let is_outdated = move || seen.has_changed().unwrap_or(true);
+                file.change(move |path| replace(path, &text, is_outdated))
+                    .await
+            }
+            Status::Nobody | Status::SameId | Status::Unknown => {
+                file.change(remove_if_exists).await
+            }
         };
         let failure = done.err().map(|error| error.to_string());
         if failure.is_some() && failure != reported {
             let why = failure.as_deref().unwrap_or_default();
-            say(format_args!("cannot write {}: {why}", path.display()));
+            say(format_args!("cannot write {}: {why}", file.path.display()));
         }
         reported = failure;
         let changed = published.changed();

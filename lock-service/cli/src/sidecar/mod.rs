@@ -2,6 +2,7 @@
 //!
 //! This module campaigns and resigns. `leader` tracks who leads. `http`, `leader_file` and `on_leader` report the
 //! leader. `health` watches the app, and `hooks` and `watchdog` tell the app to begin and to stop leading.
+//! `patience` decides how long to keep the lock if the app does not stop.
 
 pub(crate) mod arguments;
 mod backoff;
@@ -12,6 +13,7 @@ mod leader;
 mod leader_file;
 mod leader_file_writer;
 mod on_leader;
+mod patience;
 pub(crate) mod watchdog;
 
 use std::pin::pin;
@@ -23,19 +25,21 @@ use backoff::Backoff;
 use health::{Health, HealthState};
 use hooks::Hooks;
 use leader::LeaderTracker;
+use leader_file_writer::LeaderFileWriter;
 use lock_api::ErrorCode;
 use lock_client::{
-    BootTime, Candidate, Client, Election, Error, HoldState, HoldWatch, Leadership, Loss, fits,
-    smallest_ttl,
+    BootTime, Candidate, Client, Election, Error, FencingToken, HoldState, HoldWatch, Leadership,
+    Loss, fits, smallest_ttl,
 };
+use patience::{Facts, Patience, patience};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use self::arguments::SidecarArguments;
 use self::watchdog::Step;
 use crate::exit::{Failure, Outcome, outside_limits, say};
 use crate::process::signals::{self, Signals};
-use crate::process::{process_table, work};
+use crate::process::{log, process_table, shell_hook, work};
 use crate::{duration, exit};
 
 /// How long to wait for a resignation. After that, it continues in the background.
@@ -47,6 +51,8 @@ const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const DEAD_WAITER_DETECTION: Duration = Duration::from_secs(3);
 /// How long an app may be unhealthy before the sidecar reports that it does not run for election.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
+/// How often to decide again whether to keep the lock for an app that has not stopped.
+const PATIENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The sidecar reads the leader at least this often, even if there are no events.
 const LONGEST_OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
@@ -60,6 +66,15 @@ pub(crate) async fn run(client: Client, mut arguments: SidecarArguments) -> Outc
             duration::show(smallest_ttl(arguments.stop_time)),
         )));
     }
+    let hooks = [
+        ("--on-elected", &arguments.on_elected),
+        ("--on-lost", &arguments.on_lost),
+        ("--on-leader", &arguments.on_leader),
+    ];
+    if let Some((option, _)) = hooks.iter().find(|(_, script)| script.is_some()) {
+        shell_hook::require_shell(option)?;
+    }
+    log::start().map_err(Failure::cannot("start a thread"))?;
     if let Some(path) = &mut arguments.leader_file {
         // Only once, so that the sidecar and its watchdog remove the same file that was written.
         *path = user_input::follow_links(path).map_err(Failure::cannot_write(path))?;
@@ -77,8 +92,11 @@ struct Sidecar {
     signals: Signals,
     /// Delays the next campaign after a failed promotion, or after the watchdog was killed.
     backoff: Backoff,
-    /// With `--strict-hooks`: the last `--on-lost` did not succeed, so this machine may still have the resource.
+    /// The last `--on-lost` did not succeed, so this machine may still act as the leader.
     needs_clean_up: bool,
+    /// The fencing token of the last leadership.
+    last_token: Option<FencingToken>,
+    leader_file: Option<LeaderFileWriter>,
     /// The HTTP server, the observer, the publisher and pending resignations. They end when this is dropped.
     tasks: JoinSet<()>,
 }
@@ -109,8 +127,12 @@ impl Sidecar {
         tasks.spawn(http::serve(listener, Arc::clone(&leader)));
         tasks.spawn(Arc::clone(&leader).observe());
         tasks.spawn(Arc::clone(&leader).publish());
-        if let Some(path) = arguments.leader_file.clone() {
-            tasks.spawn(leader_file_writer::keep_current(path, leader.published()));
+        let leader_file = arguments.leader_file.clone().map(LeaderFileWriter::start);
+        let leader_file = leader_file
+            .transpose()
+            .map_err(Failure::cannot("start a thread"))?;
+        if let Some(file) = leader_file.clone() {
+            tasks.spawn(leader_file_writer::keep_current(file, leader.published()));
         }
         if let Some(command) = arguments.on_leader.clone() {
             let (election, id) = (arguments.election.clone(), arguments.id.clone());
@@ -128,6 +150,8 @@ impl Sidecar {
             signals,
             backoff: Backoff::default(),
             needs_clean_up: false,
+            last_token: None,
+            leader_file,
             tasks,
         })
     }
@@ -135,7 +159,7 @@ impl Sidecar {
     async fn campaign_until_stopped(mut self) -> Outcome {
         // The previous sidecar may have been killed together with its watchdog.
         self.needs_clean_up =
-            self.arguments.strict_hooks && !Hooks::clean_up(&self.arguments).await;
+            self.arguments.strict_hooks && !Hooks::clean_up(&self.arguments, None).await;
         let mut end = loop {
             match self.stand_by().await {
                 Ok(leadership) => {
@@ -147,18 +171,14 @@ impl Sidecar {
             }
         };
         if self.needs_clean_up && end.is_ok() {
-            let message =
-                "--on-lost has not succeeded, so this machine may still have the resource";
-            end = Err(Failure::new(exit::LOST, message));
+            end = Err(app_not_stopped());
         }
         // Report a failure first, because a supervisor may kill this process during the clean-up.
         let status = end.unwrap_or_else(Failure::report);
         self.tasks.shutdown().await;
         self.client.settle(RESIGN_TIMEOUT).await;
-        if let Some(path) = &self.arguments.leader_file
-            && let Err(error) = leader_file::remove_if_exists(path)
-        {
-            say(format_args!("cannot remove {}: {error}", path.display()));
+        if let Some(file) = self.leader_file {
+            file.remove().await;
         }
         Ok(status)
     }
@@ -182,14 +202,17 @@ impl Sidecar {
                 () = sleep(clean_up_backoff.delay()), if self.needs_clean_up => {}
             }
             // The candidacy is withdrawn, because --on-elected would have to wait for this hook, which can hang.
-            self.needs_clean_up = !Hooks::clean_up(&self.arguments).await;
+            tokio::select! {
+                has_succeeded = Hooks::clean_up(&self.arguments, self.last_token) => self.needs_clean_up = !has_succeeded,
+                end = wait_for_end(&mut self.signals, &self.health) => return Err(end),
+            }
         }
     }
 
     /// Leads once, from `--on-elected` to the end of `--on-lost`. Returns the outcome if the sidecar must end.
     async fn lead(&mut self, leadership: Leadership) -> Option<Outcome> {
         let token = leadership.guard().token_unchecked();
-        let hold = leadership.guard().watch();
+        let (hold, hold_while_stopping) = (leadership.guard().watch(), leadership.guard().watch());
         let deadline = match leadership.guard().check() {
             Ok(deadline) => deadline,
             Err(loss) => {
@@ -198,30 +221,36 @@ impl Sidecar {
                 return None;
             }
         };
-        let mut hooks = match Hooks::start(&self.arguments, Some(token), deadline) {
+        let mut hooks = match Hooks::start(&self.arguments, token, deadline) {
             Ok(hooks) => hooks,
             Err(error) => {
                 let what = "start the watchdog, which ends the leadership";
                 return Some(Err(Failure::cannot(what)(error)));
             }
         };
+        self.last_token = Some(token);
         self.leader.hold(leadership);
         if !self.arguments.strict_hooks || self.arguments.on_elected.is_none() {
-            self.announce();
+            self.leader.announce();
         }
         say(format_args!("elected, fencing token {token}"));
         let next = self.wait_for_end_of_leadership(hold, &mut hooks).await;
-        self.step_down(hooks, next).await
-    }
-
-    fn announce(&mut self) {
-        self.leader.announce();
-        self.backoff = Backoff::default();
+        if matches!(next, Next::BackOff) {
+            self.backoff.increase();
+        } else {
+            self.backoff = Backoff::default();
+        }
+        let end = match next {
+            Next::Exit(end) => Some(end),
+            Next::Campaign | Next::BackOff => None,
+        };
+        self.step_down(hooks, hold_while_stopping, end).await
     }
 
     async fn wait_for_end_of_leadership(&mut self, mut hold: HoldWatch, hooks: &mut Hooks) -> Next {
         // The client's own maximum hold would release the lock after the stop time, even while a hook still runs.
         let maximum_hold = self.arguments.maximum_hold.unwrap_or(Duration::MAX);
+        let mut is_promoting = self.arguments.on_elected.is_some();
         let mut maximum_end = pin!(sleep(maximum_hold));
         loop {
             tokio::select! {
@@ -236,7 +265,8 @@ impl Sidecar {
                 },
                 step = hooks.next_step() => {
                     if step == Some(Step::Promoted) {
-                        self.announce();
+                        is_promoting = false;
+                        self.leader.announce();
                         continue;
                     }
                     if !self.leader.holds_lock() {
@@ -244,13 +274,12 @@ impl Sidecar {
                         say("LEADERSHIP LOST: the local deadline has passed");
                         return Next::Campaign;
                     }
-                    if self.leader.is_leader() {
-                        say("the watchdog has exited: resigning");
-                    } else {
+                    if step.is_some() && is_promoting {
                         say("--on-elected has not succeeded: resigning");
+                    } else {
+                        say("the watchdog has exited: resigning");
                     }
-                    self.backoff.increase();
-                    return Next::Campaign;
+                    return Next::BackOff;
                 }
                 end = wait_for_end(&mut self.signals, &self.health) => return Next::Exit(end),
                 () = self.health.wait_until_unhealthy() => {
@@ -267,52 +296,99 @@ impl Sidecar {
 
     /// Stops reporting the leadership, gives the app its time to stop, and only then resigns. Every leadership ends
     /// here, also a lost one, because even dropping a [`Leadership`] can free the lock.
-    async fn step_down(&mut self, mut hooks: Hooks, next: Next) -> Option<Outcome> {
+    async fn step_down(
+        &mut self,
+        mut hooks: Hooks,
+        hold: HoldWatch,
+        mut end: Option<Outcome>,
+    ) -> Option<Outcome> {
         // The lease is renewed as long as this value exists.
         let mut leadership = self.leader.step_down();
-        let ttl = self.arguments.ttl;
-        // The watchdog stops --on-elected within the TTL. If it does not, the wait for its end below reports that.
-        let _ = timeout(ttl, hooks.begin_to_stop()).await;
-        let mut hooks_end = Box::pin(hooks.finish());
-        // An app whose process has ended needs no stop time.
-        let app_end = self.health.wait_for(HealthState::Ended);
-        let is_strict = self.arguments.strict_hooks;
-        // The watchdog kills a strict --on-lost after the TTL, which should come before the resignation.
-        let limit = if is_strict {
-            ttl + work::KILL_TIMEOUT
-        } else {
-            ttl
-        };
-        let (_, in_time) = tokio::join!(
-            timeout(self.arguments.stop_time, app_end),
-            timeout(limit, &mut hooks_end)
-        );
-        if in_time.is_err() {
+        let mut has_stopped = self.stop_app(&mut hooks, hold, &mut end).await;
+        if has_stopped != Some(true) {
             say(
-                "--on-lost or a process of --on-elected is still running after a whole TTL. Another candidate may \
-                 be the leader now, although this app may not have stopped. This candidate waits for them to exit",
+                "giving up the lock, although the app has not been stopped. If it still runs, it is active beside the next leader",
             );
         }
-        self.needs_clean_up = is_strict && in_time != Ok(true);
+        self.needs_clean_up = has_stopped != Some(true);
         // A hook that hangs must not block the election for ever. A lost lease expires by itself, so it can wait.
-        if let Some(leadership) = leadership.take_if(|it| in_time.is_ok() || it.is_leader()) {
+        if let Some(leadership) = leadership.take_if(|it| has_stopped.is_some() || it.is_leader()) {
             self.resign(leadership).await;
         }
-        if let Next::Exit(end) = next {
-            return Some(end);
+        if end.is_some() {
+            return end;
         }
-        if in_time.is_ok() {
-            return None;
-        }
-        // The next --on-elected must not overtake this --on-lost.
-        tokio::select! {
-            has_succeeded = hooks_end => self.needs_clean_up = is_strict && !has_succeeded,
-            end = wait_for_end(&mut self.signals, &self.health) => return Some(end),
+        if has_stopped.is_none() {
+            // The next --on-elected must not overtake this --on-lost.
+            tokio::select! {
+                has_succeeded = hooks.finish() => has_stopped = Some(has_succeeded),
+                end = wait_for_end(&mut self.signals, &self.health) => return Some(end),
+            }
+            self.needs_clean_up = has_stopped != Some(true);
         }
         if let Some(leadership) = leadership {
             self.resign(leadership).await;
         }
-        None
+        // Nothing tells this sidecar what has become of the app, so its supervisor has to find out.
+        let is_blind = self.arguments.pid.is_none() && self.arguments.health_url.is_none();
+        (self.needs_clean_up && is_blind).then(|| Err(app_not_stopped()))
+    }
+
+    /// Lets the watchdog stop the app, for as long as [`patience`] allows. Returns whether it has succeeded, or `None` if
+    /// a hook is still running. Sets `end` if the sidecar must end afterwards.
+    async fn stop_app(
+        &mut self,
+        hooks: &mut Hooks,
+        mut hold: HoldWatch,
+        end: &mut Option<Outcome>,
+    ) -> Option<bool> {
+        let (ttl, stop_time) = (self.arguments.ttl, self.arguments.stop_time);
+        let (mut give_up_at, mut stop_time_end) =
+            (Instant::now() + ttl, Instant::now() + stop_time);
+        let (mut holds_lock, mut has_failed) = (true, false);
+        hooks.stop();
+        loop {
+            tokio::select! {
+                biased;
+                state = hold.next(), if holds_lock => match state {
+                    HoldState::Held { deadline } => hooks.set_deadline(deadline),
+                    HoldState::Lost(_) => {
+                        holds_lock = false;
+                        hooks.set_deadline(BootTime::now());
+                    }
+                },
+                step = hooks.next_step_of_stop() => match step {
+                    Step::Promoted | Step::Over => {}
+                    Step::Stopping if has_failed => {}
+                    Step::Stopping => (give_up_at, stop_time_end) = (Instant::now() + ttl, Instant::now() + stop_time),
+                    Step::Failed if std::mem::replace(&mut has_failed, true) => {}
+                    Step::Failed => say("the app has not been stopped yet: retrying every second"),
+                    Step::Stopped | Step::GaveUp => break,
+                },
+                outcome = wait_for_end(&mut self.signals, &self.health), if end.is_none() => *end = Some(outcome),
+                () = sleep(PATIENCE_CHECK_INTERVAL) => {}
+            }
+            match patience(Facts {
+                app: self.health.life(),
+                has_failed,
+                holds_lock,
+                is_exiting: end.is_some(),
+            }) {
+                Patience::Unlimited => give_up_at = Instant::now() + ttl,
+                Patience::OneTtl if Instant::now() < give_up_at => {}
+                Patience::OneTtl | Patience::Exhausted => break,
+            }
+        }
+        hooks.give_up();
+        // The last attempt may be about to end, for example because a strict --on-lost times out after the TTL.
+        let has_stopped = timeout(work::KILL_TIMEOUT, hooks.finish()).await.ok();
+        if has_failed && has_stopped == Some(true) {
+            // The app was told only now.
+            stop_time_end = Instant::now() + stop_time;
+        }
+        // An app whose process has ended needs no stop time.
+        let _ = timeout_at(stop_time_end, self.health.wait_for(HealthState::Ended)).await;
+        has_stopped
     }
 
     /// Revokes the lease, even a lost one: leases do not expire during an outage, so it would block the next election.
@@ -336,7 +412,15 @@ impl Sidecar {
 /// What the sidecar does after a leadership.
 enum Next {
     Campaign,
+    /// Campaign after a delay.
+    BackOff,
     Exit(Outcome),
+}
+
+fn app_not_stopped() -> Failure {
+    let message = "the app was not stopped, and may still act as the leader: check this machine. \
+                   --on-lost must exit with 0 if there is nothing to stop";
+    Failure::new(exit::LOST, message)
 }
 
 /// Waits for the cluster first, because an outage can outlast the retries of [`Leadership::resign`].

@@ -2,11 +2,13 @@
 
 use futures::StreamExt;
 use lock_client::{LockName, Owner};
+use tokio::process::Command;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use super::leader::Status;
-use crate::process::shell_hook::run_hook;
+use crate::exit::say;
+use crate::process::shell_hook::shell;
 
 /// Runs the command for one change at a time, so that its last run is about the newest leader. It does not count as a
 /// change if the leader is unknown for a while.
@@ -31,10 +33,16 @@ pub(super) async fn run(
                 ("PALISADE_ELECTION", election.to_string()),
                 ("PALISADE_ID", id.to_string()),
                 ("PALISADE_LEADER", name),
-                ("PALISADE_LEADER_VALUE", text(value)),
+                // No variable can contain NUL. A longer replacement could make the value too large for a variable.
+                ("PALISADE_LEADER_VALUE", text(value).replace('\0', " ")),
                 ("PALISADE_FENCING_TOKEN", text(token)),
             ];
-            run_hook("--on-leader", &command, &environment, None).await;
+            let mut hook = Command::from(shell(&command));
+            match hook.envs(environment).process_group(0).status().await {
+                Ok(status) if status.success() => {}
+                Ok(status) => say(format_args!("--on-leader failed ({status})")),
+                Err(error) => say(format_args!("cannot run --on-leader: {error}")),
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Tests that `palisade lock` stops all descendants of its command, in whatever process group, but no daemons.
+//! Tests that `palisade lock` stops all descendants of its command, in whatever process group or session. It spares
+//! daemons only if the command exits by itself.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -23,9 +24,10 @@ const STEPS: &str = "timeout 600 sh step timed &
     (trap '' TERM; set -m; sh step job & wait) &
     (trap '' TERM; set -m; sh step orphan &)
     (trap '' TERM; set -m; sh step stopped & until [ -e stopped ]; do sleep 0.01; done; kill -STOP $!; sleep 600) &
-    setsid sh step daemon &
-    until [ -e end ]; do sleep 0.05; done";
-const STEP_NAMES: [&str; 4] = ["timed", "job", "orphan", "stopped"];
+    (trap '' TERM; setsid sh step session) &
+    (trap '' TERM; setsid --fork sh step daemon)
+    until [ -e end ]; do sleep 0.05; done; exit $(cat end)";
+const STEP_NAMES: [&str; 6] = ["timed", "job", "orphan", "stopped", "session", "daemon"];
 
 #[derive(Default)]
 struct State {
@@ -88,7 +90,7 @@ impl Job {
 
     fn start_steps(options: &[&str]) -> Self {
         let job = Self::start(options, STEPS);
-        for name in STEP_NAMES.iter().chain(&["daemon"]) {
+        for name in STEP_NAMES {
             until(name, || job.file(name).exists());
         }
         job
@@ -117,7 +119,6 @@ impl Job {
     fn assert_released_after_steps(&self) {
         let alive = self.state.lock().unwrap().alive_at_release.clone();
         assert_eq!(alive, Some(Vec::new()));
-        self.assert_daemon_runs();
     }
 
     /// Waits until the steps have ended. Returns for how long after the last renewal they were seen alive.
@@ -132,13 +133,7 @@ impl Job {
             }
             have_ended
         });
-        self.assert_daemon_runs();
         alive_for
-    }
-
-    #[track_caller]
-    fn assert_daemon_runs(&self) {
-        assert!(step_id(self.folder.path(), "daemon").is_some_and(is_alive));
     }
 }
 
@@ -174,11 +169,43 @@ fn sigterm_stops_all_steps_before_the_release() {
 }
 
 #[test]
-fn end_of_command_stops_all_steps_before_the_release() {
-    let mut job = Job::start_steps(&["--linger=0"]);
-    std::fs::write(job.file("end"), "").unwrap();
-    job.assert_ends(0, &["are still running"]);
-    job.assert_released_after_steps();
+fn exit_of_command_spares_only_daemons() {
+    for status in [0, 3] {
+        let mut job = Job::start_steps(&["--linger=0"]);
+        std::fs::write(job.file("end.new"), status.to_string()).unwrap();
+        std::fs::rename(job.file("end.new"), job.file("end")).unwrap();
+        job.assert_ends(status, &["are still running"]);
+        let alive = job.state.lock().unwrap().alive_at_release.clone();
+        assert_eq!(alive, Some(vec!["session", "daemon"]));
+    }
+}
+
+#[test]
+fn exit_that_a_loss_has_caused_spares_no_daemon() {
+    let mut job = Job::start(&[], &format!("trap 'exit 0' TERM; {STEPS}"));
+    for name in STEP_NAMES {
+        until(name, || job.file(name).exists());
+    }
+    job.state.lock().unwrap().is_revoked = true;
+    job.assert_ends(70, &["LOCK LOST"]);
+    assert_eq!(living_steps(job.folder.path()), [""; 0]);
+}
+
+#[test]
+fn watchdog_starts_on_lost_if_palisade_is_killed() {
+    let job = Job::start_steps(&["--on-lost", "touch lost-$PALISADE_LOCK"]);
+    send(Signal::SIGKILL, job.id);
+    until("--on-lost has run", || job.file("lost-a").exists());
+}
+
+#[test]
+fn maximum_hold_does_not_release_if_on_lost_fails() {
+    let mut job = Job::start(
+        &["--maximum-hold", "100ms", "--on-lost", "exit 3"],
+        "sleep 600",
+    );
+    job.assert_ends(70, &["The lock is not released"]);
+    assert_eq!(job.state.lock().unwrap().alive_at_release, None);
 }
 
 #[test]
@@ -241,7 +268,7 @@ fn lock_stops_the_steps_of_a_nested_lock() {
     let script = format!("{inner} lock a --ttl 5s --grace 2s -- bash -c \"$STEPS\"");
     let quoted = STEPS.replace('\'', r"'\''");
     let mut job = Job::start(&[], &format!("STEPS='{quoted}'; {script} & sh step outer"));
-    for name in STEP_NAMES.iter().chain(&["daemon", "outer"]) {
+    for name in STEP_NAMES.iter().chain(&["outer"]) {
         until(name, || job.file(name).exists());
     }
     send(

@@ -48,6 +48,40 @@ fn lock_is_held_until_a_reader_of_the_output_has_finished() {
 }
 
 #[test]
+fn lock_fails_if_it_stops_an_unfinished_step() {
+    for (script, linger, status) in [("sleep 1000 &", "1ms", 70), ("sleep 0.2 &", "10m", 0)] {
+        let output = lock(&healthy(), &["--linger", linger], &["sh", "-c", script]);
+        assert_ends(&output, status, &[]);
+    }
+}
+
+#[test]
+fn only_hooks_need_a_shell() {
+    let server = healthy();
+    for (line, status, words) in [
+        (
+            "lock a --on-lost true -- /bin/true",
+            2,
+            "--on-lost needs `sh`",
+        ),
+        (
+            "sidecar --election a --id one --on-leader true",
+            2,
+            "--on-leader needs `sh`",
+        ),
+        ("lock a -- /bin/true", 0, ""),
+    ] {
+        assert!(server.requests("/v1/acquire").is_empty());
+        let mut palisade = Command::new(env!("CARGO_BIN_EXE_palisade"));
+        palisade.args(line.split(' ')).env("PATH", "/nowhere");
+        let output = palisade
+            .env("PALISADE_ENDPOINTS", &server.endpoint)
+            .output();
+        assert_ends(&output.unwrap(), status, &[words]);
+    }
+}
+
+#[test]
 fn lock_fails_if_it_cuts_off_a_reader_but_not_for_background_processes() {
     for (script, status) in [
         (
@@ -519,7 +553,8 @@ fn lock_stops_steps_with_the_proc_of_an_outer_namespace() {
     let output = Command::new("unshare")
         .args(options)
         .args(["sh", "-c", script, "sh", env!("CARGO_BIN_EXE_palisade")])
-        .args(["--endpoints", &server.endpoint, "lock", "a", "--"])
+        .args(["--endpoints", &server.endpoint, "lock", "a"])
+        .args(["--linger=0", "--"])
         .output()
         .unwrap();
     assert_ends(&output, 0, &[]);

@@ -13,7 +13,7 @@ use test_support::skip;
 
 use crate::fake_server::{FakeServer, Reaction, TOKEN, cluster, granted, problem, renewed};
 use crate::support::{
-    Family, Running, assert_ends, command_line, is_alive, lock, send, start, wall_clock,
+    Family, Running, assert_ends, command_line, is_alive, lock, palisade, send, start, wall_clock,
 };
 
 const TTL_MS: u64 = 5_000;
@@ -117,6 +117,33 @@ fn on_lost_runs_only_after_a_loss() {
     until("--on-lost has run", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == format!("a {TOKEN}\n"))
     });
+}
+
+#[test]
+fn on_lost_does_not_wait_for_a_full_pipe() {
+    let (server, is_revoked) = revocable_cluster();
+    let folder = tempfile::tempdir().unwrap();
+    let (_reader, writer) = std::io::pipe().unwrap();
+    // `dd` fails when the pipe is full.
+    let script = "dd if=/dev/zero of=/dev/fd/3 bs=4096 oflag=nonblock 3>&2 2>/dev/null; touch full; sleep 600";
+    let mut command = palisade(&server.endpoint);
+    command.args(["lock", "a"]).args(OPTIONS);
+    command.args([
+        "--on-lost",
+        "echo stopping >&2; touch stopped",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
+    let child = command.current_dir(folder.path()).stderr(writer).spawn();
+    let palisade = Running::new(child.unwrap());
+    until("the pipe is full", || folder.path().join("full").exists());
+    is_revoked.store(true, Ordering::SeqCst);
+    until("the hook has run", || {
+        folder.path().join("stopped").exists()
+    });
+    assert_ends(&palisade.wait_with_output(), 70, &[]);
 }
 
 #[test]
