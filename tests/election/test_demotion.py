@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from candidates import FAIL, HANG, LIVING_APP, Candidate, Election, status_of
-from cluster import eventually, free_ports
+from cluster import eventually, free_ports, skip
 
 TTL = 4
 SHORT_TTL = f"--ttl={TTL}s"
@@ -117,8 +117,10 @@ def test_watchdog_retries_for_a_killed_sidecar(election: Election) -> None:
     eventually("the resource is gone", lambda: not one.has_resource())
 
 
-@pytest.mark.skipif(not Path("/dev/loop-control").exists(), reason="it needs a loop device")
 def test_stalled_disk_does_not_delay_on_lost(election: Election, app: App, tmp_path: Path) -> None:
+    if not Path("/dev/loop-control").exists():
+        skip("a stalled disk", "it needs a loop device")
+        return
     with mounted_disk(tmp_path) as disk:
         options = [LONG_TTL, *app.options, f"--leader-file={disk}/leader"]
         one = election.add(*options, on_lost="echo stopping >&2", log=disk / "log")
