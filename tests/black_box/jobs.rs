@@ -613,6 +613,34 @@ async fn later_steps_learn_that_their_hold_is_lost() {
 }
 
 #[tokio::test]
+async fn waiting_run_does_not_replace_the_handle_of_another_run() {
+    let cluster = Cluster::pooled().await;
+    let folder = tempfile::tempdir().unwrap();
+    let step = |line: &str, file: &str| {
+        let mut command = cluster.palisade(line);
+        command.env("PALISADE_HOLD_FILE", folder.path().join(file));
+        command
+    };
+    run_to_end(&mut step("acquire job", "first"), 0).await;
+    let waiter = spawn(step("acquire job --wait 10m", "shared"));
+    until("the run waits", async || {
+        !queue(&cluster.http(0).lock("job").await).is_empty()
+    })
+    .await;
+    run_to_end(&mut step("acquire other", "shared"), 0).await;
+    let token = run_to_end(&mut step("renew", "shared"), 0).await.0;
+    run_to_end(&mut step("release", "first"), 0).await;
+    assert_eq!(end_of(waiter).await.0, Some(75));
+    assert_eq!(run_to_end(&mut step("renew", "shared"), 0).await.0, token);
+
+    // `job` is free, and a later run can replace a handle that has ended.
+    cluster
+        .run_palisade("force-release other --now --yes", 0)
+        .await;
+    run_to_end(&mut step("acquire job --try", "shared"), 0).await;
+}
+
+#[tokio::test]
 async fn failed_scheduled_run_is_tried_again_in_a_pod() {
     let cluster = Cluster::builder(1).start().await;
     let attempt = async |is_in_pod: bool, options: &str, script: &str, status: i32| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use itertools::Itertools;
-use lock_api::{EndReason, ErrorCode, FinishRequest, RenewResponse};
+use lock_api::{EndReason, ErrorCode, FinishRequest, LeaseId, RenewResponse};
 use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard, LockValue};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -77,7 +77,7 @@ pub(crate) async fn acquire(
     let file = match &arguments.hold.file {
         Some(path) => {
             let target = follow_links(path).map_err(Failure::cannot_write(path))?;
-            Some((prepare_file(client, &target).await?, target))
+            Some(HoldFile::prepare(client, target).await?)
         }
         None => {
             private_file::protect_stdout().map_err(Failure::cannot("write to standard output"))?;
@@ -120,8 +120,8 @@ pub(crate) async fn acquire(
     let secret = LockGuard::into_secret(held);
     let mut result = json!({"locks": locks, "token": locks.first().map(|it| it.token), "ttl_ms": ttl.as_millis()});
     let handed_over = match file {
-        Some((file, path)) => store(file, &path, &secret)
-            .map_err(Failure::cannot_write(&path))
+        Some(file) => file
+            .store(&secret)
             .and_then(|()| output.write_line(&result, |_| String::new())),
         None => {
             result["hold"] = json!(secret);
@@ -164,35 +164,63 @@ async fn record_reason(held: &LockGuard, reason: &LockValue) {
     }
 }
 
-/// Creates the file that will replace `path`. It may only replace an empty file, or a hold that is over.
-async fn prepare_file(client: &Client, path: &Path) -> Result<NamedTempFile, Failure> {
-    match std::fs::metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Ok(found) if found.is_file() && found.len() == 0 => {}
-        _ => match client
-            .lease(read_secret(path).map_err(Failure::usage)?.id())
-            .await
-        {
-            Err(error) if error.code() == Some(&ErrorCode::LeaseNotFound) => {}
-            found => {
-                let locks = found?.lease.holds.into_iter().map(|it| it.lock).join(", ");
-                let path = path.display();
-                let message = format!(
-                    "{path} already contains a handle for {locks}. Release it first, or use another file"
-                );
-                return Err(Failure::new(exit::NOT_ACQUIRED, message));
-            }
-        },
-    }
-    let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
-    NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).map_err(Failure::cannot_write(path))
+/// The file that will get the handle. It may only replace an empty file, or a hold that was over before the wait began.
+struct HoldFile {
+    path: PathBuf,
+    partial: NamedTempFile,
+    ended: Option<LeaseId>,
 }
 
-fn store(mut file: NamedTempFile, path: &Path, secret: &LeaseSecret) -> std::io::Result<()> {
-    crate::private_file::copy_owner_and_mode(path, file.as_file())?;
-    writeln!(file, "{}", secret.reveal())?;
-    file.persist(path)?;
-    Ok(())
+impl HoldFile {
+    async fn prepare(client: &Client, path: PathBuf) -> Result<Self, Failure> {
+        let ended = lease_in(&path)?;
+        if let Some(lease) = ended {
+            match client.lease(lease).await {
+                Err(error) if error.code() == Some(&ErrorCode::LeaseNotFound) => {}
+                found => {
+                    let locks = found?.lease.holds.into_iter().map(|it| it.lock).join(", ");
+                    let path = path.display();
+                    let message = format!(
+                        "{path} already contains a handle for {locks}. Release it first, or use another file"
+                    );
+                    return Err(Failure::new(exit::NOT_ACQUIRED, message));
+                }
+            }
+        }
+        let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+        let partial = NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))
+            .map_err(Failure::cannot_write(&path))?;
+        Ok(Self {
+            path,
+            partial,
+            ended,
+        })
+    }
+
+    fn store(mut self, secret: &LeaseSecret) -> Result<(), Failure> {
+        let path = &self.path;
+        // The other run would go on to renew and release our lock.
+        if lease_in(path)?.is_some_and(|lease| Some(lease) != self.ended) {
+            let message = format!(
+                "another run has written its handle to {} meanwhile, so the lock was released. Give each run its own file",
+                path.display()
+            );
+            return Err(Failure::new(exit::NOT_ACQUIRED, message));
+        }
+        private_file::copy_owner_and_mode(path, self.partial.as_file())
+            .and_then(|_| writeln!(self.partial, "{}", secret.reveal()))
+            .and_then(|()| Ok(self.partial.persist(path).map(drop)?))
+            .map_err(Failure::cannot_write(path))
+    }
+}
+
+/// Returns the lease whose handle is in the file, or `None` if the file is missing or empty.
+fn lease_in(path: &Path) -> Result<Option<LeaseId>, Failure> {
+    match std::fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Ok(found) if found.is_file() && found.len() == 0 => Ok(None),
+        _ => Ok(Some(read_secret(path).map_err(Failure::usage)?.id())),
+    }
 }
 
 fn parse_secret(text: &str) -> anyhow::Result<LeaseSecret> {
