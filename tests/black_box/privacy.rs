@@ -121,7 +121,13 @@ async fn foreign_host_is_rejected_until_there_are_access_tokens() {
         problem.to_string().contains("--advertise-http"),
         "{problem}"
     );
-    for host in ["localhost:7101", "[::1]", "own.example", "palisade"] {
+    for host in [
+        "localhost:7101",
+        "[::1]",
+        "own.example",
+        "palisade",
+        "host.docker.internal",
+    ] {
         named(host).get(path::CLUSTER).await.expect(200);
     }
     let body = add("ops", "admin", None);
@@ -201,4 +207,15 @@ async fn new_key_of_a_ca_is_private_and_needs_a_new_backup() {
     assert_eq!([mode(&key), mode(&certificate)], [0o640, 0o644]);
     let advice = format!("Back up {}/operator again", out.display());
     assert!(printed.contains(&advice), "{printed}");
+}
+
+#[tokio::test]
+async fn wrong_argument_of_palisaded_does_not_control_the_terminal() {
+    let mut serve = tokio::process::Command::from(palisaded());
+    // With this variable, clap treats a pipe like a terminal.
+    serve.env("CLICOLOR_FORCE", "1");
+    serve.args(["serve", "--listen-http", "a\u{1b}[2J\u{202e}"]);
+    let (_, said) = run_to_end(&mut serve, 2).await;
+    assert!(said.contains("invalid value"), "{said:?}");
+    assert!(!said.contains(['\u{1b}', '\u{202e}']), "{said:?}");
 }

@@ -132,7 +132,16 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 /// Runs the command in the process's arguments and returns its exit status.
 pub fn main() -> ExitCode {
     let hangup = HeldHangup::hold();
-    let matches = without_empty_variables(Cli::command()).get_matches();
+    let matches = match without_empty_variables(Cli::command()).try_get_matches() {
+        Ok(matches) => matches,
+        Err(help) if !help.use_stderr() => help.exit(),
+        Err(error) => {
+            // The message quotes the wrong argument. There is nowhere to report a failure.
+            let message = error.render().to_string();
+            let _ = io::stderr().write_all(user_input::printable(&message).as_bytes());
+            return ExitCode::from(USAGE);
+        }
+    };
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
         Err(error) => error.format(&mut Cli::command()).exit(),

@@ -30,6 +30,8 @@ impl OwnHosts {
             // Nobody on the internet owns a name without a dot, such as `localhost` or the upstream of nginx.
             !host.contains('.')
                 || host.ends_with(".localhost")
+                // This domain is reserved too. Containers reach their machine at names such as `host.docker.internal`.
+                || host.ends_with(".internal")
                 || host == "localhost.localdomain"
                 || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
                 || self.0.contains(&host)
@@ -70,12 +72,12 @@ mod tests {
     fn accepts_only_hosts_that_no_stranger_can_own() {
         let own = OwnHosts(vec!["n1.example".to_owned()]);
         let accepted = "localhost LOCALHOST.:7101 app.localhost:80 127.0.0.2:7101 10.0.0.1 [::1]:7101 \
-                        [::ffff:127.0.0.1] palisade N1.example.:8080";
+                        [::ffff:127.0.0.1] palisade N1.example.:8080 host.docker.internal:7101";
         for host in accepted.split(' ') {
             assert!(own.accepts(host.as_bytes()), "{host}");
         }
         let rejected = "other.example other.example.:7101 localhost.example 127.0.0.1.example a.n1.example \
-                        example.notlocalhost a/b";
+                        example.notlocalhost internal.example a/b";
         for host in rejected.split(' ') {
             assert!(!own.accepts(host.as_bytes()), "{host}");
         }
