@@ -27,6 +27,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::{FormatFields, debug_fn};
 use tracing_subscriber::prelude::*;
 use user_input::unquote;
 
@@ -252,9 +253,20 @@ fn log_if_asked() {
             let output = tracing_subscriber::fmt::layer().with_writer(|| log::Writer);
             tracing_subscriber::registry()
                 .with(filter)
-                .with(output)
+                .with(output.fmt_fields(printable_fields()))
                 .init();
         }
         Err(error) => exit::say(format!("PALISADE_LOG is ignored: {error}")),
     }
+}
+
+/// Escapes hidden characters in all values of a log line.
+fn printable_fields() -> impl for<'a> FormatFields<'a> {
+    let fields = debug_fn(|line, field, value| {
+        if field.name() != "message" {
+            write!(line, "{field}=")?;
+        }
+        line.write_str(&user_input::printable(&format!("{value:?}")))
+    });
+    fields.delimited(" ")
 }

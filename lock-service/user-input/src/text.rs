@@ -70,7 +70,7 @@ pub fn prefix(text: &str) -> Result<&str, &'static str> {
     // `my team/` is one prefix, because only its last word ends like a prefix.
     let ends_like_prefix = |word: &str| !word.ends_with(char::is_alphanumeric);
     let is_list = match prefix.split_whitespace().collect::<Vec<_>>()[..] {
-        [] | [_] => prefix.contains(';'),
+        [] | [_] => prefix.contains([';', '"']),
         [ref words @ .., last] => {
             !ends_like_prefix(last) || words.iter().copied().any(ends_like_prefix)
         }
@@ -140,7 +140,9 @@ mod tests {
 
     #[test]
     fn prefix_is_no_list() {
-        for text in ["a/ b/", "a/* b/*", "a b", "a/;b/", "a/; b/", "a/\nb/", " "] {
+        for text in [
+            "a/ b/", "a/* b/*", "a b", "a/;b/", "a/; b/", "a/\nb/", " ", "[\"a/\"",
+        ] {
             assert!(prefix(text).is_err(), "{text}");
         }
         for (text, expected) in [

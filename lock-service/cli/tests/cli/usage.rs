@@ -300,10 +300,12 @@ fn force_release_ends_the_chosen_lease_or_says_why_not() {
             Some((lease, _)) => panic!("{lease}"),
             None if request.body.is_null() => {
                 let hold = |lock: &str| json!({"lock": lock, "mode": "shared", "token": 7});
+                let is_waiter = view["holders"] == json!([]);
+                let holds = &[hold("a"), hold("b")][usize::from(is_waiter)..];
                 answer(json!({
                     "lease_id": request.path.rsplit('/').next(), "owner": "alice", "waits": [],
                     "ttl_ms": 3_600_000, "remaining_ms": 3_000_000, "explicit": false,
-                    "holds": [hold("a"), hold("b")], "position": "9.0",
+                    "holds": holds, "position": "9.0",
                 }))
             }
             None => answer(json!({
@@ -675,4 +677,17 @@ fn wrong_argument_does_not_control_the_terminal() {
     let output = command.output().unwrap();
     assert_ends(&output, 2, &["without control characters"]);
     assert!(!stderr(&output).contains(['\u{1b}', '\u{202e}']));
+}
+
+#[test]
+fn log_does_not_control_the_terminal() {
+    let requests = AtomicUsize::new(0);
+    let server = FakeServer::start(move |_| match requests.fetch_add(1, Ordering::SeqCst) {
+        0 => problem_with("wait_timeout", json!({"detail": "a\u{1b}[2J\u{202e}"})),
+        _ => problem("invalid_request"),
+    });
+    let mut command = palisade(&server.endpoint);
+    command.env("PALISADE_LOG", "lock_client=debug");
+    let output = command.args(["acquire", "job", "--wait", "10m"]).output();
+    assert_ends(&output.unwrap(), 2, &[r"a\u{1b}[2J\u{202e}"]);
 }
