@@ -112,7 +112,8 @@ class Releases(unittest.TestCase):
         script = textwrap.dedent(re.search(r"args:\n +- \|\n(.*?)exec palisaded serve", helm("install"), re.DOTALL)[1])
         for of_secret, of_release in [(OPEN, CLOSED), (CLOSED, OPEN)]:
             variables = {"POD_NAME": "locks-0", "PALISADE_BOOTSTRAP_UNTIL": of_secret, "RELEASE_UNTIL": of_release}
-            used = subprocess.check_output(["sh", "-c", f"{script}printenv PALISADE_BOOTSTRAP_UNTIL"], text=True, env=os.environ | variables)
+            command = ["sh", "-c", f"{script}printenv PALISADE_BOOTSTRAP_UNTIL"]
+            used = subprocess.check_output(command, text=True, env=os.environ | variables)
             self.assertEqual(used.strip(), CLOSED)
 
 

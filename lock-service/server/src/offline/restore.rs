@@ -1,8 +1,8 @@
 //! `palisaded restore`: creates the data directory of a new cluster's first node from a backup.
 //!
 //! The command works offline. It applies `Operation::Restore` to the state in the backup: every lease ends, fencing
-//! tokens are raised, and no lock is granted for a while. The new cluster has the newest model version. Access tokens end too, unless --keep-tokens names them,
-//! because the backup may contain access tokens that were removed later.
+//! tokens are raised, and no lock is granted for a while. The new cluster has the newest model version. Access tokens
+//! end too, unless --keep-tokens names them, because the backup may contain access tokens that were removed later.
 
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
