@@ -1,4 +1,4 @@
-"""Renders the chart as `helm install` and `helm upgrade` do, with a fake API server that has only the objects of one namespace."""
+"""Renders the chart as `helm install` and `helm upgrade` do, with a fake API server that has one namespace."""
 
 import http.server
 import json
@@ -27,7 +27,11 @@ KINDS = {
 def discovery():
     versions = [{"groupVersion": path.removeprefix("/apis/"), "version": "v1"} for path in KINDS if path != "/api/v1"]
     groups = [{"name": it["groupVersion"].split("/")[0], "versions": [it], "preferredVersion": it} for it in versions]
-    paths = {"/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"}, "/api": {"versions": ["v1"]}, "/apis": {"groups": groups}}
+    paths = {
+        "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
+        "/api": {"versions": ["v1"]},
+        "/apis": {"groups": groups},
+    }
     for path, kinds in KINDS.items():
         resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]} for kind in kinds]
         paths[path] = {"groupVersion": path.split("/", 2)[2], "resources": resources}
@@ -42,10 +46,19 @@ def release(rule, ready):
     }
     spec = {"template": {"spec": {"affinity": {"podAntiAffinity": {rule: [{}]}}}}}
     return {
-        "/apis/apps/v1/namespaces/prod/statefulsets/locks":
-            {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec, "status": {"readyReplicas": ready}},
-        "/api/v1/namespaces/prod/configmaps/locks-bootstrap":
-            {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"until": OPEN}},
+        "/apis/apps/v1/namespaces/prod/statefulsets/locks": {
+            "apiVersion": "apps/v1",
+            "kind": "StatefulSet",
+            "metadata": metadata,
+            "spec": spec,
+            "status": {"readyReplicas": ready},
+        },
+        "/api/v1/namespaces/prod/configmaps/locks-bootstrap": {
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": metadata,
+            "data": {"until": OPEN},
+        },
     }
 
 
@@ -58,7 +71,9 @@ def helm(command, *options, objects=None):
             self.send_response(200 if found else 404)
             self.send_header("content-type", "application/json")
             self.end_headers()
-            self.wfile.write(json.dumps(found or {"kind": "Status", "apiVersion": "v1", "reason": "NotFound", "code": 404}).encode())
+            self.wfile.write(
+                json.dumps(found or {"kind": "Status", "apiVersion": "v1", "reason": "NotFound", "code": 404}).encode()
+            )
 
         def log_message(self, *_):
             pass
@@ -66,7 +81,14 @@ def helm(command, *options, objects=None):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server, tempfile.TemporaryDirectory() as home:
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         try:
-            line = ["helm", command, "locks", CHART, "--namespace=prod", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
+            line = [
+                "helm",
+                command,
+                "locks",
+                CHART,
+                "--namespace=prod",
+                f"--kube-apiserver=http://127.0.0.1:{server.server_port}",
+            ]
             line += ["--dry-run=server", "--disable-openapi-validation", *options]
             return subprocess.check_output(line, text=True, env={"PATH": os.environ["PATH"], "HOME": home}, timeout=120)
         finally:
