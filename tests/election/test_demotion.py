@@ -77,6 +77,15 @@ def test_lock_is_kept_until_an_unhealthy_app_is_stopped(election: Election, app:
     assert one.stop() == 0
 
 
+def test_lock_is_kept_for_an_app_that_does_not_respond(election: Election, app: App) -> None:
+    one, two = start_pair(election, SHORT_TTL, app.options[0], "--health-timeout=1s", on_lost=FAIL)
+    app.process.send_signal(signal.SIGSTOP)
+    eventually("it has retried for two TTLs", lambda: one.calls().count("lost") > 2 * TTL)
+    assert not two.calls()
+    app.process.kill()
+    eventually("the standby leads", two.is_leader)
+
+
 def test_hanging_strict_hook_is_retried_while_the_process_lives(election: Election) -> None:
     one, two = start_pair(election, "--strict-hooks", SHORT_TTL, LIVING_APP)
     one.set_hooks(on_lost=HANG)
@@ -115,6 +124,13 @@ def test_watchdog_retries_for_a_killed_sidecar(election: Election) -> None:
     election.wait_for_leader()
     one.stop(signal.SIGKILL)
     eventually("the resource is gone", lambda: not one.has_resource())
+
+
+def test_leader_file_returns_after_a_late_removal(election: Election) -> None:
+    one = election.add(LONG_TTL, "--leader-file=leader")
+    eventually("the file names the leader", lambda: one.read("leader"))
+    (one.directory / "leader").unlink()
+    eventually("the file names the leader again", lambda: one.read("leader"))
 
 
 def test_stalled_disk_does_not_delay_on_lost(election: Election, app: App, tmp_path: Path) -> None:

@@ -10,15 +10,15 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::header::LOCATION;
 use hyper::{StatusCode, Uri};
-use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioExecutor;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use url::{Position, Url};
+use url::{Host, Position, Url};
 
 use super::arguments::SidecarArguments;
 use crate::duration;
@@ -43,7 +43,7 @@ pub(super) enum HealthState {
 /// Whether the app still runs. An unhealthy app often does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Life {
-    /// Its process runs, or it responds to its health check, with whatever result.
+    /// Its process runs, it responds to its health check with whatever result, or its loopback port is open.
     Alive,
     /// Its process has exited, or its port is closed.
     Dead,
@@ -146,6 +146,8 @@ struct HttpCheck {
     client: Client<HttpConnector, Empty<Bytes>>,
     uri: Uri,
     timeout: Duration,
+    /// What it shows if there is no response. On this machine, the port of a dead app would refuse the connection.
+    life_if_silent: Life,
 }
 
 impl HttpCheck {
@@ -156,6 +158,11 @@ impl HttpCheck {
             .build_http();
         Self {
             client,
+            life_if_silent: if is_loopback(&uri) {
+                Life::Alive
+            } else {
+                Life::Unknown
+            },
             uri,
             timeout,
         }
@@ -176,7 +183,7 @@ impl HttpCheck {
                 let timeout = duration::show(self.timeout);
                 Err(Failed(
                     format!("no response within {timeout}"),
-                    Life::Unknown,
+                    self.life_if_silent,
                 ))
             };
             let checked = tokio::time::timeout(self.timeout, self.check())
@@ -217,7 +224,7 @@ impl HttpCheck {
                 .client
                 .get(uri.clone())
                 .await
-                .map_err(|error| explain(&error))?;
+                .map_err(|error| self.explain(&error))?;
             let (head, body) = response.into_parts();
             tokio::spawn(tokio::time::timeout(self.timeout, async {
                 // Read and discard the body. Only the status decides the result.
@@ -246,6 +253,28 @@ impl HttpCheck {
             Life::Alive,
         ))
     }
+
+    /// Names the innermost error, because "Connection refused" helps more than "client error (Connect)".
+    fn explain(&self, error: &legacy::Error) -> Failed {
+        let outermost: &(dyn Error + 'static) = error;
+        let causes = std::iter::successors(Some(outermost), |&error| error.source());
+        let cause = causes.last().unwrap_or(outermost);
+        let life = match cause.downcast_ref().map(io::Error::kind) {
+            Some(ErrorKind::ConnectionRefused) => Life::Dead,
+            _ if error.is_connect() => Life::Unknown,
+            _ => self.life_if_silent,
+        };
+        Failed(cause.to_string(), life)
+    }
+}
+
+fn is_loopback(uri: &Uri) -> bool {
+    match uri.host().map(Host::parse) {
+        Some(Ok(Host::Domain(name))) => name == "localhost",
+        Some(Ok(Host::Ipv4(address))) => address.is_loopback() || address.is_unspecified(),
+        Some(Ok(Host::Ipv6(address))) => address.is_loopback() || address.is_unspecified(),
+        Some(Err(_)) | None => false,
+    }
 }
 
 /// Returns the target of a redirect, or `None` if the target is on another server.
@@ -257,17 +286,6 @@ fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
     }
     let path = &target[Position::BeforePath..Position::AfterQuery];
     format!("http://{}{path}", from.authority()?).parse().ok()
-}
-
-/// Names the innermost error, because "Connection refused" helps more than "client error (Connect)".
-fn explain(error: &(dyn Error + 'static)) -> Failed {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    let cause = causes.last().unwrap_or(error);
-    let life = match cause.downcast_ref().map(io::Error::kind) {
-        Some(ErrorKind::ConnectionRefused) => Life::Dead,
-        _ => Life::Unknown,
-    };
-    Failed(cause.to_string(), life)
 }
 
 #[cfg(test)]
@@ -341,13 +359,27 @@ mod tests {
                 "redirects",
                 Life::Alive,
             ),
-            ("nonsense\r\n\r\n", "HTTP", Life::Unknown),
+            ("nonsense\r\n\r\n", "HTTP", Life::Alive),
         ] {
             let uri = app(answer, Duration::ZERO).await;
             let why = HttpCheck::new(uri, Duration::from_secs(60)).check().await;
             let Failed(why, shown) = why.unwrap_err();
             assert!(why.contains(said), "{why}");
             assert_eq!(shown, life, "{why}");
+        }
+    }
+
+    #[test]
+    fn silence_shows_life_only_on_this_machine() {
+        for (host, life) in [
+            ("127.0.0.1", Life::Alive),
+            ("[::1]", Life::Alive),
+            ("localhost", Life::Alive),
+            ("192.0.2.1", Life::Unknown),
+            ("app.example", Life::Unknown),
+        ] {
+            let uri = format!("http://{host}:8080/").parse().unwrap();
+            assert_eq!(HttpCheck::new(uri, TIMEOUT).life_if_silent, life, "{host}");
         }
     }
 

@@ -5,17 +5,19 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::http::leader_json;
-use super::leader::Status;
+use super::leader::{LeaderTracker, Status};
 use super::leader_file::{REMOVAL_TIMEOUT, remove_if_exists, replace};
 use crate::exit::say;
 use crate::process::io_thread::IoThread;
 
-/// How often to try again after a failure, for example until the disk has space.
+/// How often to check that the file exists, and to retry after a failure, for example until the disk has space.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Changes the file on a thread of its own, because the disk may stall.
@@ -40,8 +42,12 @@ impl LeaderFileWriter {
         result.await.map_err(io::Error::other)?
     }
 
+    async fn is_missing(&self) -> bool {
+        self.change(|path| path.metadata().map(drop)).await.is_err()
+    }
+
     pub(super) async fn remove(self) {
-        let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.change(remove_if_exists)).await;
+        let removed = timeout(REMOVAL_TIMEOUT, self.change(remove_if_exists)).await;
         if let Err(error) = removed.unwrap_or_else(|late| Err(late.into())) {
             say(format_args!(
                 "cannot remove {}: {error}",
@@ -52,14 +58,19 @@ impl LeaderFileWriter {
 }
 
 /// Writes the file when the leader changes, and removes it while the leader is unknown.
-pub(super) async fn keep_current(file: LeaderFileWriter, mut published: watch::Receiver<Status>) {
+pub(super) async fn keep_current(file: LeaderFileWriter, tracker: Arc<LeaderTracker>) {
+    let mut published = tracker.published();
     let mut reported = None;
     loop {
         let status = published.borrow_and_update().clone();
         let done = match &status {
             Status::Leader(leader) => {
                 let (text, seen) = (leader_json(leader).to_string(), published.clone());
-                let is_outdated = move || seen.has_changed().unwrap_or(true);
+                let (own_token, tracker) =
+                    (leader.is_self.then_some(leader.token), Arc::clone(&tracker));
+                // After a pause, the deadline may have passed before the change is published.
+                let is_outdated =
+                    move || seen.has_changed().unwrap_or(true) || tracker.own_token() != own_token;
                 file.change(move |path| replace(path, &text, is_outdated))
                     .await
             }
@@ -73,16 +84,15 @@ pub(super) async fn keep_current(file: LeaderFileWriter, mut published: watch::R
             say(format_args!("cannot write {}: {why}", file.path.display()));
         }
         reported = failure;
-        let changed = published.changed();
-        let ended = match reported {
-            None => changed.await.is_err(),
-            // After a failure, try again soon, even if the leader does not change.
-            Some(_) => tokio::time::timeout(RETRY, changed)
-                .await
-                .is_ok_and(|changed| changed.is_err()),
-        };
-        if ended {
-            return;
+        loop {
+            match timeout(RETRY, published.changed()).await {
+                Ok(Ok(())) => break,
+                Ok(Err(_)) => return,
+                Err(_) if reported.is_some() => break,
+                // On a stalled disk, the removal by an earlier watchdog can take effect after a newer write.
+                Err(_) if matches!(status, Status::Leader(_)) && file.is_missing().await => break,
+                Err(_) => {}
+            }
         }
     }
 }

@@ -132,7 +132,7 @@ impl Sidecar {
             .transpose()
             .map_err(Failure::cannot("start a thread"))?;
         if let Some(file) = leader_file.clone() {
-            tasks.spawn(leader_file_writer::keep_current(file, leader.published()));
+            tasks.spawn(leader_file_writer::keep_current(file, Arc::clone(&leader)));
         }
         if let Some(command) = arguments.on_leader.clone() {
             let (election, id) = (arguments.election.clone(), arguments.id.clone());
