@@ -2,6 +2,7 @@
 
 import os
 import signal
+import subprocess
 import time
 
 import pytest
@@ -87,6 +88,17 @@ def test_failed_promotion_is_undone_without_strict_hooks(election: Election) -> 
 def test_on_elected_may_run_for_the_whole_leadership(election: Election) -> None:
     one = election.add(LONG_TTL, on_elected=HANG)
     assert election.wait_for_leader() is one
+
+
+def test_step_that_a_background_process_waits_for_is_no_daemon(election: Election) -> None:
+    one = election.add(LONG_TTL, on_elected=f"(setsid flock step {HANG}; true) & setsid --fork flock daemon {HANG}")
+
+    def is_running(name: str) -> bool:
+        return subprocess.run(["flock", "--nonblock", one.directory / name, "true"], check=False).returncode != 0
+
+    eventually("both run", lambda: is_running("step") and is_running("daemon"))
+    assert one.stop() == 0
+    assert is_running("daemon") and not is_running("step")
 
 
 def test_on_leader_gets_the_candidates_own_id(election: Election) -> None:

@@ -59,8 +59,8 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
-    /// Shell command to start if the lock is lost, along with the SIGTERM. It also starts if palisade is killed.
-    /// Unless it succeeds within the grace period, the lock expires instead of being released
+    /// Shell command to start if the lock is lost, along with the SIGTERM. It also starts if palisade is killed or
+    /// paused. Unless it succeeds within the grace period, the lock expires instead of being released
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 

@@ -3,6 +3,7 @@
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use lock_client::BootTime;
 use nix::unistd::Pid;
@@ -13,12 +14,16 @@ use crate::process::shell_hook::{spawn, stopping_shell};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    New,
+    /// The command is not being stopped.
+    Idle,
+    Due,
     /// For example, the work has used up the limit of processes. There is room once it is gone.
     CannotStart,
     Running(Pid),
     Succeeded,
     Failed,
+    /// The watchdog has started the hook while this process was paused. The result is unknown.
+    TakenOver,
 }
 
 pub(super) struct OnLost {
@@ -28,22 +33,32 @@ pub(super) struct OnLost {
 }
 
 impl OnLost {
-    pub(super) fn new(script: String, grace_end: BootTime) -> Self {
+    pub(super) fn new(script: String) -> Self {
         Self {
             script,
-            grace_end,
-            state: State::New,
+            grace_end: BootTime::now(),
+            state: State::Idle,
         }
     }
 
-    /// Starts the hook, unless it has started before. Returns the new process.
+    pub(super) fn make_due(&mut self, grace: Duration) {
+        if self.state == State::Idle {
+            (self.state, self.grace_end) = (State::Due, BootTime::now() + grace);
+        }
+    }
+
+    pub(super) fn leave_to_watchdog(&mut self) {
+        self.state = State::TakenOver;
+    }
+
+    /// Starts the hook if it is due. Returns the new process.
     pub(super) fn start(&mut self, environment: &[(&str, String)]) -> Option<Pid> {
-        if !matches!(self.state, State::New | State::CannotStart) {
+        if !matches!(self.state, State::Due | State::CannotStart) {
             return None;
         }
         let mut shell = stopping_shell(&self.script);
         let started = spawn(shell.envs(environment.to_vec()).process_group(0));
-        if let (Err(error), State::New) = (&started, self.state) {
+        if let (Err(error), State::Due) = (&started, self.state) {
             say(format_args!("cannot start --on-lost: {error}. Retrying"));
         }
         let id = started.ok();
@@ -66,10 +81,18 @@ impl OnLost {
     }
 
     pub(super) fn is_awaited(&self) -> bool {
-        !matches!(self.state, State::Succeeded | State::Failed) && !self.grace_end.is_reached()
+        matches!(
+            self.state,
+            State::Due | State::CannotStart | State::Running(_)
+        ) && !self.grace_end.is_reached()
     }
 
     pub(super) fn has_succeeded(&self) -> bool {
         self.state == State::Succeeded
+    }
+
+    /// Whether the hook was due, and is not known to have succeeded.
+    pub(super) fn is_unfinished(&self) -> bool {
+        !matches!(self.state, State::Idle | State::Succeeded)
     }
 }

@@ -139,8 +139,6 @@ struct Supervisor {
     /// Whether processes were stopped that the user has not announced with `--linger 0`.
     has_stopped_leftovers: bool,
     environment: Vec<(&'static str, String)>,
-    on_lost: Option<String>,
-    /// `--on-lost`, once it is due.
     hook: Option<OnLost>,
 }
 
@@ -217,8 +215,7 @@ impl Supervisor {
             is_output_cut: false,
             has_stopped_leftovers: false,
             environment,
-            on_lost: arguments.on_lost.clone(),
-            hook: None,
+            hook: arguments.on_lost.clone().map(OnLost::new),
         }))
     }
 
@@ -326,6 +323,11 @@ impl Supervisor {
                     self.work.spare_daemons();
                 }
             }
+            Some(Report::StartedOnLost) => {
+                if let Some(hook) = &mut self.hook {
+                    hook.leave_to_watchdog();
+                }
+            }
             Some(Report::Gone) => self.stage = Stage::Gone,
             None => {
                 if let Some(watchdog) = self.watchdog.take() {
@@ -336,7 +338,7 @@ impl Supervisor {
                 }
                 // There is no grace period, because nobody would kill the work if this process died meanwhile.
                 self.work.adopt();
-                self.work.signal(Signal::SIGKILL);
+                self.work.kill();
                 self.stage = Stage::Killed(BootTime::now() + KILL_TIMEOUT);
                 self.is_cut_short = true;
                 self.stop_command("the watchdog was killed");
@@ -351,14 +353,18 @@ impl Supervisor {
             watchdog.announce_stop();
         }
         self.terminate();
-        if let Some(script) = self.on_lost.take() {
-            self.hook = Some(OnLost::new(script, BootTime::now() + self.grace));
-            self.start_hook();
+        if let Some(hook) = &mut self.hook {
+            hook.make_due(self.grace);
         }
     }
 
     fn start_hook(&mut self) {
+        // After a pause, the watchdog may have started the hook. It reports that before the end of the work.
+        let is_undecided = (self.deadline + self.grace).is_reached()
+            && self.watchdog.is_some()
+            && self.stage != Stage::Stuck;
         if let Some(hook) = &mut self.hook
+            && !is_undecided
             && let Some(id) = hook.start(&self.environment)
         {
             self.work.exclude(id);
@@ -371,11 +377,22 @@ impl Supervisor {
         }
         // The local deadline leaves just enough time for the grace period, so never count it from a later moment.
         self.stage = Stage::Terminated(BootTime::now().min(self.deadline) + self.grace);
-        self.work.signal(Signal::SIGTERM);
-        // A stopped process handles the signal only after SIGCONT.
-        self.work.signal(Signal::SIGCONT);
+        self.include_current_sessions();
+        self.work.terminate();
         self.tell_watchdog();
         self.explain_if_forbidden();
+    }
+
+    fn include_current_sessions(&mut self) {
+        if let Some(watchdog) = self
+            .watchdog
+            .as_ref()
+            .filter(|_| self.work.spares_daemons())
+        {
+            for session in self.work.include_current_sessions() {
+                watchdog.include_session(session);
+            }
+        }
     }
 
     fn explain_if_forbidden(&self) {
@@ -408,6 +425,7 @@ impl Supervisor {
             Stage::Running if self.ended.is_some() && self.signals.has_arrived(libc::SIGTERM) => {
                 // The command's group may still be cleaning up, and a second SIGTERM could interrupt it. The other
                 // groups have got none so far.
+                self.include_current_sessions();
                 for signal in [Signal::SIGTERM, Signal::SIGCONT] {
                     self.work
                         .signal_groups(signal, |group| !self.relay.is_group_of_command(group));
@@ -432,7 +450,7 @@ impl Supervisor {
                 self.terminate();
             }
             Stage::Terminated(kill_at) if kill_at.is_reached() => {
-                self.work.signal(Signal::SIGKILL);
+                self.work.kill();
                 self.stage = Stage::Killed(BootTime::now() + KILL_TIMEOUT);
             }
             Stage::Killed(end) if end.is_reached() => {
@@ -449,7 +467,7 @@ impl Supervisor {
                 };
                 say(format_args!("a process of the command {why}. {then}"));
             }
-            Stage::Killed(_) | Stage::Stuck => self.work.signal(Signal::SIGKILL),
+            Stage::Killed(_) | Stage::Stuck => self.work.kill(),
             _ => {}
         }
     }
@@ -544,11 +562,13 @@ impl Supervisor {
         if let Some(why) = why_unfinished {
             job::note(&held, &why).await;
         }
-        let is_hook_done = self.hook.as_ref().is_none_or(OnLost::has_succeeded);
+        let is_hook_done = !self.hook.as_ref().is_some_and(OnLost::is_unfinished);
         let has_stopped = self.stage == Stage::Gone && is_hook_done;
         if lost && has_stopped {
             // `--on-lost` may only have signalled remote work, which then has the whole grace period to stop.
-            if self.hook.is_some() && matches!(held.check(), Err(Loss::NotRenewed { .. })) {
+            if self.hook.as_ref().is_some_and(OnLost::has_succeeded)
+                && matches!(held.check(), Err(Loss::NotRenewed { .. }))
+            {
                 tokio::time::sleep((self.deadline + self.grace).remaining()).await;
             }
             revoke_lost_lease(client, held).await;

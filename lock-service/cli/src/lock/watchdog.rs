@@ -1,6 +1,7 @@
 //! The watchdog of `palisade lock`: the parent of the command, and the root of its [`Work`].
 //!
-//! It kills the work at the deadline, and at once if palisade dies. It then also starts `--on-lost`, unless palisade has.
+//! It kills the work at the deadline, and at once if palisade dies. It then also starts `--on-lost`, unless palisade has
+//! announced that it stops the command itself.
 //! It exits when the work is gone. If the watchdog is killed, the kernel kills the command, and palisade kills the rest.
 //! If both are killed at the same time, only the command itself is sure to die.
 
@@ -23,7 +24,7 @@ use crate::exit::say;
 use crate::process::log;
 use crate::process::shell_hook::{spawn, stopping_shell};
 use crate::process::watchdog::{Event, Link};
-use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
+use crate::process::work::{self, CHECK_INTERVAL, KILL_ALLOWANCE, KILL_TIMEOUT, Work};
 
 pub(crate) const ROLE: &str = "__watchdog";
 
@@ -49,6 +50,8 @@ pub(super) enum Report {
     Stopped,
     /// The command has ended. Other processes of the work may still run.
     Ended(Ended),
+    /// The watchdog has started `--on-lost`, so palisade must not.
+    StartedOnLost,
     /// No process of the work is left.
     Gone,
 }
@@ -96,23 +99,27 @@ pub(crate) fn main(mut link: Link, plan: Plan) -> io::Result<()> {
         match link.wait(BootTime::now() + IDLE)? {
             Event::Deadline(kill_at) => break kill_at,
             Event::Closed => break BootTime::now(),
-            Event::Stop | Event::Signal { .. } => {}
+            Event::Stop | Event::IncludeSession(_) | Event::Signal { .. } => {}
         }
     };
     let has_started = !kill_at.is_reached();
     if has_started {
         opener.write_all(&[0])?;
     }
-    let is_deserted = watch(&mut link, &mut work, palisade, command, kill_at)
-        .inspect_err(|_| work.signal(Signal::SIGKILL))?;
-    if let Some(script) = plan.on_lost.filter(|_| has_started && is_deserted) {
-        // Without the thread, the hook still has to run.
-        let _ = log::start();
-        if let Err(error) = spawn(stopping_shell(&script).process_group(0)) {
-            say(format_args!("cannot start --on-lost: {error}"));
+    let on_lost = plan.on_lost.filter(|_| has_started);
+    watch(&mut link, &mut work, palisade, command, kill_at, on_lost).inspect_err(|_| work.kill())
+}
+
+fn start_on_lost(link: &Link, work: &mut Work, script: &str) {
+    // Without the thread, the hook still has to run.
+    let _ = log::start();
+    match spawn(stopping_shell(script).process_group(0)) {
+        Ok(hook) => {
+            work.exclude(hook);
+            link.report(&Report::StartedOnLost);
         }
+        Err(error) => say(format_args!("cannot start --on-lost: {error}")),
     }
-    Ok(())
 }
 
 /// Waits for a byte from the gate, and replaces this process with the command. Returns only if it does not run.
@@ -127,22 +134,25 @@ fn become_command(link: &Link, plan: &Plan, mut gate: PipeReader) -> io::Result<
     Ok(())
 }
 
-/// Returns whether palisade has died before the command exited, and before it could stop the command.
 fn watch(
     link: &mut Link,
     work: &mut Work,
     palisade: Pid,
     command: Pid,
     mut kill_at: BootTime,
-) -> io::Result<bool> {
+    mut on_lost: Option<String>,
+) -> io::Result<()> {
     let (mut end, mut was_stopped) = (None, false);
-    let (mut is_stop_announced, mut has_exited_by_itself) = (false, false);
+    let mut is_stop_announced = false;
+    // Whether palisade has died, or has let the deadline of a running command pass.
+    let mut is_deserted = false;
     // After palisade has died, processes that cannot be killed do not keep the watchdog alive for ever.
     let mut give_up_at = None;
     loop {
         let is_killing = kill_at.is_reached();
         if is_killing {
-            work.signal(Signal::SIGKILL);
+            work.kill();
+            is_deserted |= end.is_none();
         }
         for (_, status) in work::reap().into_iter().filter(|(id, _)| *id == command) {
             if let Some(ended) = Ended::from_status(status) {
@@ -155,16 +165,21 @@ fn watch(
         // Palisade announces a stop before it sends SIGTERM, so an unread message may be the reason for the exit.
         let is_forced = is_killing || is_stop_announced;
         if matches!(end, Some(Ended::Exited(_))) && !is_forced && !link.has_message() {
-            has_exited_by_itself = true;
             work.spare_daemons();
         }
-        let is_deserted = give_up_at.is_some() && !is_stop_announced && !has_exited_by_itself;
-        if end.is_some() && work.is_gone() {
+        // An unread message may add a session to the work.
+        let is_gone = end.is_some() && work.is_gone() && !link.has_message();
+        // The work goes first, because it may have used up the limit of processes.
+        let is_due = is_deserted && (is_gone || (kill_at + KILL_ALLOWANCE).is_reached());
+        if let Some(script) = on_lost.take_if(|_| is_due && !is_stop_announced) {
+            start_on_lost(link, work, &script);
+        }
+        if is_gone {
             link.report(&Report::Gone);
-            return Ok(is_deserted);
+            return Ok(());
         }
         if give_up_at.is_some_and(BootTime::is_reached) {
-            return Ok(is_deserted);
+            return Ok(());
         }
         let soon = BootTime::now() + CHECK_INTERVAL;
         let limit = match (is_killing, end.is_some()) {
@@ -176,7 +191,9 @@ fn watch(
             // Work that is half killed must not go on.
             Event::Deadline(later) if !is_killing => kill_at = later,
             Event::Stop => is_stop_announced = true,
+            Event::IncludeSession(session) => work.include_session(session),
             Event::Closed => {
+                is_deserted |= !work.spares_daemons();
                 kill_at = BootTime::now();
                 give_up_at = Some(kill_at + KILL_TIMEOUT * 5);
             }

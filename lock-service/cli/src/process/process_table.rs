@@ -58,9 +58,16 @@ pub(crate) fn children(parent: Pid) -> Vec<Pid> {
 }
 
 pub(crate) fn is_zombie(id: Pid) -> bool {
-    proc_id(id)
-        .and_then(state_and_parent)
-        .is_some_and(|(state, _)| state == 'Z')
+    state(id) == Some('Z')
+}
+
+/// Whether a process waits in the kernel where no signal reaches it, as for a stalled disk.
+pub(crate) fn is_uninterruptible(id: Pid) -> bool {
+    state(id) == Some('D')
+}
+
+fn state(id: Pid) -> Option<char> {
+    Some(state_and_parent(proc_id(id)?)?.0)
 }
 
 /// The name of a process's program. It is empty if the process has ended.

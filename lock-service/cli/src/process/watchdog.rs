@@ -39,6 +39,7 @@ enum Order {
     /// On `CLOCK_BOOTTIME`.
     Deadline(Duration),
     Stop,
+    IncludeSession(i32),
 }
 
 /// Returns a command that starts this program with all signals blocked. `main` knows the roles.
@@ -114,6 +115,12 @@ impl<R: DeserializeOwned> Watchdog<R> {
         let _ = send(&self.socket, &Order::Stop);
     }
 
+    /// Tells the watchdog that the processes of a session are no daemons.
+    pub(crate) fn include_session(&self, session: Pid) {
+        // If this fails, the watchdog has ended.
+        let _ = send(&self.socket, &Order::IncludeSession(session.as_raw()));
+    }
+
     /// Makes the watchdog act as if palisade had died. It still sends its reports.
     pub(crate) fn hang_up(&self) {
         // This fails only if the watchdog has ended.
@@ -181,6 +188,8 @@ pub(crate) enum Event {
     Deadline(BootTime),
     /// See [`Watchdog::announce_stop`].
     Stop,
+    /// See [`Watchdog::include_session`].
+    IncludeSession(Pid),
     /// Palisade has died or hung up. This comes once.
     Closed,
     /// A signal has arrived. The timer sends SIGCONT.
@@ -270,6 +279,7 @@ impl Link {
         Ok(match serde_json::from_str(&line)? {
             Order::Deadline(deadline) => Event::Deadline(BootTime::since_boot(deadline)),
             Order::Stop => Event::Stop,
+            Order::IncludeSession(session) => Event::IncludeSession(Pid::from_raw(session)),
         })
     }
 }

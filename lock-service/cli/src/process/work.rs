@@ -3,7 +3,8 @@
 //! The work is found from a *root*, the process that has started the command. The root is a subreaper (prctl(2)), so
 //! orphans become its children, and no process can leave the tree. Process groups and sessions do not matter while the
 //! command runs: `su -c` starts a session for a step, just as a daemon does. Only if the command exits by itself has it
-//! shown that it does not wait for such processes. They are then *daemons*, and no longer part of the work.
+//! shown that it does not wait for such processes. They are then *daemons*, and no longer part of the work, unless their
+//! parent still is, as after `su -c STEP &`.
 //!
 //! A walk through the tree can miss a process that forks and exits meanwhile. But the oldest ancestor of that process
 //! stays a child of the root, at least as a zombie, until the root reaps it. So only the root may call
@@ -35,7 +36,7 @@ pub(crate) struct Work {
     /// Children of this process that have nothing to do with the command.
     strangers: Vec<Pid>,
     /// The sessions whose processes are never daemons: the one that the command was started in, the one that it gets if
-    /// it calls `setsid` itself, and those of [`Work::spare_future_daemons`].
+    /// it calls `setsid` itself, and those of [`Work::include_session`].
     sessions: Vec<Pid>,
     spares_daemons: bool,
     /// Our own process group when the work began. It may contain both the work and whoever has called us.
@@ -46,6 +47,13 @@ pub(crate) struct Work {
 struct Process {
     id: Pid,
     group: Pid,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Parent {
+    Root,
+    Work,
+    Daemon,
 }
 
 impl Work {
@@ -79,11 +87,35 @@ impl Work {
         self.spares_daemons
     }
 
-    /// Like [`Work::spare_daemons`], but the sessions that are part of the work now remain so.
-    pub(crate) fn spare_future_daemons(&mut self) {
+    /// Keeps the sessions that are part of the work now in the work, and returns the new ones. Call it before a signal
+    /// that ends the work, because a step that outlives its parent would look like a daemon.
+    pub(crate) fn include_current_sessions(&mut self) -> Vec<Pid> {
         let sessions = self.running().into_iter().flat_map(|id| getsid(Some(id)));
-        self.sessions.extend(sessions);
-        self.spare_daemons();
+        let new = sessions
+            .filter(|it| !self.sessions.contains(it))
+            .unique()
+            .collect_vec();
+        self.sessions.extend(&new);
+        new
+    }
+
+    pub(crate) fn include_session(&mut self, session: Pid) {
+        self.sessions.push(session);
+    }
+
+    /// Sends SIGKILL to every process.
+    pub(crate) fn kill(&mut self) {
+        if self.spares_daemons {
+            self.include_current_sessions();
+        }
+        self.signal(Signal::SIGKILL);
+    }
+
+    /// Asks every process to exit.
+    pub(crate) fn terminate(&self) {
+        self.signal(Signal::SIGTERM);
+        // A stopped process handles the signal only after SIGCONT.
+        self.signal(Signal::SIGCONT);
     }
 
     /// Sends a signal to every process.
@@ -123,6 +155,13 @@ impl Work {
                 .all(|process| kill(process.id, None) == Err(Errno::EPERM))
     }
 
+    /// Whether all processes wait in the kernel. After SIGKILL they do no more work, but may not exit for a long time.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.running()
+            .into_iter()
+            .all(process_table::is_uninterruptible)
+    }
+
     /// The processes that have not ended.
     pub(crate) fn running(&self) -> Vec<Pid> {
         let ids = self.processes().into_iter().map(|process| process.id);
@@ -141,23 +180,28 @@ impl Work {
 
     fn processes(&self) -> Vec<Process> {
         let mut found = Vec::new();
-        // Each process, and whether its parent is a daemon.
-        let mut unvisited: Vec<(Pid, bool)> = children(self.root)
+        let mut unvisited: Vec<(Pid, Parent)> = children(self.root)
             .into_iter()
             .filter(|child| self.root != getpid() || !self.strangers.contains(child))
-            .map(|child| (child, false))
+            .map(|child| (child, Parent::Root))
             .collect();
-        while let Some((id, is_child_of_daemon)) = unvisited.pop() {
+        while let Some((id, parent)) = unvisited.pop() {
             let (Ok(session), Ok(group)) = (getsid(Some(id)), getpgid(Some(id))) else {
                 continue;
             };
-            let is_daemon = self.spares_daemons && !self.sessions.contains(&session);
+            let is_daemon =
+                self.spares_daemons && parent != Parent::Work && !self.sessions.contains(&session);
             // A daemon may never reap its zombies.
-            if !(is_daemon || is_child_of_daemon && is_zombie(id)) {
+            if !(is_daemon || parent == Parent::Daemon && is_zombie(id)) {
                 found.push(Process { id, group });
             }
             // A child that was forked before its parent called `setsid` is still part of the work.
-            unvisited.extend(children(id).into_iter().map(|child| (child, is_daemon)));
+            let parent = if is_daemon {
+                Parent::Daemon
+            } else {
+                Parent::Work
+            };
+            unvisited.extend(children(id).into_iter().map(|child| (child, parent)));
         }
         found
     }

@@ -190,7 +190,7 @@ impl Term {
                 return Ok(self.deadline.min(limit + plan.stop_time));
             }
             match self.wait(timeout_at.map_or(self.deadline, |limit| limit.min(self.deadline)))? {
-                Event::Deadline(_) => {}
+                Event::Deadline(_) | Event::IncludeSession(_) => {}
                 Event::Signal { .. } if !self.deadline.is_reached() => {}
                 Event::Signal { .. } | Event::Stop | Event::Closed => return Ok(self.deadline),
             }
@@ -208,10 +208,11 @@ impl Term {
         // A hook that a signal has killed did not choose to leave its steps behind either.
         if is_running || !self.work.spares_daemons() && !self.work.is_gone() {
             self.is_cut_short = true;
-            self.terminate();
+            self.work.terminate();
             let kill_at = deadline.min(self.deadline).min(BootTime::now() + stop_time);
             if !self.wait_until(kill_at + KILL_ALLOWANCE, |term| term.work.is_gone())? {
-                self.kill()?;
+                // A process that is blocked on a stalled log must not delay `--on-lost`.
+                self.kill(Work::is_blocked)?;
             }
         }
         if is_running {
@@ -219,7 +220,8 @@ impl Term {
                 "--on-elected was still running at the end of the leadership, and was signalled to exit",
             );
         }
-        self.work.spare_future_daemons();
+        self.work.include_current_sessions();
+        self.work.spare_daemons();
         Ok(())
     }
 
@@ -234,7 +236,7 @@ impl Term {
         self.hook = Hook::NotStarted;
         self.attempt_to_stop(plan, removal);
         if plan.on_lost.is_none() {
-            self.terminate();
+            self.work.terminate();
         }
         self.link.report(&Step::Stopping);
         let (mut has_failed, mut has_reported, mut has_killed) = (false, false, false);
@@ -259,12 +261,17 @@ impl Term {
                 _ => {}
             }
             if !is_gone && kill_at.is_reached() {
-                self.work.signal(Signal::SIGKILL);
+                self.work.kill();
                 if !std::mem::replace(&mut has_killed, true) {
                     say(
                         "processes of --on-elected were still running after the stop time, and got SIGKILL",
                     );
-                    self.kill()?;
+                    self.kill(Work::is_gone)?;
+                    if !self.work.is_gone() {
+                        say(
+                            "cannot stop a process of --on-elected. It belongs to another user, or is stuck in the kernel",
+                        );
+                    }
                 }
             }
             self.wait(BootTime::now() + CHECK_INTERVAL)?;
@@ -293,20 +300,11 @@ impl Term {
         Ok(())
     }
 
-    fn terminate(&self) {
-        self.work.signal(Signal::SIGTERM);
-        // A stopped process handles the signal only after SIGCONT.
-        self.work.signal(Signal::SIGCONT);
-    }
-
-    fn kill(&mut self) -> io::Result<()> {
+    fn kill(&mut self, is_enough: fn(&Work) -> bool) -> io::Result<()> {
         self.wait_until(BootTime::now() + KILL_TIMEOUT, |term| {
-            term.work.signal(Signal::SIGKILL);
-            term.work.is_gone() || term.work.is_forbidden()
+            term.work.kill();
+            is_enough(&term.work) || term.work.is_forbidden()
         })?;
-        if !self.work.is_gone() {
-            say("cannot stop a process of --on-elected. Does it belong to another user?");
-        }
         Ok(())
     }
 
@@ -314,7 +312,7 @@ impl Term {
     fn wait_until(
         &mut self,
         limit: BootTime,
-        mut is_true: impl FnMut(&Self) -> bool,
+        mut is_true: impl FnMut(&mut Self) -> bool,
     ) -> io::Result<bool> {
         while !is_true(self) {
             if limit.is_reached() {
@@ -331,7 +329,7 @@ impl Term {
         match event {
             Event::Deadline(deadline) => self.deadline = deadline,
             Event::Closed => self.is_alone = true,
-            Event::Stop | Event::Signal { .. } => {}
+            Event::Stop | Event::IncludeSession(_) | Event::Signal { .. } => {}
         }
         // `kill $PPID` in a hook is meant for the sidecar.
         if let Event::Signal { number, .. } = event

@@ -24,10 +24,13 @@ const STEPS: &str = "timeout 600 sh step timed &
     (trap '' TERM; set -m; sh step job & wait) &
     (trap '' TERM; set -m; sh step orphan &)
     (trap '' TERM; set -m; sh step stopped & until [ -e stopped ]; do sleep 0.01; done; kill -STOP $!; sleep 600) &
-    (trap '' TERM; setsid sh step session) &
+    (trap '' TERM; setsid sh step session &)
+    (setsid sh -c \"trap '' TERM; exec sh step awaited\"; true) &
     (trap '' TERM; setsid --fork sh step daemon)
     until [ -e end ]; do sleep 0.05; done; exit $(cat end)";
-const STEP_NAMES: [&str; 6] = ["timed", "job", "orphan", "stopped", "session", "daemon"];
+const STEP_NAMES: [&str; 7] = [
+    "timed", "job", "orphan", "stopped", "session", "awaited", "daemon",
+];
 
 #[derive(Default)]
 struct State {
@@ -196,6 +199,17 @@ fn watchdog_starts_on_lost_if_palisade_is_killed() {
     let job = Job::start_steps(&["--on-lost", "touch lost-$PALISADE_LOCK"]);
     send(Signal::SIGKILL, job.id);
     until("--on-lost has run", || job.file("lost-a").exists());
+}
+
+#[test]
+fn watchdog_starts_on_lost_once_if_palisade_is_paused() {
+    let mut job = Job::start_steps(&["--on-lost", "echo lost >>calls"]);
+    let calls = job.file("calls");
+    send(Signal::SIGSTOP, job.id);
+    until("--on-lost has run", || calls.exists());
+    send(Signal::SIGCONT, job.id);
+    job.assert_ends(70, &["LOCK LOST"]);
+    assert_eq!(std::fs::read_to_string(calls).unwrap(), "lost\n");
 }
 
 #[test]
