@@ -313,7 +313,7 @@ pub struct JobHealth {
     /// The time zone in which the job names its runs, if one is stored.
     pub time_zone: Option<TimeZoneName>,
     /// When the cluster was restored from a backup, in milliseconds since 1970. The history can lack attempts from
-    /// before that.
+    /// before that. Absent in a list of histories.
     pub restored_unix_ms: Option<u64>,
 }
 

@@ -25,6 +25,7 @@ const FACTS_LIFETIME: Duration = Duration::from_secs(60);
 /// While a node has keys of an issuer, one failed fetch is not worth a warning.
 const ISSUER_PATIENCE: Duration = Duration::from_secs(30);
 const MAX_FAILING_ISSUERS: usize = 8;
+const USUAL_SKEW_MS: u64 = 60_000;
 
 pub struct Members {
     auth: Arc<Auth>,
@@ -116,10 +117,11 @@ impl Members {
 
     /// The earliest date that is not behind a majority of the voters' clocks. `None` if too few have told theirs.
     pub async fn majority_date(&self, node: &RaftNode, deadline: Instant) -> Option<u64> {
-        if let Some(date) = self.known_majority_date(node) {
-            return Some(date);
+        let known = self.known_majority_date(node);
+        if known.is_some_and(|date| date.abs_diff(unix_ms()) < USUAL_SKEW_MS) {
+            return known;
         }
-        // This node has just started, or has been cut off.
+        // This node has just started or has been cut off, or the clocks may have been set since the last answers.
         self.ask_others_until(node, deadline).await;
         self.known_majority_date(node)
     }
