@@ -14,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use user_input::printable;
 
 use crate::duration;
-use crate::process::log;
+use crate::log;
 use crate::text::time;
 
 /// The arguments are wrong, or the cluster rejected the request as invalid.

@@ -12,8 +12,10 @@ mod force_release;
 mod help;
 mod hold;
 mod inspect;
+mod io_thread;
 mod jobs;
 mod lock;
+mod log;
 mod manual;
 mod output;
 mod private_file;
@@ -40,7 +42,7 @@ use crate::hold::pipeline;
 use crate::inspect::{locks, watch};
 use crate::jobs::{forget, history};
 use crate::output::Output;
-use crate::process::{log, signals, watchdog};
+use crate::process::{signals, watchdog};
 
 fn main() -> ExitCode {
     // Palisade starts these processes itself.

@@ -29,7 +29,7 @@ impl LockTable {
     /// How the last attempt of a run has ended, according to the history or the old runs.
     pub fn last_attempt(&self, lock: &LockName, run: &RunName) -> Option<RunOver> {
         let recent = self.history(lock)?.last_attempt(run);
-        recent.or_else(|| self.old_runs.find(lock, run))
+        recent.or_else(|| self.old_runs.find(lock, run).map(|(_, last)| last))
     }
 
     /// Why this job must not try its run. While an attempt runs, a request waits for its result.

@@ -121,6 +121,7 @@ mod recent_changes;
 mod refusal;
 mod restore_needs;
 mod rules;
+mod run_retention;
 mod settings;
 mod state;
 mod timestamp;

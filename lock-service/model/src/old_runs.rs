@@ -8,17 +8,14 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use sha2::{Digest, Sha256};
 
-use crate::{FencingToken, JobResult, LockName, LockTable, RunName, RunOver, Timestamp};
+use crate::{FencingToken, JobResult, LockName, RunName, RunOver, Timestamp};
 
 // These are rules of model version 13, so they must not change.
 /// Among ten million runs of one lock, two have the same hash with a probability below 10^-12.
 const HASH_BYTES: usize = 11;
-const GENERATIONS: u64 = 25;
 const ATTEMPTS_MAX: u8 = 63;
 /// An insert copies one chunk.
 const CHUNK_MAX: usize = 256;
-/// How many generations one command deletes.
-const EXPIRED_AT_ONCE: usize = 1_000;
 
 type Hash = [u8; HASH_BYTES];
 /// The hash, then a byte with the result in its two highest bits, and the attempts in the others.
@@ -80,7 +77,8 @@ impl Generation {
         found.ok().map(|at| self.chunks[chunk][at])
     }
 
-    fn insert(&mut self, record: Record) {
+    pub(crate) fn insert(&mut self, run: &RunName, last: RunOver) {
+        let record = encode(run, last);
         let (chunk, found) = self.search(&record[..HASH_BYTES]);
         match found {
             Ok(at) => self.change_chunk(chunk, |records| records[at] = record),
@@ -88,8 +86,8 @@ impl Generation {
         }
     }
 
-    fn remove(&mut self, hash: &Hash) {
-        if let (chunk, Ok(at)) = self.search(hash) {
+    pub(crate) fn remove(&mut self, run: &RunName) {
+        if let (chunk, Ok(at)) = self.search(&hash(run)) {
             self.change_chunk(chunk, |records| _ = records.remove(at));
         }
     }
@@ -125,10 +123,10 @@ pub(crate) struct OldRuns {
 }
 
 impl OldRuns {
-    pub(crate) fn find(&self, lock: &LockName, run: &RunName) -> Option<RunOver> {
-        let (generations, hash) = (self.by_lock.get(lock)?, hash(run));
-        let found = generations.values().find_map(|it| it.find(&hash));
-        found.map(decode)
+    /// Returns the generation of the run's record, and its content.
+    pub(crate) fn find(&self, lock: &LockName, run: &RunName) -> Option<(Timestamp, RunOver)> {
+        let (mut generations, hash) = (self.by_lock.get(lock)?.iter(), hash(run));
+        generations.find_map(|(end, it)| Some((*end, decode(it.find(&hash)?))))
     }
 
     /// All records, in the order and the pieces in which snapshots store them.
@@ -153,153 +151,5 @@ impl OldRuns {
         generation.records += chunk.len() as u64;
         generation.chunks.push(chunk.into());
         fits
-    }
-}
-
-impl LockTable {
-    /// Records a run that its history has dropped.
-    pub(crate) fn keep_old_run(&mut self, lock: &LockName, run: &RunName, last: RunOver) {
-        let newest = self.old_runs.by_lock.get(lock).and_then(OrdMap::get_max);
-        let end = match newest {
-            Some((end, _)) if *end >= self.clock => *end,
-            _ => self
-                .clock
-                .plus_ms(self.settings.run_retention_ms / GENERATIONS),
-        };
-        self.change_generation(lock, end, |it| it.insert(encode(run, last)));
-    }
-
-    /// Returns whether the run had a record.
-    pub(crate) fn remove_old_run(&mut self, lock: &LockName, run: &RunName) -> bool {
-        let found = self.old_runs.by_lock.get(lock).and_then(|generations| {
-            let hash = hash(run);
-            let (end, _) = generations
-                .iter()
-                .find(|(_, it)| it.find(&hash).is_some())?;
-            Some((*end, hash))
-        });
-        if let Some((end, hash)) = found {
-            self.change_generation(lock, end, |it| it.remove(&hash));
-        }
-        found.is_some()
-    }
-
-    /// Must be called while the lock still has its history, which says whose memory the records are.
-    pub(crate) fn remove_old_runs(&mut self, lock: &LockName) {
-        let generations = self.old_runs.by_lock.get(lock).cloned();
-        for end in generations.iter().flat_map(OrdMap::keys) {
-            self.take_generation(lock, *end);
-        }
-    }
-
-    pub(crate) fn expire_old_runs(&mut self) {
-        for _ in 0..EXPIRED_AT_ONCE {
-            let oldest = self.old_runs.by_age.get_min();
-            let is_expired =
-                |end: Timestamp| end.plus_ms(self.settings.run_retention_ms) <= self.clock;
-            let Some((end, lock)) = oldest.filter(|(end, _)| is_expired(*end)).cloned() else {
-                return;
-            };
-            self.take_generation(&lock, end);
-        }
-    }
-
-    pub(crate) fn index_generation(
-        &mut self,
-        lock: &LockName,
-        end: Timestamp,
-        generation: &Generation,
-    ) {
-        let principal = self
-            .histories
-            .get(lock)
-            .and_then(|it| it.principal.as_ref());
-        self.old_run_memory.add(principal, generation.bytes(lock));
-        self.old_runs.by_age.insert((end, lock.clone()));
-    }
-
-    fn take_generation(&mut self, lock: &LockName, end: Timestamp) -> Option<Arc<Generation>> {
-        let generations = self.old_runs.by_lock.get_mut(lock)?;
-        let generation = generations.remove(&end)?;
-        if generations.is_empty() {
-            self.old_runs.by_lock.remove(lock);
-        }
-        let principal = self
-            .histories
-            .get(lock)
-            .and_then(|it| it.principal.as_ref());
-        self.old_run_memory
-            .remove(principal, generation.bytes(lock));
-        self.old_runs.by_age.remove(&(end, lock.clone()));
-        Some(generation)
-    }
-
-    fn change_generation(
-        &mut self,
-        lock: &LockName,
-        end: Timestamp,
-        change: impl FnOnce(&mut Generation),
-    ) {
-        let mut generation = self.take_generation(lock, end).unwrap_or_default();
-        change(Arc::make_mut(&mut generation));
-        if generation.records > 0 {
-            self.index_generation(lock, end, &generation);
-            let generations = self.old_runs.by_lock.entry(lock.clone()).or_default();
-            generations.insert(end, generation);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use allocation_counter::measure;
-
-    use super::*;
-    use crate::ModelVersion;
-    use crate::state::Cluster;
-
-    const DAY_MINUTES: u64 = 24 * 60;
-
-    fn run(number: u64) -> RunName {
-        RunName::new(format!("order-{number}")).unwrap()
-    }
-
-    /// A node with 1 GiB lets one access token use 120 MiB, and the alert fires at 70%.
-    #[test]
-    fn job_that_runs_every_minute_needs_a_tenth_of_the_budget_and_forgets_no_run_early() {
-        let (lock, mut table) = (LockName::new("job").unwrap(), LockTable::new());
-        table.cluster = Some(Cluster {
-            id: crate::ClusterId([1; 16]),
-            model_version: ModelVersion::LATEST,
-        });
-        table.put_history(lock.clone(), Arc::default());
-        let last = RunOver {
-            token: FencingToken(0),
-            attempts: 1,
-            result: Some(JobResult::Succeeded),
-        };
-        let (minutes, mut most_bytes) = (440 * DAY_MINUTES, 0);
-        let allocated = measure(|| {
-            for minute in 0..minutes {
-                table.clock = Timestamp(minute * 60_000);
-                table.expire_old_runs();
-                table.keep_old_run(&lock, &run(minute), last);
-                most_bytes = most_bytes.max(table.old_run_bytes(None));
-            }
-        });
-        println!(
-            "estimated {most_bytes} bytes, allocated {}",
-            allocated.bytes_max
-        );
-        assert!(allocated.bytes_max <= most_bytes);
-        assert!(10 * most_bytes <= (120 << 20) * 7 / 10);
-
-        let mut snapshot = Vec::new();
-        table.freeze().write(&mut snapshot).unwrap();
-        let table = LockTable::read(&mut snapshot.as_slice()).unwrap();
-        let is_kept = |minute| table.last_attempt(&lock, &run(minute)) == Some(last);
-        assert!((40 * DAY_MINUTES..minutes).step_by(7).all(is_kept));
-        assert!(!(0..16 * DAY_MINUTES).step_by(7).any(is_kept));
-        assert!(!(minutes..2 * minutes).step_by(7).any(is_kept));
     }
 }

@@ -31,9 +31,10 @@ use self::arguments::LockArguments;
 use crate::duration;
 use crate::exit::{Failure, Outcome};
 use crate::hold::acquisition::{self, NotAcquired};
+use crate::log;
+use crate::process::shell_hook;
 use crate::process::signals::Signals;
 use crate::process::work::KILL_ALLOWANCE;
-use crate::process::{log, shell_hook};
 
 /// The signals to catch: SIGCHLD, and the signals that are passed on to the command. Every other signal cannot be
 /// caught, concerns only this process (SIGPIPE, SIGSEGV...), belongs to job control, or is a real-time signal, which

@@ -24,10 +24,11 @@ use super::watchdog::{Ended, Plan, ROLE, Report};
 use super::{interpreter, job, leftovers, value_file};
 use crate::exit::{self, Failure, Outcome, say};
 use crate::hold::acquisition::CANCEL_TIMEOUT;
+use crate::log;
+use crate::process::process_table;
 use crate::process::signals::{self, END, Sender, Signals};
 use crate::process::watchdog::{self, Watchdog};
 use crate::process::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
-use crate::process::{log, process_table};
 
 /// After the command has ended, its descendants have at least this long to end by themselves.
 const SHORTEST_LINGER: Duration = Duration::from_millis(100);

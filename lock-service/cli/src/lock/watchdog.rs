@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SIGNALS;
 use crate::exit::say;
-use crate::process::log;
+use crate::log;
 use crate::process::shell_hook::{spawn, stopping_shell};
 use crate::process::watchdog::{Event, Link};
 use crate::process::work::{self, CHECK_INTERVAL, KILL_ALLOWANCE, KILL_TIMEOUT, Work};

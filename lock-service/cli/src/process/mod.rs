@@ -1,7 +1,5 @@
 //! Processes and signals, mostly for `palisade lock` and `palisade sidecar`.
 
-pub(crate) mod io_thread;
-pub(crate) mod log;
 pub(crate) mod process_table;
 pub(crate) mod shell_hook;
 pub(crate) mod signals;

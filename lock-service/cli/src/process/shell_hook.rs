@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 
-use super::log;
 use crate::exit::Failure;
+use crate::log;
 
 /// Returns the command `sh -c SCRIPT`.
 #[expect(

@@ -10,8 +10,9 @@ use std::task::Poll;
 use nix::sys::signal::{SigHandler, raise};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{log, process_table};
+use super::process_table;
 use crate::exit::{self, Failure};
+use crate::log;
 
 /// The signals that ask a program to end.
 pub(crate) const END: [i32; 3] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM];

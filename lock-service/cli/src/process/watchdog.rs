@@ -30,9 +30,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, Lines};
 
-use super::log;
 use super::work::CHECK_INTERVAL;
 use crate::exit::{self, Failure};
+use crate::log;
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Order {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use user_input::copy_owner_and_mode;
 
 use crate::exit::say;
-use crate::process::io_thread::IoThread;
+use crate::io_thread::IoThread;
 
 /// How long a slow disk may delay the exit of a process that removes the file.
 pub(super) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);

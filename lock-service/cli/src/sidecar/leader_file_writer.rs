@@ -15,7 +15,7 @@ use super::http::leader_json;
 use super::leader::{LeaderTracker, Status};
 use super::leader_file::{REMOVAL_TIMEOUT, remove_if_exists, replace};
 use crate::exit::say;
-use crate::process::io_thread::IoThread;
+use crate::io_thread::IoThread;
 
 /// How often to check that the file exists, and to retry after a failure, for example until the disk has space.
 const RETRY: Duration = Duration::from_secs(1);

@@ -38,8 +38,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use self::arguments::SidecarArguments;
 use self::watchdog::Step;
 use crate::exit::{Failure, Outcome, outside_limits, say};
+use crate::log;
 use crate::process::signals::{self, Signals};
-use crate::process::{log, process_table, shell_hook, work};
+use crate::process::{process_table, shell_hook, work};
 use crate::{duration, exit};
 
 /// How long to wait for a resignation. After that, it continues in the background.

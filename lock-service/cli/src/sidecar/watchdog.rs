@@ -27,10 +27,11 @@ use serde::{Deserialize, Serialize};
 
 use super::leader_file::Removal;
 use crate::exit::say;
+use crate::log;
 use crate::process::shell_hook::{shell, spawn, stopping_shell};
+use crate::process::signals;
 use crate::process::watchdog::{Event, Link};
 use crate::process::work::{self, CHECK_INTERVAL, KILL_ALLOWANCE, KILL_TIMEOUT, Work};
-use crate::process::{log, signals};
 
 pub(crate) const ROLE: &str = "__watchdog-of-sidecar";
 

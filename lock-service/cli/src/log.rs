@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::fs::{AtFlags, FileType, StatxFlags, statx};
 
-use super::io_thread::IoThread;
+use crate::io_thread::IoThread;
 
 /// A file that takes longer than this for a small change counts as stalled. It is well within a lease's safety margin.
 pub(crate) const STALL_TIME: Duration = Duration::from_millis(100);
