@@ -1,7 +1,7 @@
 //! Compact records of the runs that no longer fit into the history of their lock.
 //!
-//! A record is a hash of the run's name, and how its last attempt has ended. The records that a lock collects within a
-//! 25th of the setting `run_retention_ms` form a *generation*, which expires as a whole. So a record needs no time.
+//! A record is a hash of the run's name, and how its last attempt has ended. The records that a lock collects one after
+//! the other form a *generation*, which expires as a whole. So a record needs no time.
 
 use std::sync::Arc;
 
@@ -53,12 +53,21 @@ fn decode([.., last]: Record) -> RunOver {
 /// Sorted records, in chunks that have no spare room. A copy of the state shares the chunks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Generation {
+    /// When it got its first record.
+    pub(crate) began: Timestamp,
     /// None of them is empty.
     chunks: Vec<Arc<[Record]>>,
     records: u64,
 }
 
 impl Generation {
+    pub(crate) fn new(began: Timestamp) -> Self {
+        Self {
+            began,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn records(&self) -> u64 {
         self.records
     }
@@ -108,11 +117,11 @@ impl Generation {
     }
 }
 
-/// The generations of one lock, by the last moment at which each takes records.
+/// The generations of one lock, by the moment at which each got its last record.
 pub(crate) type Generations = OrdMap<Timestamp, Arc<Generation>>;
 
-/// The lock, the generation, and the number of a chunk in it.
-pub(crate) type ChunkKey = (LockName, Timestamp, u64);
+/// The lock, the end and the beginning of the generation, and the number of a chunk in it.
+pub(crate) type ChunkKey = (LockName, Timestamp, Timestamp, u64);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OldRuns {
@@ -134,13 +143,22 @@ impl OldRuns {
         self.by_lock.iter().flat_map(|(lock, generations)| {
             generations.iter().flat_map(|(end, generation)| {
                 let chunks = (0..).zip(&generation.chunks);
-                chunks.map(|(number, chunk)| ((lock.clone(), *end, number), chunk.as_ref()))
+                chunks.map(|(number, chunk)| {
+                    (
+                        (lock.clone(), *end, generation.began, number),
+                        chunk.as_ref(),
+                    )
+                })
             })
         })
     }
 
     /// The opposite of [`Self::chunks`], without the index. Returns whether the chunk continues its generation.
-    pub(crate) fn push_chunk(&mut self, (lock, end, number): ChunkKey, chunk: Vec<Record>) -> bool {
+    pub(crate) fn push_chunk(
+        &mut self,
+        (lock, end, began, number): ChunkKey,
+        chunk: Vec<Record>,
+    ) -> bool {
         let generations = self.by_lock.entry(lock).or_default();
         let generation = Arc::make_mut(generations.entry(end).or_default());
         let last = generation.chunks.last().and_then(|it| it.last());
@@ -148,6 +166,7 @@ impl OldRuns {
         let fits = number == generation.chunks.len() as u64
             && (1..=CHUNK_MAX).contains(&chunk.len())
             && records.is_sorted_by(|a, b| a[..HASH_BYTES] < b[..HASH_BYTES]);
+        generation.began = began;
         generation.records += chunk.len() as u64;
         generation.chunks.push(chunk.into());
         fits

@@ -71,11 +71,22 @@ impl Specification {
             .or(old.map(|(_, last)| *last))
     }
 
-    /// An old run loses its fencing token. Its retention begins up to a 25th later, together with that of others.
+    /// An old run loses its fencing token. It joins the lock's newest generation, unless that is too old or too large.
     fn keep_old_run(&mut self, lock: &LockName, run: RunName, last: RunOver) {
-        let others = self.old_runs.iter().filter(|((of, _), _)| of == lock);
-        let shared = others.map(|(_, (at, _))| *at).find(|at| *at >= self.clock);
-        let at = shared.unwrap_or(after(self.clock, self.settings.run_retention_ms / 25));
+        let of_lock = self.old_runs.iter_mut().filter(|((of, _), _)| of == lock);
+        let mut all = Vec::from_iter(of_lock.map(|(_, (times, _))| times));
+        let full = (all.len() / 8).max(100_000);
+        let newest = all.iter().map(|times| times.1).max();
+        all.retain(|times| Some(times.1) == newest);
+        let is_open = |(began, end): (Timestamp, Timestamp)| {
+            let is_young = after(began, self.settings.run_retention_ms / 25) > self.clock;
+            end == self.clock || is_young && all.len() < full
+        };
+        let open = all.first().map(|times| **times).filter(|it| is_open(*it));
+        let at = (open.map_or(self.clock, |(began, _)| began), self.clock);
+        if open.is_some() {
+            all.into_iter().for_each(|times| *times = at);
+        }
         let compact = RunOver {
             token: FencingToken(0),
             attempts: last.attempts.min(63),
@@ -87,7 +98,7 @@ impl Specification {
     pub(crate) fn expire_old_runs(&mut self) {
         let retention_ms = self.settings.run_retention_ms;
         self.old_runs
-            .retain(|_, (at, _)| after(*at, retention_ms) > self.clock);
+            .retain(|_, ((_, end), _)| after(*end, retention_ms) > self.clock);
     }
 
     /// The recorded holds of a lock that have not ended.

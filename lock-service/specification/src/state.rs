@@ -34,8 +34,8 @@ pub struct Specification {
     pub delays: BTreeMap<LockName, Delay>,
     pub access_tokens: BTreeMap<Principal, AccessToken>,
     pub histories: BTreeMap<LockName, History>,
-    /// The runs that histories have dropped, each with the time from which its retention counts.
-    pub(crate) old_runs: BTreeMap<(LockName, RunName), (Timestamp, RunOver)>,
+    /// The runs that histories have dropped, each with the times of the first and the last run of its generation.
+    pub(crate) old_runs: BTreeMap<(LockName, RunName), ((Timestamp, Timestamp), RunOver)>,
     pub restored_unix_ms: Option<u64>,
     /// The time of the last command that had a date, and that date.
     pub(crate) date: (Timestamp, u64),

@@ -103,9 +103,9 @@ fn old_runs_keep_their_results_until_their_retention_is_over() {
     jobs.expect("once=forgotten", "attempt 1,");
 
     const DAY_MS: u64 = 86_400_000;
-    jobs.now += 400 * DAY_MS;
+    jobs.now += 399 * DAY_MS;
     jobs.expect("once=done", "has succeeded");
-    jobs.now += 16 * DAY_MS;
+    jobs.now += DAY_MS;
     jobs.expect("once=done", "attempt 1,");
     jobs.expect("once=v999", "has succeeded");
     assert!(jobs.runner.checked.table.old_run_bytes(None) > 0);

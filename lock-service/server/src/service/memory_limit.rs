@@ -383,6 +383,9 @@ mod tests {
         };
         node.propose("", Operation::ChangeSettings { settings })
             .unwrap();
+        for _ in 0..200 {
+            node.propose("", Operation::Tick).unwrap();
+        }
         assert!(matches!(
             node.run("busy", number + 1),
             Ok(Response::Granted(_))
