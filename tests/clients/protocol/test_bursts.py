@@ -85,6 +85,27 @@ def test_lost_response_does_not_fail_a_burst_that_outlasts_the_request_timeout(u
     assert any(count_errors(timeout) == 0 for timeout in (2, 5, 12))
 
 
+def test_burst_of_releases_that_outlasts_the_request_timeout_frees_all_locks(user: User) -> None:
+    def count_left_behind(timeout: int) -> int:
+        def respond(request: Request, answer: Json) -> None:
+            if request.path in RELEASES:
+                time.sleep(SLOW_COMMIT / 2)
+
+        prefix = f"{timeout}/"
+        user.open(respond, request_timeout_ms=timeout * 1000)
+        user.take(TURNS * 6 * timeout, LONG_TTL_MS, prefix)
+        assert user.ok("give_back")["errors"] == 0
+        # The program could exit now, so what it sends later does not count.
+        return len(leases_at(user, ACQUIRE) - earlier - leases_at(user, *RELEASES))
+
+    # On a busy machine, a short timeout can run out by itself.
+    for timeout in (1, 3, 8):
+        earlier = leases_at(user, ACQUIRE)
+        if (left_behind := count_left_behind(timeout)) == 0:
+            return
+    raise AssertionError(f"the releases have returned, but {left_behind} were not sent")
+
+
 def test_outage_ends_a_burst_and_its_unsent_requests_need_no_cancel(user: User) -> None:
     """A client cancels each acquire whose outcome it considers unknown."""
     count = 8 * TURNS

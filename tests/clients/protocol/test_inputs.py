@@ -28,7 +28,7 @@ class Inputs:
         file.write_bytes(content)
         return str(file)
 
-    def read(self, variables: dict[str, str] | None = None, **options: str) -> Json:
+    def read(self, variables: dict[str, str] | None = None, **options: object) -> Json:
         variables = {"XDG_CONFIG_HOME": self.folder, **(variables or {})}
         answer = self.user.program.ask("settings", variables=variables, **options)
         if found := answer.get("ok"):
@@ -39,17 +39,25 @@ class Inputs:
 
     def check(self, table: str, place: str, read: Callable[[bytes], Json], expect: Callable[[object], Json]) -> None:
         """`read` gives the program the input of a row. `expect` turns the row's result into fields of the response."""
-        rows = json.loads((ROOT / f"tests/support/inputs/{table}.json").read_text())
-        rows = [row for row in rows if place in row.get("where", [place])]
-        assert rows
-        for row in rows:
+        for row in rows_of(table, place):
             answer = read(base64.b64decode(row["base64"]) if "base64" in row else row["text"].encode())
-            expected = row if "error" in row else expect(row["result"])
-            if "error" in expected:
-                assert answer.get("error") == "usage" and expected["error"] in answer["message"], (row["case"], answer)
-                assert row.get("secret", "\0") not in answer["message"], (row["case"], answer)
-            else:
-                assert "ok" in answer and {name: answer["ok"][name] for name in expected} == expected, (row, answer)
+            check_answer(row, answer, expect)
+
+
+def rows_of(table: str, place: str) -> list[Json]:
+    rows = json.loads((ROOT / f"tests/support/inputs/{table}.json").read_text())
+    rows = [row for row in rows if place in row.get("where", [place])]
+    assert rows
+    return rows
+
+
+def check_answer(row: Json, answer: Json, expect: Callable[[object], Json]) -> None:
+    expected = row if "error" in row else expect(row["result"])
+    if "error" in expected:
+        assert answer.get("error") == "usage" and expected["error"] in answer["message"], (row["case"], answer)
+        assert row.get("secret", "\0") not in answer["message"], (row["case"], answer)
+    else:
+        assert "ok" in answer and {name: answer["ok"][name] for name in expected} == expected, (row, answer)
 
 
 @pytest.fixture
@@ -59,8 +67,8 @@ def inputs(user: User) -> Inputs:
 
 def test_access_token_is_read_from_a_file_and_a_variable(inputs: Inputs) -> None:
     readers: dict[str, Callable[[bytes], Json]] = {
-        "file": lambda content: inputs.read(endpoints="a", token_file=inputs.save(content)),
-        "variable": lambda content: inputs.read({"PALISADE_ENDPOINTS": "a", "PALISADE_TOKEN": content.decode()}),
+        "file": lambda content: inputs.read(endpoints="http://a", token_file=inputs.save(content)),
+        "variable": lambda text: inputs.read({"PALISADE_ENDPOINTS": "http://a", "PALISADE_TOKEN": text.decode()}),
     }
     for place, read in readers.items():
         inputs.check("access-tokens", place, read, lambda token: {"token": token})
@@ -76,10 +84,31 @@ def test_endpoints_are_read_from_an_argument_and_a_variable(inputs: Inputs) -> N
         inputs.check("endpoints", place, read, lambda urls: {"endpoints": urls or ["http://stored:7101"]})
 
 
+def test_scheme_is_chosen_so_that_no_access_token_is_sent_unencrypted_by_default(inputs: Inputs) -> None:
+    settings = {
+        "ca": {"ca": inputs.user.nodes.use_tls()[0]},
+        "token": {"token_file": inputs.save(b"sesame")},
+        "proxy": {"proxy": "http://proxy:3128"},
+        "authorization": {"headers": {"Authorization": "Basic sesame"}},
+    }
+    for place in ("program", "variable"):
+        for row in rows_of("schemes", place):
+            options = {name: value for given in row["with"] for name, value in settings[given].items()}
+            clusters = {"main": row["login"]} if "login" in row else {}
+            inputs.save(json.dumps({"clusters": clusters}).encode(), "palisade/clusters.json")
+            if place == "program":
+                answer = inputs.read(endpoints=row["text"], **options)
+            else:
+                answer = inputs.read({"PALISADE_ENDPOINTS": row["text"]}, **options)
+            check_answer(row, answer, lambda urls: {"endpoints": urls})
+            if "login_is_used" in row:
+                assert (answer["ok"]["token"] == "sesame") == row["login_is_used"], (row, answer)
+
+
 def test_name_of_a_token_file_is_read_from_a_variable(inputs: Inputs) -> None:
     def read(content: bytes) -> Json:
         name = content.decode().replace("FILE", inputs.save(b"sesame"))
-        return inputs.read({"PALISADE_ENDPOINTS": "a", "PALISADE_TOKEN_FILE": name})
+        return inputs.read({"PALISADE_ENDPOINTS": "http://a", "PALISADE_TOKEN_FILE": name})
 
     inputs.check("file-names", "variable", read, lambda name: {"token": name and "sesame"})
 

@@ -124,12 +124,17 @@ def test_failure_ends_the_waits_of_candidates_that_do_not_retry(job: Job, world:
     assert any(outcomes(f"v{number}") == ["work", (2, "failed"), "run_failed"] for number in range(8))
 
 
-@pytest.mark.without("go")
 def test_failure_is_recorded_with_only_the_type_of_its_error(job: Job) -> None:
-    """The error's text may have a secret. Go records the text."""
+    """The error's text may have a secret."""
     assert job.once(fails=True) == "work"
     [hold], _, _ = job.history()
-    assert re.fullmatch(r"(palisade\.client\.JudgeProgram\$)?WorkFailed", hold["message"]), hold
+    assert re.fullmatch(r"(palisade\.client\.JudgeProgram\$|\*?main\.)?WorkFailed", hold["message"]), hold
+
+
+def test_failure_is_recorded_with_the_message_that_the_program_passes(job: Job) -> None:
+    for run, message, stored in (("v1", "3 of 10 failed", "3 of 10 failed"), ("v2", "€" * 200, "€" * 170)):
+        assert job.once(run, fails=True, message=message) == "work"
+        assert job.history(run)[0][0]["message"] == stored
 
 
 def test_work_that_may_be_incomplete_is_an_attempt_without_a_result(job: Job, world: World) -> None:

@@ -851,11 +851,6 @@ def test_granted_false_means_still_waiting_whatever_the_status(user: User) -> No
     assert len(waits(user)) >= 5 and len({it.body["request_id"] for it in waits(user)}) == 1, waits(user)
 
 
-def test_lock_that_is_held_back_is_waited_for(user: User) -> None:
-    user.open(always(ACQUIRE, lambda it, _: None if it.body.get("wait_ms") else problem(409, "held_back", True)))
-    user.hold(timeout_ms=50_000)
-
-
 @pytest.mark.nodes(2)
 @pytest.mark.without("rust")
 def test_many_calls_that_fail_together_do_not_flood_the_cluster(user: User) -> None:

@@ -81,6 +81,16 @@ def test_certificate_that_is_not_accepted_ends_a_call_at_once(user: User) -> Non
     assert not user.nodes.to(ACQUIRE)
 
 
+def test_ca_implies_https_on_the_same_port(user: User) -> None:
+    ca, _, _ = user.nodes.use_tls(names="DNS:node.invalid")
+    options = {"endpoints": user.nodes.urls[0].removeprefix("http://"), "token_file": user.token_file("sesame")}
+    user.open(healthy, ca=ca, **options)
+    assert user.lock().get("error") == "unavailable" and not user.nodes.requests, "a request was sent without TLS"
+    user.nodes.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    user.open(healthy, ca=user.nodes.use_tls()[0], **options)
+    user.hold()
+
+
 def test_ca_file_is_read_again_if_a_certificate_is_not_accepted(user: User, tmp_path: Path) -> None:
     def issue(names: str = "IP:127.0.0.1") -> tuple[str, ssl.SSLContext]:
         """Returns a new CA, and the settings of a node with its certificate. These resume no earlier TLS session."""
