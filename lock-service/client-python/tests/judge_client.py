@@ -36,6 +36,7 @@ class WorkFailed(Exception):
 
 ERRORS = {
     WorkFailed: "work",
+    palisade.JobError: "work",
     palisade.RunFailed: "run_failed",
     palisade.LockHeld: "held",
     palisade.LockLost: "lost",
@@ -186,7 +187,8 @@ class User:
         os.environ.update(request["variables"])
         token, ca = (Path(request[name]) if name in request else None for name in ("token_file", "ca"))
         try:
-            nodes = palisade.Client(request.get("endpoints"), token=token, ca=ca)._cluster.nodes
+            options = {name: request.get(name) for name in ("proxy", "headers")}
+            nodes = palisade.Client(request.get("endpoints"), token=token, ca=ca, **options)._cluster.nodes
         except Exception as error:
             assert isinstance(error, ValueError), "a wrong setting must raise ValueError"
             raise
@@ -246,6 +248,8 @@ class User:
 
         def work(lock: palisade.Lock | palisade.AsyncLock) -> object:
             attempt.update(attempt=lock.attempt, previous=lock.previous_attempt)
+            if request.get("fails") and "message" in request:
+                raise palisade.JobError(request["message"])
             if request.get("fails"):
                 raise WorkFailed("the work has failed")
             if request.get("stops") and caller:

@@ -32,7 +32,7 @@ asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.
 """
 
 from ._client import AsyncClient, Client, Holder
-from ._errors import LockHeld, LockLost, PalisadeError, Refused, RunFailed, Stopped, Unavailable
+from ._errors import JobError, LockHeld, LockLost, PalisadeError, Refused, RunFailed, Stopped, Unavailable
 from ._history import History, RecordedHold, Run
 from ._lock import AsyncLock, Lock
 from ._observer import Observation
@@ -45,6 +45,7 @@ __all__ = [
     "Event",
     "History",
     "Holder",
+    "JobError",
     "Lock",
     "LockHeld",
     "LockLost",

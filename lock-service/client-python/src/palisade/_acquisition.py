@@ -50,6 +50,8 @@ class Acquisition:
         # Whether the last request is in the queue, and whether one was given up that may have had an effect.
         self._is_queued = self._maybe_applied = False
         self._is_in_outage = False
+        # The last rejection that has said why the lock is not free, if that was the wait after a restore.
+        self._restore: Refused | None = None
         # The secret and id of a request that was given up. The cluster may grant it after the outage.
         self._abandoned: tuple[str, str] | None = None
         # The last request, and when its first attempt began. An acquire request is repeated while it waits.
@@ -155,6 +157,8 @@ class Acquisition:
         lease, has_queued = self._lease, self._must_queue
         error.maybe_applied |= self._is_queued and isinstance(error, Unavailable)
         self._request, self._must_queue, self._is_queued = None, True, False
+        if isinstance(error, Refused) and error.code in (*IS_TAKEN, "wait_timeout"):
+            self._restore = error if error.code == "held_back" or error.problem.get("reason") == "restored" else None
         if not error.maybe_applied:
             lease.undecided = None
             if not has_queued and not self._options.metadata:
@@ -231,10 +235,13 @@ class Acquisition:
                 blocked.append(lock["name"])
         return blocked[0] if len(blocked) >= (len(self._options.locks) if self._options.is_one_of else 1) else None
 
-    def _explain(self, error: Refused) -> Refused:
+    def _explain(self, error: Refused) -> Refused | Unavailable:
         """Rewrites an error of the HTTP API so that it uses the terms of this client."""
         problem, timeout = error.problem, self._options.timeout
         if error.code in IS_TAKEN or error.code in WAIT_IS_OVER:
+            if self._restore is not None:
+                # Nobody holds the lock, so a program must not skip its work as if another process did it.
+                return Unavailable(str(self._restore), error.maybe_applied)
             reason = problem["detail"].partition(";")[0]
             if timeout != 0:
                 why = reason

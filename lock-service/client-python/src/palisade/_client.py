@@ -48,7 +48,7 @@ from ._observer import Observer
 from ._request import Json, Request
 from ._route import Route, Tls, check_headers, parse_path_prefix, parse_proxy
 from ._secret import hides_arguments
-from ._settings import Credentials, parse_endpoints
+from ._settings import Credentials, Endpoint, choose_schemes, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
 from ._work import refuse_coroutine
@@ -107,6 +107,8 @@ class BaseClient[L: BaseLock]:
         urls: `http://HOST:PORT` of several nodes, as a list or separated by commas. Any node answers any request. The
             default port is 7101 for http, and 443 for https. Without `urls`, the client uses the cluster that
             environment variables name, or that `palisade login` has stored, with its access token and CA.
+            `HOST:PORT` means https if there is a CA. Otherwise it means http, but is rejected if an access token would
+            leave this machine.
         token: the access token, for clusters with an `--auth-file`. A `Path` names a file that contains the access
             token. The file can be replaced at any time.
         ca: a PEM file with the CAs to trust for `https`. By default, the client trusts the CAs of the machine. The
@@ -144,15 +146,18 @@ class BaseClient[L: BaseLock]:
                     raise ValueError(f"{name} has no effect together with transport: set it on the transport")
         elif isinstance(self, AsyncClient):
             import_sessions()  # Import it now, so that the first request does not block the loop.
-        pem = None
+        pem, saved = None, list[Endpoint]()
         if urls is None:
-            urls, token, ca, pem = find_cluster(token, ca)
-        endpoints, credentials = parse_endpoints(urls), Credentials(token)
+            urls, token, ca, pem, saved = find_cluster(token, ca)
+        endpoints, credentials, via = parse_endpoints(urls), Credentials(token), parse_proxy(proxy)
+        headers = check_headers(headers, has_token=any(credentials.headers()))
+        has_token = any(credentials.headers()) or "authorization" in headers
+        endpoints = choose_schemes(endpoints, saved, has_ca=bool(ca), has_token=has_token, has_proxy=via is not None)
         needs_tls = transport is None and any(endpoint.is_https for endpoint in endpoints)
         route = Route(
             tls=Tls(needs_tls, ca, pem, certificate, key),
-            proxy=parse_proxy(proxy),
-            headers=check_headers(headers, has_token=any(credentials.headers())),
+            proxy=via,
+            headers=headers,
             path_prefix=parse_path_prefix(path_prefix),
             transport=transport,
         )
@@ -307,7 +312,8 @@ class Client(BaseClient[Lock]):
 
         name: the name of the lock, or a function that computes the name from the arguments of the decorated function:
             `lambda customer: f"customers/{customer}"`. Leave it out if you give `one_of`.
-        skip: return None at once if somebody else holds the lock, instead of waiting.
+        skip: return None at once if somebody else holds the lock, instead of waiting. During the wait after a restore,
+            nobody can hold it, so the call raises `Unavailable`.
         options: the same options as for `lock`.
 
         If the decorated function has a parameter `lock`, it receives the lock object. Callers do not pass this
@@ -430,8 +436,8 @@ class Client(BaseClient[Lock]):
         lock, an interruption or `stop`, the attempt is unfinished, and the next caller takes over. Work that dies just
         before its result is recorded runs again, so make it repeatable or use the fencing token.
 
-        The job history records the type name of an exception. `KeyboardInterrupt` and `sys.exit` are interruptions. If
-        `stop` is set when `work` returns, this method raises `Stopped`.
+        The job history records the type name of an exception, or the message of a `JobError`. `KeyboardInterrupt` and
+        `sys.exit` are interruptions. If `stop` is set when `work` returns, this method raises `Stopped`.
 
         `work` must finish before it returns. The attempt fails with `TypeError` if `work` returns a coroutine, an
         unstarted generator, a `map` or `filter` object, a pending `Future`, or a running thread or process, even inside

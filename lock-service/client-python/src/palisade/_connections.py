@@ -26,8 +26,8 @@ from ._sockets import open_socket
 ERRORS = (OSError, http.client.HTTPException, zlib.error, UnicodeError)
 # How many idle connections to keep for each node: one for each turn, including the urgent ones.
 MAX_IDLE = 2 * PARALLEL_REQUESTS
-# Connections, each with the generation of its node and the time of its last use.
-Idle = deque[tuple[socket.socket, int, float]]
+# Connections, each with its `_generation` and the time of its last use.
+Idle = deque[tuple[socket.socket, tuple[int, bytes], float]]
 
 # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
 _all: list[weakref.ref[Connections]] = []
@@ -41,7 +41,7 @@ class Connections:
         _all[:] = [*(each for each in _all if each() is not None), weakref.ref(self)]
 
     def send(self, delivery: Delivery, target: Target) -> Response:
-        pools, generation, connection = self._idle, delivery.node.generation, None
+        pools, generation, connection = self._idle, _generation(delivery), None
         idle = pools.setdefault((delivery.node, target.address), deque())
         try:
             connection = _take(idle, delivery) or _connect(delivery, target)
@@ -83,6 +83,11 @@ def close_idle_connections() -> None:
             connections.close()
 
 
+def _generation(delivery: Delivery) -> tuple[int, bytes]:
+    """No connection is reused after its node has failed, or after the CAs that it was verified with have changed."""
+    return delivery.node.generation, delivery.route.tls.authorities
+
+
 def _take(idle: Idle, delivery: Delivery) -> socket.socket | None:
     """Returns the connection that was used last, unless it is useless."""
     with contextlib.suppress(IndexError):
@@ -91,7 +96,7 @@ def _take(idle: Idle, delivery: Delivery) -> socket.socket | None:
             if delivery.is_long and now() - since >= LONGEST_IDLE_BEFORE_WAIT:
                 idle.append(entry)  # Quick requests can still use it.
                 break
-            if generation == delivery.node.generation and now() - since < LONGEST_IDLE and _is_silent(connection):
+            if generation == _generation(delivery) and now() - since < LONGEST_IDLE and _is_silent(connection):
                 return connection
             connection.close()
     return None

@@ -5,8 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 
+class JobError(Exception):
+    """Raise this in the work of `once` or `record` to store a message in the job history, which everybody can read.
+
+    The message is cut to 512 bytes. Of any other exception, the history gets only the type.
+    """
+
+
 class PalisadeError(Exception):
-    """The base of all errors of this package, except `ValueError` for arguments that are wrong."""
+    """The base of all errors that this package raises, except for wrong arguments and wrong calls."""
 
     # Whether the request may have had its effect, because an answer was lost or only a part of it failed.
     maybe_applied = False
@@ -45,7 +52,7 @@ class RunFailed(Refused):
 
 
 class Unavailable(PalisadeError):
-    """No node could serve the request."""
+    """No node could serve the request, or the cluster grants no locks yet because it has just been restored."""
 
     # Whether the client is set up wrongly, for example with another CA, so that waiting does not help.
     _is_permanent = False

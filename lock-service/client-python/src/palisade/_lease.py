@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from ._background import CHECK_INTERVAL, Workers, call_in_thread, now, warn
-from ._errors import LockLost, PalisadeError, Refused, Stopped, Unavailable
+from ._errors import JobError, LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._exchange import LONGEST_OVERTIME
 from ._observer import Observer, Reporter
 from ._request import LEASE_IS_GONE, NOT_HELD, Json, Position, Request, position_of
@@ -434,9 +434,7 @@ class Lease:
         [(name, token)] = self.tokens.items()
         body = {"lock": name, "lease": self.secret, "token": token, "result": "succeeded"}
         if error is not None:
-            # The text of an error may contain secrets, and everybody can read a history.
-            message = type(error).__name__.encode()[:MAX_MESSAGE_BYTES].decode(errors="ignore")
-            body |= {"result": "failed", "message": message}
+            body |= {"result": "failed", "message": _message_of(error)}
         limit = self._call_timeout if is_closed else max(self.options.ttl, SHORTEST_FINISH)
         self._result, until = body, now() + limit
         # In this order, so that the keeper neither ends the lease nor reports a loss.
@@ -524,6 +522,12 @@ class Lease:
 
     def _stop_renewals(self) -> None:
         self._keeper.remove(self.secret or "")
+
+
+def _message_of(error: Exception) -> str:
+    """The text of an error may contain secrets, and everybody can read a history."""
+    message = str(error) if isinstance(error, JobError) else ""
+    return (message or type(error).__name__).encode(errors="replace")[:MAX_MESSAGE_BYTES].decode(errors="ignore")
 
 
 def _tokens(holds: list[Json]) -> dict[str, int]:

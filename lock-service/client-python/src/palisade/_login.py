@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ._settings import PADDING, decode, parse_endpoints, read_bytes
+from ._settings import PADDING, Endpoint, decode, parse_endpoints, read_bytes
 
 
 class Connection(NamedTuple):
@@ -20,6 +20,8 @@ class Connection(NamedTuple):
     token: str | Path | None
     ca: str | Path | None
     pem: bytes | None
+    # The endpoints of the saved login, if one applies.
+    saved: list[Endpoint]
 
 
 def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
@@ -45,7 +47,8 @@ def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
     token = token or _find_token_file() or _read_variable("TOKEN") or stored.get("token")
     ca = ca or _read_variable("CA")
     pem = None if ca else (stored.get("ca") or "").encode()
-    return Connection(urls or stored["endpoints"], token, ca or (file if pem else None), pem)
+    saved = parse_endpoints(stored["endpoints"]) if stored else []
+    return Connection(urls or stored["endpoints"], token, ca or (file if pem else None), pem, saved)
 
 
 def _read_variable(name: str) -> str | None:
@@ -62,7 +65,8 @@ def _find_token_file() -> Path | None:
 
 
 def _has_endpoints(cluster: dict[str, Any], urls: str) -> bool:
-    return set(parse_endpoints(urls)) <= set(parse_endpoints(cluster["endpoints"]))
+    saved = parse_endpoints(cluster["endpoints"])
+    return all(any(map(endpoint.matches, saved)) for endpoint in parse_endpoints(urls))
 
 
 def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import codecs
 import contextlib
+import ipaddress
 import re
 import ssl
 import string
@@ -33,6 +34,13 @@ class Endpoint(NamedTuple):
     is_https: bool
     host: str
     ports: tuple[int, ...]
+    # False until `choose_schemes` if it was written as HOST or HOST:PORT.
+    has_scheme: bool = True
+
+    def matches(self, saved: Endpoint) -> bool:
+        if self.has_scheme and saved.has_scheme:
+            return self == saved
+        return (self.host, self.ports[0]) == (saved.host, saved.ports[0])
 
     def __str__(self) -> str:
         return f"{'https' if self.is_https else 'http'}://{self.authority}"
@@ -55,7 +63,7 @@ def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
     found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}]+", text) if url]
     if not found:
         raise ValueError("no endpoints: name at least one node as http://HOST:PORT")
-    return list(dict.fromkeys(found))
+    return found
 
 
 def _parse_endpoint(url: str) -> Endpoint:
@@ -69,7 +77,34 @@ def _parse_endpoint(url: str) -> Endpoint:
     if parts.path.strip("/") or parts.fragment:
         raise ValueError(f"{url!r} has more than a host and a port: {ENDPOINT_FORM}")
     is_https = parts.scheme == "https"
-    return Endpoint(is_https, host, (port,) if port else HTTPS_PORTS if is_https else (HTTP_PORT,))
+    return Endpoint(is_https, host, (port,) if port else HTTPS_PORTS if is_https else (HTTP_PORT,), "://" in url)
+
+
+def choose_schemes(
+    endpoints: list[Endpoint], saved: list[Endpoint], *, has_ca: bool, has_token: bool, has_proxy: bool
+) -> list[Endpoint]:
+    """Completes the endpoints, and drops duplicates. An access token leaves the machine unencrypted only on request."""
+
+    def is_https(endpoint: Endpoint) -> bool:
+        if has_ca:
+            return True
+        if same := [it for it in saved if it.has_scheme and endpoint.matches(it)]:
+            return any(it.is_https for it in same)
+        if has_token and (has_proxy or not _is_loopback(endpoint.host)):
+            raise ValueError(
+                f"endpoint `{endpoint.authority}` has no scheme: write https://{endpoint.authority}, "
+                f"or http://{endpoint.authority} to send the access token unencrypted"
+            )
+        return False
+
+    return list(dict.fromkeys(it if it.has_scheme else Endpoint(is_https(it), it.host, it.ports) for it in endpoints))
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.IPv4Address(host).is_loopback
+    except ValueError:
+        return host in ("localhost", "::1")
 
 
 def read_bytes(file: Path) -> bytes:
