@@ -136,7 +136,7 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		}
 		if now() > warnAt {
 			// Log in another goroutine, because a slow logger must not delay a renewal.
-			go c.log("still trying: " + describeFailures(c.nodes, a.failures))
+			go c.logDetail("still trying: " + describeFailures(c.nodes, a.failures))
 			warnAt = forever
 		}
 		if urgentLeft := a.urgent - now(); urgentLeft > 0 {

@@ -6,15 +6,15 @@ import (
 	"runtime/debug"
 )
 
-// setLogger makes the client log with write, which may be nil. A panic is never hidden: it goes to the standard logger
-// if the application has no logger, or if that logger panics.
+// setLogger makes the client log with write. If that is nil, warnings go to the standard logger, as in net/http, and
+// details are dropped. If write panics, its line also goes to the standard logger.
 func (c *Client) setLogger(write func(...any)) {
 	if write == nil {
-		c.log = func(...any) {}
-		c.logPanic = func(parts ...any) { log.Print("palisade: ", fmt.Sprint(parts...)) }
+		c.warn = func(parts ...any) { log.Print("palisade: ", fmt.Sprint(parts...)) }
+		c.logDetail = func(...any) {}
 		return
 	}
-	c.log = func(parts ...any) {
+	c.warn = func(parts ...any) {
 		line := "palisade: " + fmt.Sprint(parts...)
 		defer func() {
 			if reason := recover(); reason != nil {
@@ -23,14 +23,23 @@ func (c *Client) setLogger(write func(...any)) {
 		}()
 		write(line)
 	}
-	c.logPanic = c.log
+	c.logDetail = c.warn
+}
+
+// logRepeated logs a failure that can repeat every second. Only the first of a series is a warning.
+func (c *Client) logRepeated(isFirst bool, parts ...any) {
+	if isFirst {
+		c.warn(parts...)
+	} else {
+		c.logDetail(parts...)
+	}
 }
 
 // callSafely calls an application's callback, and logs its panic.
 func (c *Client) callSafely(name string, callback func()) {
 	defer func() {
 		if reason := recover(); reason != nil {
-			c.logPanic(name, " panicked: ", reason, "\n", string(debug.Stack()))
+			c.warn(name, " panicked: ", reason, "\n", string(debug.Stack()))
 		}
 	}()
 	callback()

@@ -53,8 +53,8 @@ type Config struct {
 	Owner string
 	// Timeout is how long a call may take without an answer, retries included. Default: 5 s.
 	Timeout time.Duration
-	// ErrorLog gets a line for each lost lock, and for each error in the background. For example, use log.Default().
-	// Without ErrorLog and Log, only panics in callbacks are logged, to the standard logger.
+	// ErrorLog gets a line for each lost or leaked lock, for each error that no call returns, and for retries in an outage.
+	// Default: the standard logger, without repeated lines about an outage.
 	ErrorLog *log.Logger
 	// Log is an alternative to ErrorLog for other types of loggers. It takes a function like log.Print.
 	Log func(...any)
@@ -97,8 +97,8 @@ type Client struct {
 	bearer      *bearer
 	owner       string
 	timeout     time.Duration
-	log         func(...any)
-	logPanic    func(...any)
+	warn        func(...any)
+	logDetail   func(...any)
 	observer    func(context.Context, Observation)
 	waitContext func(context.Context) context.Context
 	// It is nil unless the client belongs to a fake cluster.
@@ -197,7 +197,7 @@ func New(config Config) (*Client, error) {
 	}
 	c.setLogger(config.Log)
 	if limitsConnections(config.HTTPClient) {
-		c.log("the HTTPClient has MaxConnsPerHost. Each wait needs a connection, so waits can block renewals")
+		c.warn("the HTTPClient has MaxConnsPerHost. Each wait needs a connection, so waits can block renewals")
 	}
 	for number, node := range nodes {
 		node.client, node.number = c, number
@@ -221,7 +221,7 @@ func (c *Client) Close() {
 	left := c.cleanUps
 	c.mutex.Unlock()
 	if left > 0 {
-		c.log("closed while locks are still being released; those that are not become free after their TTL: ", left)
+		c.warn("closed while locks are still being released; those that are not become free after their TTL: ", left)
 	}
 	c.closedAt.Store(int64(now()))
 	c.http.closeIdle()

@@ -110,7 +110,7 @@ func (o *order) checkJob() error {
 // finish records how the work has ended, which frees the lock. It records nothing if the work may be incomplete. It
 // returns nil if the result is recorded, and never ErrRefused, which would say that the work has not run.
 func (l *Lock) finish(ctx context.Context, workErr error) error {
-	lease := l.handle.lease
+	lease := l.lease
 	if err := l.Check(); err != nil {
 		return err
 	}

@@ -102,7 +102,7 @@ func (l *lease) markLost(why string) {
 	l.stopRenewals()
 	l.client.cleanUp(nil, l.reportEnd)
 	// Log in another goroutine, because the program's logger may call a method that needs l.mutex.
-	go l.client.log(l.loss)
+	go l.client.warn(l.loss)
 }
 
 func (l *lease) stopRenewals() {
@@ -262,23 +262,6 @@ func (l *lease) markReleased() {
 	l.stopRenewals()
 }
 
-// handleForgotten runs when the garbage collector finds a Lock that the program has not unlocked. The program may want
-// to hold the lock for as long as it runs. So the lock stays held until ctx has ended, and the work has had its time
-// to stop.
-func (l *lease) handleForgotten(ctx context.Context) {
-	if l.check() != nil {
-		return
-	}
-	l.client.log(l.order.names(), ": the lock was leaked, and stays held until its context is cancelled or the process exits; call Unlock")
-	<-ctx.Done()
-	time.Sleep(l.order.stopTime)
-	if l.check() == nil {
-		l.markReleased()
-		l.revokeInBackground("")
-		l.reportEnd()
-	}
-}
-
 // release frees all locks of the lease. If no node confirms this within releaseTimeout, release returns an error, and
 // the client keeps trying in the background.
 //
@@ -315,7 +298,7 @@ func (l *lease) revokeInBackground(undecidedID string) {
 			err = revoke()
 		}
 		if err != nil {
-			l.client.log(l.order.names(), ": any acquired lock becomes free after its TTL: ", err)
+			l.client.warn(l.order.names(), ": any acquired lock becomes free after its TTL: ", err)
 		}
 	})
 }

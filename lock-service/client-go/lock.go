@@ -170,7 +170,7 @@ func Permits(count, limit int) Option {
 	}
 }
 
-// ThroughOutages keeps trying if no node answers, instead of returning ErrUnavailable. The errors go to Config.Log. A
+// ThroughOutages keeps trying if no node answers, instead of returning ErrUnavailable. The errors are logged. A
 // request that is already in the lock's queue keeps trying even without this option. Lead, Once and Record
 // always use it.
 func ThroughOutages() Option { return func(o *order) { o.throughOutages = true } }
@@ -258,7 +258,7 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
 			// Try again.
 		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
-			c.log("still trying: ", err)
+			c.logRepeated(!past.hasBegun, "still trying: ", err)
 			queue, past.hasBegun = true, true
 		default:
 			return nil, o.explain(err)
@@ -389,13 +389,12 @@ func (c *Client) acquire(
 	if c.fake != nil {
 		c.fake.NoteHeld(lease.secret, func() { lease.lose("its lease expired or was revoked") })
 	}
-	handle := &handle{lease}
 	lock = &Lock{
-		handle: handle, ctx: &lockContext{held, handle}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name,
+		lease: lease, ctx: &lockContext{held, lease}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name,
 		updating: make(chan struct{}, 1), valuePosition: answer.Position,
 		attempt: answer.Attempt, previousAttempt: answer.PreviousAttempt,
 	}
-	runtime.SetFinalizer(handle, func(any) { go lease.handleForgotten(held) })
+	lock.leakWarning = runtime.AddCleanup(lock, warnOfLeak, lease)
 	return lock, nil
 }
 
@@ -426,12 +425,13 @@ func (o *order) explain(err error) error {
 
 // Lock is one or several locks that were taken together. It is safe for use by many goroutines.
 type Lock struct {
-	handle *handle
-	ctx    context.Context
-	first  string
-	tokens map[string]int64
-	unlock sync.Once
-	result error
+	lease       *lease
+	ctx         context.Context
+	first       string
+	tokens      map[string]int64
+	unlock      sync.Once
+	result      error
+	leakWarning runtime.Cleanup
 	// Has an element while a call of SetValue sends requests. Only that call uses valuePosition.
 	updating chan struct{}
 	// The position of the grant, or of the last update.
@@ -441,9 +441,14 @@ type Lock struct {
 	previousAttempt RunState
 }
 
-// handle detects forgotten locks. Only a Lock and its context point to the handle. So when the garbage collector
-// finalizes the handle, the program can no longer call Unlock.
-type handle struct{ lease *lease }
+// warnOfLeak runs when the garbage collector finds a Lock that the program has not unlocked. The lock stays held, because
+// the program may rely on it until the process exits.
+func warnOfLeak(l *lease) {
+	if l.check() == nil {
+		// A slow logger must not delay the program's own cleanups.
+		go l.client.warn(l.order.names(), ": the lock was leaked without Unlock, and stays held until this process exits")
+	}
+}
 
 // Context returns a context that ends when the lock is lost or unlocked. It is derived from the context that was given
 // to [Client.Lock], so it has the same values and also ends when that context ends. That does not release the lock.
@@ -452,7 +457,7 @@ func (l *Lock) Context() context.Context { return l.ctx }
 
 // Check returns ErrLost if the lock is lost or unlocked. It reads the clock, so the result is correct even if the whole
 // process was paused until now.
-func (l *Lock) Check() error { return l.handle.lease.check() }
+func (l *Lock) Check() error { return l.lease.check() }
 
 // Name returns the name of the first lock that was acquired. With [Or], this is the lock that you got.
 func (l *Lock) Name() string { return l.first }
@@ -478,14 +483,14 @@ func (l *Lock) TokenOf(name string) int64 {
 // Unlock releases the lock even if ctx has ended. A second call changes nothing and returns the same result.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.unlock.Do(func() {
-		runtime.SetFinalizer(l.handle, nil)
+		l.leakWarning.Stop()
 		lost := l.Check()
-		l.result = l.handle.lease.release(context.WithoutCancel(ctx))
+		l.result = l.lease.release(context.WithoutCancel(ctx))
 		if lost != nil {
 			l.result = lost
 		}
 	})
-	l.handle.lease.reportEnd()
+	l.lease.reportEnd()
 	return l.result
 }
 
@@ -493,11 +498,11 @@ func (l *Lock) Unlock(ctx context.Context) error {
 // lock was lost while the process was paused.
 type lockContext struct {
 	context.Context
-	handle *handle
+	lease *lease
 }
 
 func (c *lockContext) Err() error {
-	_ = c.handle.lease.check()
+	_ = c.lease.check()
 	return c.Context.Err()
 }
 
@@ -534,7 +539,7 @@ func (c *Client) checkSelfDeadlock(ctx context.Context, o *order, refusal error)
 func (c *Client) isBlockedByContext(ctx context.Context, wanted *lockOrder, isObstacle bool) bool {
 	permits := 0
 	for own := innermostLockContext(ctx); own != nil; own = innermostLockContext(own.Context) {
-		lease := own.handle.lease
+		lease := own.lease
 		if lease.client != c || lease.check() != nil {
 			continue
 		}

@@ -69,7 +69,7 @@ func (c *Client) observeWait(ctx context.Context, o *order, wait func(context.Co
 		return nil, err
 	}
 	r.token = lock.tokens[asSent(lock.first)]
-	lease := lock.handle.lease
+	lease := lock.lease
 	r.order = lease.order
 	r.observe(Acquired, lease.heldAt, nil)
 

@@ -3,17 +3,19 @@ package palisade_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
+	"example.invalid/palisade/lock-service/client-go/palisadetest"
 )
 
 func TestConnectionsToASilentNodeAreClosed(t *testing.T) {
@@ -181,49 +183,64 @@ func TestACancelledLockIsNotInTheWayOfTheNext(t *testing.T) {
 	}
 }
 
-func TestAForgottenLockIsReportedAndFreedWhenItsContextEnds(t *testing.T) {
-	node, name := startNode(t), t.Name()
-	lines := make(chan string, 10)
-	config := node.config()
-	config.Log = func(line ...any) { lines <- fmt.Sprint(line...) }
-	c := newClient(t, config)
-	ctx, cancel := context.WithCancel(background)
-	if _, err := c.Lock(ctx, name); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "it is reported", func() bool {
-		runtime.GC()
-		select {
-		case line := <-lines:
-			return strings.Contains(line, "leaked")
-		default:
-			return false
-		}
-	})
-	if len(node.view(t, name).Holders) != 1 {
-		t.Error("a program that runs with the lock for ever has lost it")
-	}
-	cancel()
-	eventually(t, "it is free", func() bool { return len(node.view(t, name).Holders) == 0 })
+// standardLog receives the lines of the standard logger.
+type standardLog struct {
+	mutex sync.Mutex
+	text  strings.Builder
 }
 
-func TestAForgottenLockLeavesItsWorkTheStopTime(t *testing.T) {
-	s := inTurn(t, grantJSON)
-	var isReported atomic.Bool
-	c := newClient(t, palisade.Config{Endpoints: s.urls, Log: func(...any) { isReported.Store(true) }})
+// captureStandardLog does not work in parallel tests.
+func captureStandardLog(t *testing.T) *standardLog {
+	captured, before := &standardLog{}, log.Writer()
+	log.SetOutput(captured)
+	t.Cleanup(func() { log.SetOutput(before) })
+	return captured
+}
+
+func (s *standardLog) Write(line []byte) (int, error) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.text.Write(line)
+}
+
+func (s *standardLog) has(text string) bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return strings.Contains(s.text.String(), text)
+}
+
+func TestAForgottenLockIsReportedAndStaysHeldAfterItsContextHasEnded(t *testing.T) {
+	logged, s := captureStandardLog(t), inTurn(t, oftenJSON)
+	c := patientClient(t, s)
+	unlock(t, take(t, c, "unlocked"))
 	ctx, cancel := context.WithCancel(background)
-	defer cancel()
-	if _, err := c.Lock(ctx, "a", palisade.StopTime(time.Second)); err != nil {
+	_, err := c.Lock(ctx, "a", palisade.StopTime(0))
+	if cancel(); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "it is reported", func() bool {
 		runtime.GC()
-		return isReported.Load()
+		return logged.has("palisade: a: the lock was leaked")
 	})
-	begin := time.Now()
-	cancel()
-	eventually(t, "it is freed", func() bool { return len(s.to("/v1/leases/revoke")) > 0 })
-	if took := time.Since(begin); took < time.Second {
-		t.Error("it was freed after", took)
+	before := len(s.to("/v1/renew"))
+	eventually(t, "it is renewed", func() bool { return len(s.to("/v1/renew")) > before+1 })
+	if len(s.to("/v1/leases/revoke")) != 1 || logged.has("unlocked") {
+		t.Error(s.to("/v1/leases/revoke"))
 	}
+}
+
+func TestALossAndTheErrorOfAFormerLeaderAreLoggedByDefault(t *testing.T) {
+	logged, cluster := captureStandardLog(t), palisadetest.NewFakeCluster(t)
+	terms := 0
+	err := cluster.Client().Lead(background, "leader", func(context.Context, *palisade.Lock) error {
+		if terms++; terms > 1 {
+			return nil
+		}
+		cluster.Lose("leader")
+		return errors.New("the disk is full")
+	})
+	if err != nil || !logged.has("the disk is full") {
+		t.Error(err)
+	}
+	eventually(t, "the loss is logged", func() bool { return logged.has("leader: the lock is lost") })
 }

@@ -16,7 +16,7 @@ func (l *Lock) SetValue(ctx context.Context, text string) error {
 	}
 	err := l.setValue(ctx, text)
 	if hasCode(err, "token_stale") || isLeaseGone(err) {
-		l.handle.lease.lose("its lease no longer holds it (" + err.Error() + ")")
+		l.lease.lose("its lease no longer holds it (" + err.Error() + ")")
 	}
 	if lost := l.Check(); lost != nil {
 		return lost
@@ -26,7 +26,7 @@ func (l *Lock) SetValue(ctx context.Context, text string) error {
 
 // setValue waits for its turn, and sends one update for each lock.
 func (l *Lock) setValue(ctx context.Context, text string) error {
-	lease := l.handle.lease
+	lease := l.lease
 	timeout := time.NewTimer(lease.client.timeout)
 	defer timeout.Stop()
 	select {

@@ -26,12 +26,12 @@ func (c *Client) WithLock(ctx context.Context, name string, work Work, options .
 // run does the work, records its result if it is a job, and releases the lock. isLost says whether this lock was lost.
 // ErrLost alone does not show this, because the work may have acquired and lost another lock.
 func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
-	c, isJob := l.handle.lease.client, l.handle.lease.order.isJob
+	c, isJob := l.lease.client, l.lease.order.isJob
 	var endErr error
 	defer func() {
 		if unlockErr := l.Unlock(ctx); unlockErr != nil && !errors.Is(unlockErr, ErrLost) {
 			// Only log the error. The work is done, and the caller must not repeat it because the release failed.
-			c.log(l.first, ": ", unlockErr)
+			c.warn(l.first, ": ", unlockErr)
 		} else if !isJob { // After finish, Unlock only ends the lease, and its ErrLost says nothing about the work.
 			endErr = unlockErr
 		}
@@ -42,7 +42,7 @@ func (l *Lock) run(ctx context.Context, work Work) (isLost bool, err error) {
 		case err == nil:
 			err = endErr
 		case endErr != nil:
-			c.log(endErr)
+			c.warn(endErr)
 		}
 	}()
 	if err = work(l.Context(), l); isJob {
@@ -88,7 +88,7 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 		}
 		// The loss is already logged, and the bare error of the lock's context adds nothing.
 		if failure := errors.Unwrap(err); failure != nil && failure != context.Canceled {
-			c.log(name, ": the work failed after the leadership was lost: ", failure)
+			c.warn(name, ": the work failed after the leadership was lost: ", failure)
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w, after the leadership was lost", ctx.Err())
@@ -125,15 +125,18 @@ func (f *follower) report(leader *Holder) {
 // follow reports every change of the leader until ctx ends.
 func (f *follower) follow(ctx context.Context) {
 	var leaderToken int64
+	isFailing := false
 	for ctx.Err() == nil {
 		view, err := f.client.view(ctx, f.name)
 		if err != nil {
 			if ctx.Err() == nil {
-				f.client.log("cannot determine the leader of ", f.name, ": ", err)
+				f.client.logRepeated(!isFailing, "cannot determine the leader of ", f.name, ": ", err)
 			}
+			isFailing = true
 			_ = sleep(ctx, time.Second)
 			continue
 		}
+		isFailing = false
 		if len(view.Holders) == 0 && leaderToken != 0 {
 			leaderToken = 0
 			f.report(nil)

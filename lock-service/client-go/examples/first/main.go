@@ -13,7 +13,6 @@ func main() {
 	ctx := context.Background()
 	client, err := palisade.New(palisade.Config{
 		Endpoints: []string{"http://127.0.0.1:7101", "http://127.0.0.1:7102", "http://127.0.0.1:7103"},
-		ErrorLog:  log.Default(),
 	})
 	if err != nil {
 		log.Fatal(err)
