@@ -80,12 +80,15 @@ class Agreement:
             eventually("it runs", lambda: future.running() or future.done())
             return future if not future.done() else Future()
 
+        def start_timer() -> threading.Timer:
+            timer = threading.Timer(10 * PATIENCE, print)
+            timer.start()
+            return timer
+
         was_held: list[bool] = []
-        coroutine, timer, pool = asyncio.sleep(0), threading.Timer(10 * PATIENCE, print), ThreadPool(1)
+        coroutine, pool = asyncio.sleep(0), ThreadPool(1)
         self.addCleanup(pool.close)
         self.addCleanup(coroutine.close)
-        self.addCleanup(timer.cancel)
-        timer.start()
         again = {"max_attempts": 99, "retry_failed": True}
         for make in (
             lambda: coroutine,
@@ -93,13 +96,13 @@ class Agreement:
             Future,
             lambda: [Future()],
             lambda: map(print, "a"),
-            lambda: timer,
+            start_timer,
             submit,
             lambda: self.pool.map(int, "1"),
             lambda: {Future(): "a"},
             lambda: collections.defaultdict(list, a=[Future()]),
             lambda: [("a", Future())],
-            lambda: pool.apply_async(timer.join),
+            lambda: pool.apply_async(time.sleep, [0.5]),
         ):
             with self.subTest(make):
                 self.assertRaises(TypeError, self.once, lambda _, make=make: make(), **again)
@@ -122,6 +125,15 @@ class Agreement:
         for result in (Response(), [Response()], Pages(), iter([1]), zip("ab"), exhausted):
             self.assertIs(self.client.record(self.name, lambda _, result=result: result), result)
         self.assertIn("lease_id", self.client.history(self.name)["last_success"])
+
+    def test_history_gets_only_the_message_of_a_job_error(self) -> None:
+        def work(error: Exception, _: object) -> None:
+            raise error
+
+        errors = (KeyError("a secret"), palisade.JobError("3 failed"), palisade.JobError(), palisade.JobError("\udce9"))
+        for error, stored in zip(errors, ("KeyError", "3 failed", "JobError", "?"), strict=True):
+            self.assertRaises(type(error), self.client.record, self.name, functools.partial(work, error))
+            self.assertEqual(self.client.history(self.name)["holds"][0]["message"], stored)
 
     def test_cursor_of_a_database_is_a_true_result(self) -> None:
         with contextlib.closing(sqlite3.connect(":memory:")) as database:

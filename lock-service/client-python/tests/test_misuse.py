@@ -16,8 +16,6 @@ import tempfile
 import threading
 import unittest
 import uuid
-import warnings
-from collections.abc import Iterator
 from datetime import date, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -42,13 +40,6 @@ def enter(lock: palisade.Lock) -> None:
 async def enter_async(lock: palisade.AsyncLock) -> None:
     async with lock:
         pass
-
-
-@contextlib.contextmanager
-def warnings_as_errors() -> Iterator[None]:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", RuntimeWarning)
-        yield
 
 
 class Idioms(unittest.IsolatedAsyncioTestCase):
@@ -92,72 +83,115 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             async with lost(await self.async_lock(maximum_hold=0.01).acquire()):
                 self.fail("it is lost")
 
-    async def test_with_in_a_helper_warns_at_once_and_the_callers_release_fails(self) -> None:
-        lock = self.lock().acquire()
-        with self.assertWarnsRegex(RuntimeWarning, "not reentrant") as caught:
-            enter(lock)
-        self.assertEqual(caught.filename, __file__)
-        self.assertRaises(palisade.LockLost, lock.check)
-        self.assertRaisesRegex(RuntimeError, "not reentrant", lock.release)
-        lock = await self.async_lock().acquire()
-        with self.assertWarnsRegex(RuntimeWarning, "not reentrant") as caught:
-            await enter_async(lock)
-        self.assertEqual(caught.filename, __file__)
-        with self.assertRaisesRegex(RuntimeError, "not reentrant"):
-            await lock.release()
+    async def test_with_on_a_held_lock_raises_and_leaves_it_to_its_acquirer(self) -> None:
+        def enter_stack(lock: Any) -> None:
+            contextlib.ExitStack().enter_context(lock)
+
+        lock = self.lock()
+        lock.acquire()
+        for form in (enter, enter_stack):
+            self.assertRaisesRegex(RuntimeError, "not reentrant", form, lock)
+            await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "not reentrant", form, lock)
+        with self.assertRaisesRegex(RuntimeError, "with lock.acquire"), lock:
+            self.fail("it is held")
+        self.assertEqual(self.client.fence(self.name, lock.token), "current")
+        lock.release()
+        lock = self.async_lock()
+        await lock.acquire()
+        for form in (enter_async, contextlib.AsyncExitStack().enter_async_context):
+            with self.assertRaisesRegex(RuntimeError, "not reentrant"):
+                await form(lock)
+        self.assertEqual(self.client.fence(self.name, lock.token), "current")
+        await lock.release()
         self.assert_becomes_free()
 
-    async def test_warning_that_is_an_error_leaves_the_lock_to_the_helpers_caller(self) -> None:
-        with warnings_as_errors():
-            lock = self.lock().acquire()
-            self.assertRaises(RuntimeWarning, enter, lock)
-            lock.check()
-            lock.release()
-            lock = await self.async_lock().acquire()
-            with self.assertRaises(RuntimeWarning):
-                await enter_async(lock)
-            lock.check()
-            await lock.release()
+    async def test_lock_that_another_thread_has_acquired_can_be_released_after_wrong_calls(self) -> None:
+        lock = self.lock()
+        await asyncio.to_thread(lock.acquire)
+        for wrong in (functools.partial(enter, lock), lock.acquire, lock.release):
+            self.assertRaises(RuntimeError, wrong)
+        lock.check()
+        lock.release()
+        self.assert_becomes_free()
+
+    async def test_handle_is_the_same_lock_and_serves_one_block(self) -> None:
+        for lock in (self.lock(), self.lock()):
+            lock.note = "the program's own"
+            handle = lock.acquire()
+            self.assertIsInstance(handle, palisade.Lock)
+            self.assertEqual((handle.token, handle.name, handle.note), (lock.token, self.name, lock.note))
+            with handle as entered:
+                for again in (handle, entered):
+                    self.assertRaisesRegex(RuntimeError, "single-use", enter, again)
+                handle.set_value("still held")
+            self.assertRaisesRegex(RuntimeError, "single-use", enter, handle)
+        released = self.lock().acquire()
+        released.release()
+        self.assertRaisesRegex(RuntimeError, "single-use", enter, released)
+
+    async def test_release_of_a_handle_fails_if_its_block_has_released_the_lock(self) -> None:
+        enter(handle := self.lock().acquire())
+        self.assertRaisesRegex(RuntimeError, "not reentrant", handle.release)
+        await enter_async(handle := await self.async_lock().acquire())
+        with self.assertRaisesRegex(RuntimeError, "not reentrant"):
+            await handle.release()
 
     async def test_release_in_finally_keeps_the_error_of_the_work(self) -> None:
-        lock, async_lock = self.lock(), self.async_lock()
-        with warnings_as_errors(), self.assertRaises(KeyError):
+        handle = self.lock().acquire()
+        with self.assertRaises(KeyError):
             try:
-                with lock.acquire():
+                with handle:
                     raise KeyError
             finally:
-                lock.release()
-        with warnings_as_errors(), self.assertRaises(KeyError):
+                handle.release()
+        handle = await self.async_lock().acquire()
+        with self.assertRaises(KeyError):
             try:
-                async with await async_lock.acquire():
+                async with handle:
                     raise KeyError
             finally:
-                await async_lock.release()
+                await handle.release()
         self.assert_becomes_free()
 
-    async def test_other_takeovers_do_not_warn_and_allow_another_release(self) -> None:
-        def acquire() -> Any:
-            return self.lock().acquire()
+    async def test_lock_can_be_released_again_after_the_block_of_its_handle(self) -> None:
+        lock = self.lock()
+        with lock.acquire():
+            pass
+        lock.release()
+        async with contextlib.AsyncExitStack() as stack:
+            lock = await stack.enter_async_context(await self.async_lock().acquire())
+        await lock.release()
+        self.assert_becomes_free()
 
-        def push(stack: contextlib.ExitStack, lock: Any) -> None:
-            stack.enter_context(lock)
+    async def test_wrong_statement_frees_a_lock_to_which_the_program_has_no_reference(self) -> None:
+        async def awaits() -> None:
+            await self.lock().acquire()
 
-        with warnings_as_errors():
-            lock = self.lock().acquire()
-            with lock:
+        async def enters_async() -> None:
+            async with self.lock().acquire():
                 pass
-            lock.release()
-            enter(lock := acquire())
-            lock.release()
-            with contextlib.ExitStack() as stack:
-                push(stack, lock := self.lock().acquire())
-            lock.release()
-            async with contextlib.AsyncExitStack() as async_stack:
-                lock = await async_stack.enter_async_context(await self.async_lock().acquire())
-            await lock.release()
-            await enter_async(lock := await asyncio.ensure_future(self.async_lock().acquire()))
-            await lock.release()
-        self.assert_becomes_free()
+
+        async def enters_blocking() -> None:
+            with await self.async_lock().acquire():
+                pass
+
+        async def enters_in_another_thread() -> None:
+            with await asyncio.to_thread(self.lock().acquire):
+                pass
+
+        for mistake in (awaits, enters_async, enters_blocking, enters_in_another_thread):
+            with self.subTest(mistake.__name__):
+                with self.assertRaisesRegex((TypeError, RuntimeError), "AsyncClient|single-use"):
+                    await mistake()
+                await asyncio.to_thread(self.assert_becomes_free)
+
+    async def test_wrong_statement_leaves_a_lock_to_which_the_program_has_a_reference(self) -> None:
+        lock = self.lock()
+        with self.assertRaises(TypeError):
+            await lock.acquire()
+        lock._lease.poll(0)
+        self.assertEqual(self.client.fence(self.name, lock.token), "current")
+        lock.release()
 
     async def test_other_repeated_releases_do_nothing(self) -> None:
         with self.lock().acquire() as early:
@@ -188,6 +222,11 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([isinstance(self.lock(), kind) for kind in kinds], [True, False])
         self.assertEqual([isinstance(self.async_lock(), kind) for kind in kinds], [False, True])
         self.assertTrue(inspect.iscoroutinefunction(self.async_lock().acquire))
+        handles = (self.lock(shared=True).acquire(), await self.async_lock(shared=True).acquire())
+        self.assertEqual([isinstance(it, kind) for it in handles for kind in kinds], [True, False, False, True])
+        self.assertFalse(inspect.isawaitable(handles[0]))
+        handles[0].release()
+        await handles[1].release()
 
     async def test_looking_for_exit_does_not_free_a_lock_whose_object_is_dropped(self) -> None:
         lock = self.lock()

@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import subprocess
+import sys
 import threading
 import time
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent import futures
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import palisade
 from cluster import PATIENCE, SHORT_TTL, eventually
-from palisade import _call, _lease, _tasks, _threads
+from palisade import _call, _keeper, _lease, _tasks, _threads
 from palisade._request import lease_id
-from test_retries import GRANT, Nodes, Request
+from test_retries import GRANT, OVERLOADED, Nodes, Request
 
 # A release that waits for the network takes this long here, so that a busy machine cannot be mistaken for one.
 LONG = 5 * PATIENCE
@@ -117,3 +120,27 @@ class Releases(unittest.TestCase):
         with self.assert_prompt():
             asyncio.run(release_in_task())
         eventually("all four are revoked", lambda: len({it["lease"] for it in self.nodes.bodies(REVOKE)}) == 4)
+
+
+class Ends(unittest.TestCase):
+    def test_close_waits_while_releases_finish_and_logs_those_that_are_left(self) -> None:
+        clock, counts = [0.0], iter([5, 4, 4, 3, 9, 3, 2])
+        with (
+            mock.patch.object(_keeper, "now", lambda: clock[0]),
+            mock.patch.object(_keeper, "_count_releases", lambda: next(counts)),
+            self.assertLogs("palisade") as logs,
+        ):
+            for _ in _keeper.pauses_until_finished():
+                clock[0] += 0.6 * _keeper.LONGEST_END
+        self.assertEqual(list(counts), [2])
+        self.assertIn("3 releases are not confirmed", "".join(logs.output))
+
+    def test_child_of_multiprocessing_finishes_its_releases(self) -> None:
+        def answer(_: int, path: str, body: Request) -> Any:
+            return (503, {**OVERLOADED, "retry_after_ms": 500}) if len(nodes.bodies(REVOKE)) == 1 else (200, GRANT)
+
+        program = Path(__file__).with_name("programs") / "release_in_child.py"
+        for method in ("fork", "forkserver"):
+            nodes = Nodes(self, 1, answer)
+            subprocess.run([sys.executable, program, nodes.urls[0], method], check=True, timeout=PATIENCE)
+            self.assertEqual(len(nodes.bodies(REVOKE)), 2, method)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -72,8 +71,7 @@ class Renewals(unittest.TestCase):
 
     def test_a_lock_that_no_thread_can_renew_is_logged(self) -> None:
         client = palisade.Client(Nodes(self, 1, lambda *_: (200, LONG)).urls, timeout=PATIENCE)
-        has_ended = mock.patch.object(threading.main_thread(), "is_alive", lambda: False)
-        with has_ended, mock.patch("palisade._keeper.start", return_value=False), self.assertLogs("palisade") as logs:
+        with mock.patch("sys.is_finalizing", return_value=True), self.assertLogs("palisade") as logs:
             self.hold(client, "a")
         self.assertIn("a will not be renewed", "".join(logs.output))
 
@@ -103,7 +101,7 @@ class Renewals(unittest.TestCase):
 
     def test_the_loop_runs_only_while_there_are_locks(self) -> None:
         client = FakeCluster().client(timeout=PATIENCE)
-        is_running = client._cluster.local.keeper._is_running.locked
+        is_running = client._cluster.local.keeper._thread.is_running
         for _ in range(2):
             with client.lock("a", ttl=600):
                 eventually("it runs", is_running)

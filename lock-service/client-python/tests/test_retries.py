@@ -182,7 +182,7 @@ class Retries(unittest.TestCase):
 
     def test_threads_get_their_turns_in_order_however_long_they_wait(self) -> None:
         def wait(number: int) -> None:
-            turn = turns.take(math.inf)
+            turn = turns.take(lambda: math.inf)
             assert turn is not None
             order.append(number)
             turns.give(turn)
@@ -191,7 +191,7 @@ class Retries(unittest.TestCase):
             return len(turns._waiting) == count
 
         turns, order = _threads.Turns(), list[int]()
-        taken = [turn for _ in range(_call.PARALLEL_REQUESTS) if (turn := turns.take(math.inf))]
+        taken = [turn for _ in range(_call.PARALLEL_REQUESTS) if (turn := turns.take(lambda: math.inf))]
         threads = [threading.Thread(target=wait, args=[number], daemon=True) for number in range(10)]
         for count, thread in enumerate(threads, 1):
             thread.start()
@@ -205,14 +205,14 @@ class Retries(unittest.TestCase):
     def test_only_one_thread_replaces_a_lost_turn(self) -> None:
         def switch_threads() -> _threads.Turn:
             with mock.patch.object(_threads, "Turn", new_turn):
-                rivals.append(turns.take(0))
+                rivals.append(turns.take(lambda: 0))
             return new_turn()
 
         turns, rivals, new_turn = _threads.Turns(), list[object](), _threads.Turn
-        taken = [turns.take(0) for _ in range(_call.PARALLEL_REQUESTS)]
+        taken = [turns.take(lambda: 0) for _ in range(_call.PARALLEL_REQUESTS)]
         del taken[0]
         with mock.patch.object(_threads, "Turn", switch_threads):
-            self.assertIsNone(turns.take(0))
+            self.assertIsNone(turns.take(lambda: 0))
         self.assertIsInstance(rivals[0], _threads.Turn)
 
 

@@ -18,6 +18,8 @@ Rare cases:
   `timed out`.
 - The client stops its threads before each fork. If a request hangs, the first fork waits a second for it, and Python
   can warn about forking a multi-threaded process.
+- While locks are held, the client keeps a few idle threads, so that it renews them and reports their loss even at the
+  process's limit of threads. There, up to 8 `lost` callbacks run at once.
 - `Client` ignores the frozen time of freezegun and time-machine.
 - With `transport`, the client's threads drop httpcore's debug records, so that a stuck log handler stops no renewal.
 - With gevent and gunicorn's `--preload`, apply gevent's monkey patching first, or Django's own database connections

@@ -15,6 +15,7 @@ import contextlib
 import functools
 import inspect
 import logging
+import operator
 import os
 import queue
 import sys
@@ -32,10 +33,12 @@ FAILURES = (Exception, asyncio.CancelledError)
 CHECK_INTERVAL = 0.25
 # The longest time that a fork waits for the client's threads.
 LONGEST_FORK_DELAY = 1.0
+# How often an idle reserve checks whether it is still wanted, if nobody wakes it.
+RESERVE_INTERVAL = 1.0
 # Has one item for each further warning that may be written at the same time. If no item is left, the log handlers are
 # stuck, and new warnings are dropped.
 _warning_slots = deque(range(100))
-# Has an item for each background job that `close` and the end of the process wait for.
+# Has an item for each observation that `close` and the end of the process wait for.
 unfinished: set[object] = set()
 # The threads that `start` has started. The value says whether the thread will take long.
 _threads: dict[int, Callable[[], object]] = {}
@@ -51,6 +54,14 @@ if sys.platform == "linux":
     now = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 elif sys.platform == "darwin":
     now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+
+class _Pause:
+    # Whether the resident threads must end, because the process is about to fork.
+    is_on = False
+
+
+pause = _Pause()
 
 
 def start(function: Callable[[], object], is_long: Callable[[], object] = lambda: False) -> bool:
@@ -80,10 +91,95 @@ def start(function: Callable[[], object], is_long: Callable[[], object] = lambda
     return True
 
 
-def start_or_call(function: Callable[[], object]) -> None:
-    """Like `start`, but calls the function in this thread if there can be no other."""
-    if not start(function):
-        function()
+class Resident:
+    """A thread that runs `loop` while `is_needed`. `loop` returns when that is no longer so."""
+
+    def __init__(self, loop: Callable[[], object], is_needed: Callable[[], object]) -> None:
+        self._loop, self._is_needed = loop, is_needed
+        # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
+        self._mutex = _thread.allocate_lock()
+        self.is_running = self._mutex.locked
+
+    def ensure(self) -> bool:
+        """Call this after `is_needed` has become true. Returns False if the thread cannot be started."""
+        return self.is_running() or start(self._run, is_long=lambda: not pause.is_on)
+
+    def _run(self) -> None:
+        while self._mutex.acquire(blocking=False):
+            try:
+                self._loop()
+            finally:
+                self._mutex.release()
+            # Check after the release, because `ensure` starts no thread while the mutex is locked.
+            if not self._is_needed():
+                return
+
+
+class Reserve:
+    """Threads that are started in advance, for jobs that must run even if the process can start no further thread."""
+
+    def __init__(self, size: int = 1) -> None:
+        self._size = size
+        self.reset()
+
+    def reset(self) -> None:
+        self._is_wanted: Callable[[], object] = lambda: False
+        self._is_filled = False
+        self._jobs: deque[Callable[[], object]] = deque()
+        self._bells: set[Mailbox[bool]] = set()
+        self._threads = [Resident(self._serve, self._is_needed) for _ in range(self._size)]
+
+    def fill(self, is_wanted: Callable[[], object], count: int = 1) -> bool:
+        """Keeps up to `count` threads while `is_wanted`. Returns False if they cannot be started."""
+        self._is_wanted = is_wanted
+        is_complete = all(thread.ensure() for thread in self._threads[:count])
+        self._is_filled = is_complete and count > 0
+        return is_complete
+
+    def start(self, job: Callable[[], object]) -> None:
+        """Runs a function of the client in a new thread, or else in the reserve."""
+        if not start(job):
+            self.submit(job)
+
+    def submit(self, job: Callable[[], object]) -> None:
+        """Without a reserve, as while Python exits, the caller runs the job."""
+        self._jobs.append(job)
+        self.wake()
+        # A thread that has just been started does not run yet.
+        has_thread = any(thread.is_running() for thread in self._threads) or (self._is_filled and self._is_wanted())
+        if sys.is_finalizing() or not has_thread:
+            self._run_jobs()
+
+    def wake(self) -> None:
+        for bell in self._bells.copy():
+            bell.put(True)
+
+    def _is_needed(self) -> object:
+        return self._jobs or self._is_wanted()
+
+    def _serve(self) -> None:
+        bell: Mailbox[bool] = Mailbox()  # Created in this thread, which may be a greenlet.
+        self._bells.add(bell)
+        try:
+            while self._is_needed():
+                self._run_jobs()
+                if self._is_wanted():
+                    bell.get(RESERVE_INTERVAL)
+        finally:
+            self._bells.discard(bell)
+
+    def _run_jobs(self) -> None:
+        while job := _take(self._jobs):
+            job()
+
+
+# For all that is less urgent than renewals and losses: releases in the background, warnings and observers.
+chores = Reserve()
+
+
+def has_free_thread() -> bool:
+    started: Mailbox[bool] = Mailbox()
+    return start(lambda: started.put(True)) and bool(started.get(LONGEST_FORK_DELAY))
 
 
 def is_background() -> bool:
@@ -125,23 +221,34 @@ def call_safely[T](name: str, callback: Callable[[T], object], argument: T) -> N
         log.exception("%s has failed", name)
 
 
-def call_in_thread(name: str, function: Callable[..., object], *arguments: Any) -> None:
-    """Calls a function of the program in a new thread, because the function may block."""
-    # `Thread.start` waits for mutexes of `threading`, so call it in yet another thread.
-    start(threading.Thread(target=function, args=arguments, name=name, daemon=True).start)
-
-
-def call_in_thread_or_here(name: str, function: Callable[[], object]) -> None:
-    """Like `call_in_thread`, but calls the function in this thread if there can be no other."""
+def call_in_thread(
+    name: str, function: Callable[[], object], otherwise: Callable[[Callable[[], object]], object] = chores.submit
+) -> None:
+    """Calls a function of the program in a new thread, because it may block. Without one, `otherwise` runs it."""
+    borrowing = functools.partial(_lend_thread, function)
 
     def start_thread() -> None:
         try:
             threading.Thread(target=function, name=name, daemon=True).start()
-        except RuntimeError:  # Python has begun to exit in the meantime.
-            function()
+        except RuntimeError:
+            borrowing()
 
+    # `Thread.start` waits for mutexes of `threading`, so call it in yet another thread.
     if not start(start_thread):
+        otherwise(borrowing)
+
+
+def _lend_thread(function: Callable[[], object]) -> None:
+    """Runs a function of the program as if it had a thread of its own: it may use the client, and call `sys.exit`."""
+    thread = threading.get_ident()
+    if (is_long := _threads.pop(thread, None)) is None:
         function()
+        return
+    try:
+        with contextlib.suppress(SystemExit):
+            function()
+    finally:
+        _threads[thread] = is_long
 
 
 def call_in_thread_and_wait(name: str, function: Callable[..., object], *arguments: Any) -> None:
@@ -154,7 +261,7 @@ def call_in_thread_and_wait(name: str, function: Callable[..., object], *argumen
         finally:
             returned.put(None)
 
-    call_in_thread(name, call)
+    call_in_thread(name, call, operator.call)
     returned.get()
 
 
@@ -186,7 +293,7 @@ class Mailbox[T]:
 class Workers:
     """Runs jobs in their order, in a limited number of threads. A thread ends when no job is left."""
 
-    def __init__(self, count: int, start_thread: Callable[[Callable[[], None]], object] = start_or_call) -> None:
+    def __init__(self, count: int, start_thread: Callable[[Callable[[], None]], object] = chores.start) -> None:
         self._start_thread = start_thread
         self.waiting: deque[Callable[[], object]] = deque()
         # Has one item for each further thread that may run jobs.
@@ -236,6 +343,7 @@ def _begin_child() -> None:
     _warning_slots = deque(range(100))
     _threads.clear()
     unfinished.clear()
+    chores.reset()
 
 
 if hasattr(os, "register_at_fork"):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import random
 
-from ._background import now, warn
+from ._background import CHECK_INTERVAL, now, warn
 from ._delivery import FOREIGN, PROXY_LOGIN, Delivery, Response, no_answer
 from ._errors import Refused, RefusedForNow, Unavailable
 from ._nodes import NoAnswer, Node, Nodes
@@ -64,6 +64,8 @@ class Call:
         self._headers = {} if self._is_renewal else header(request.traceparent)
         self._called = self._ready_at = now()
         self._ends_at = math.inf if request.until is None else request.until
+        if request.patience is not None:
+            self._ends_at = self._called + request.patience
         self._round_limit = request.attempt or ATTEMPT
         self._pause, self._pause_limit = 0.0, FIRST_PAUSE
         self._failures: dict[Node, NoAnswer] = {}
@@ -94,9 +96,25 @@ class Call:
             return min(random.uniform(0.02, 0.1), left)
         return 0.0
 
+    def queue_until(self) -> float:
+        """When to stop waiting for a turn. Ask again then, because a release waits while the cluster serves others."""
+        request = self._request
+        if request.patience is None:
+            return request.until or math.inf
+        request.busy_until = min(self._stalls_at(request.patience), request.deadline - CHECK_INTERVAL)
+        return request.busy_until
+
+    def _stalls_at(self, patience: float) -> float:
+        return max(self._called, self._nodes.served_at) + patience
+
     def next_delivery(self) -> Delivery:
-        time, nodes = now(), self._nodes
-        if self._request.until is None:
+        time, nodes, request = now(), self._nodes, self._request
+        if request.patience is not None:
+            # Only half of the time until the deadline, because connecting may take as long as the response.
+            latest = (time + request.deadline) / 2 if time < self.queue_until() else time
+            own = self._ends_at + time - self._ready_at
+            self._ends_at = request.busy_until = min(own, self._stalls_at(request.patience), latest)
+        elif request.until is None:
             # The wait for a turn does not count against the timeout. But if that wait was longer than the timeout and
             # the cluster has been failing for as long, give up at once.
             queued = time - self._ready_at
@@ -150,7 +168,7 @@ class Call:
 
     def record_failure(self, delivery: Delivery, failure: NoAnswer) -> None:
         self._nodes.record_failure(delivery.node, delivery.began, failure)
-        if self._request.until is None:
+        if self._request.until is None and self._request.patience is None:
             # A busy machine can pause this process. This time does not count against the timeout either.
             self._ends_at += max(now() - delivery.began - delivery.limit, 0)
         self._plan_retry(delivery, failure)

@@ -39,7 +39,7 @@ from ._cluster import Cluster
 from ._election import Candidacy, Follower, view_request
 from ._errors import LockHeld, Refused, Stopped
 from ._history import History, history_request
-from ._keeper import LONGEST_END, is_finishing, wait_until_finished
+from ._keeper import pauses_until_finished, wait_until_finished
 from ._lease import Lease, Options, Stop
 from ._lock import AsyncLock, BaseLock, Lock, Lost
 from ._login import find_cluster
@@ -51,7 +51,6 @@ from ._secret import hides_arguments
 from ._settings import Credentials, Endpoint, choose_schemes, parse_endpoints
 from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
-from ._work import refuse_coroutine
 
 if TYPE_CHECKING:
     import httpx
@@ -201,7 +200,7 @@ class BaseClient[L: BaseLock]:
         stop_time: how long your work needs to stop after the lock is lost. If renewals fail, the lock counts as lost
             earlier by this time.
         through_outages: keep trying until `timeout` if no node answers, instead of raising `Unavailable`.
-        lost: a function that is called with the `LockLost` error if the lock is lost. `Client` calls it in a new
+        lost: a function that is called with the `LockLost` error if the lock is lost. `Client` calls it in another
             thread, and `AsyncClient` calls it in the asyncio loop.
         traceparent: the W3C trace context to send. By default, the client uses OpenTelemetry's current span, if there
             is one.
@@ -318,6 +317,11 @@ class Client(BaseClient[Lock]):
 
         If the decorated function has a parameter `lock`, it receives the lock object. Callers do not pass this
         parameter. Type checkers know the other parameters only if `lock` is the first, or follows `self`.
+
+        The function must finish before it returns. The call raises `TypeError` if it returns a coroutine, an unstarted
+        generator, a `map` or `filter` object, a pending `Future`, or a running thread or process, even inside a list or
+        dict. First it cancels futures and timers, and keeps the lock until all that runs has ended. Other lazy objects,
+        such as `Pool.imap` or a Django `QuerySet`, are not detected.
         """
         lock_options = _decorator_options(name, skip, options)
 
@@ -329,7 +333,7 @@ class Client(BaseClient[Lock]):
                 lock = self.lock(name(*arguments, **named) if callable(name) else name, **lock_options)
                 try:
                     with lock:
-                        return refuse_coroutine(call_with(lock, arguments, named))
+                        return lock._ended(call_with(lock, arguments, named))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
                         return None
@@ -387,7 +391,7 @@ class Client(BaseClient[Lock]):
         The leader is the holder of the lock `name`. If the process loses the leadership, this method waits and calls
         `work` again. `work` must stop when the leadership is lost, so it should call `check` often.
         An `Exception` after a loss is only logged. The lease is revoked when `work` returns or raises, so `work` must
-        first wait for the threads that it uses.
+        first wait for the threads that it uses. If it returns unfinished work, the rules of `with_lock` apply.
 
         value: a text that the leader publishes, such as its address. `work` can change it with `set_value`.
         owner, metadata: as for `lock`.
@@ -409,7 +413,7 @@ class Client(BaseClient[Lock]):
                 candidacy.adopt(leadership._lease)
                 try:
                     with leadership:
-                        return refuse_coroutine(work(leadership))
+                        return leadership._ended(work(leadership))
                 except FAILURES as error:
                     if isinstance(error, Stopped) and not leadership._lease.tokens:
                         return None
@@ -439,10 +443,8 @@ class Client(BaseClient[Lock]):
         The job history records the type name of an exception, or the message of a `JobError`. `KeyboardInterrupt` and
         `sys.exit` are interruptions. If `stop` is set when `work` returns, this method raises `Stopped`.
 
-        `work` must finish before it returns. The attempt fails with `TypeError` if `work` returns a coroutine, an
-        unstarted generator, a `map` or `filter` object, a pending `Future`, or a running thread or process, even inside
-        a list or dict. Futures are cancelled or awaited first, but anything else keeps running without the lock. Other
-        lazy objects, such as `Pool.imap` or a Django `QuerySet`, are not detected, and count as a success.
+        `work` must finish before it returns. Otherwise the attempt fails with `TypeError`, as `with_lock` explains. It
+        also fails if `work` returns a future that has failed.
 
         A Celery task that retries this call needs `retry_failed=True`, or each retry raises `RunFailed` without calling
         `work`. Also set `max_attempts` to the task's `max_retries + 1`.
@@ -494,11 +496,11 @@ class Client(BaseClient[Lock]):
         return Events(self._cluster.threads, self._stream(name, prefix, after))
 
     def close(self) -> None:
-        """Waits a few seconds for locks that are being freed and for the observer, and closes idle connections.
+        """Waits for locks that are being freed and for the observer, and closes idle connections.
 
-        The same happens automatically when the process ends. Both wait up to 3 s. During an outage, calls that still
-        run then fail with `Unavailable`. Otherwise they continue, also through later outages. Held locks and later
-        calls work as before.
+        The same happens automatically when the process ends. Both stop waiting when no release has finished for 3 s,
+        and log how many are left. During an outage, calls that still run then fail with `Unavailable`. Otherwise they
+        continue, also through later outages. Held locks and later calls work as before.
         """
         threads = self._cluster.threads()
         wait_until_finished()
@@ -549,7 +551,7 @@ class AsyncClient(BaseClient[AsyncLock]):
                 lock = self.lock(name(*arguments, **named) if callable(name) else name, **lock_options)
                 try:
                     async with lock:
-                        return await lock._run_in_this_task(call_with(lock, arguments, named))
+                        return await lock._run_in_block(call_with(lock, arguments, named))
                 except LockHeld:
                     if skip and not lock._lease.tokens:
                         return None
@@ -653,9 +655,8 @@ class AsyncClient(BaseClient[AsyncLock]):
 
     async def close(self) -> None:
         """Like `Client.close`."""
-        until = now() + LONGEST_END
-        while is_finishing() and now() < until:
-            await asyncio.sleep(0.01)
+        for pause in pauses_until_finished():
+            await asyncio.sleep(pause)
         self._cluster.nodes.closed_at = now()
         await self._cluster.tasks().close()
         self._cluster.local.background.close()

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import os
 
-from ._background import Workers, call_in_thread_or_here, is_background
+from ._background import Workers, call_in_thread, is_background
 from ._connections import Connections
 from ._keeper import Keeper
 from ._nodes import Nodes
@@ -23,7 +23,7 @@ class Local:
         # Background jobs have their own connections and need no turns, so that the program's calls cannot delay them.
         self.background = Threads(nodes, own or Connections())
         self.keeper = Keeper(nodes, self.background)
-        self.observations = Workers(1, functools.partial(call_in_thread_or_here, "palisade-observer"))
+        self.observations = Workers(1, functools.partial(call_in_thread, "palisade-observer"))
 
     def close(self) -> None:
         self.threads.close()

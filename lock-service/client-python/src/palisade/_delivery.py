@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ._background import CHECK_INTERVAL, Mailbox, now
+from ._names import Lookup
 from ._nodes import Address, NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request, is_answer_to, is_from_palisade
 from ._secret import Secret
@@ -79,7 +80,9 @@ class Delivery:
         self._connect, self.body_limit = min(limit, LONGEST_CONNECT), min(limit, LONGEST_BODY)
         host = self.route.proxy.host if self.route.proxy else node.endpoint.host
         # The program's own transport resolves names itself.
-        self._lookup = nodes.names.look_up(host, self._connect) if self.route.transport is None else None
+        self._lookup: Lookup | None = None
+        if self.route.transport is None:
+            self._lookup = nodes.names.look_up(host, self._connect, all(it.failure for it in nodes.all))
 
     def pause(self) -> float:
         """Returns how long to wait for DNS before asking again, or 0 if `targets` can be called."""

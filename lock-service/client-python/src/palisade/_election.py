@@ -89,8 +89,8 @@ class Follower:
         self.pause()
         stream = Stream({"lock": self._name}, None)
         events = self._events = Events(lambda: self._cluster.local.background, stream)
-        if self in pausables:
-            start(functools.partial(self._follow, stream, events))
+        if self in pausables and not start(functools.partial(self._follow, stream, events)):
+            warn("cannot start the thread that calls on_leader for %s", self._name)
 
     def _follow(self, stream: Stream, events: Events) -> None:
         try:

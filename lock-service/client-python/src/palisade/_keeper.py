@@ -1,7 +1,8 @@
 """The loop that renews all leases of a client, and notices their losses.
 
 Its thread only reads the clock, and leaves requests and the program's functions to other threads. It never waits for a
-mutex that another thread uses. So nothing that is slow delays a renewal, or the report of a loss.
+mutex that another thread uses. So nothing that is slow delays a renewal, or the report of a loss. In case the
+process reaches its limit of threads, the threads for that are started in advance.
 """
 
 from __future__ import annotations
@@ -10,19 +11,24 @@ import _thread
 import atexit
 import contextlib
 import functools
+import math
 import os
-import threading
+import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Protocol
 
 from ._background import (
     CHECK_INTERVAL,
+    Reserve,
+    Resident,
     Workers,
+    chores,
+    has_free_thread,
     log,
     now,
+    pause,
     start,
-    start_or_call,
     unfinished,
     wait_for_threads,
     warn,
@@ -39,7 +45,9 @@ from ._threads import Threads
 
 # How many leases the background ends at the same time.
 PARALLEL_RELEASES = 16
-# How long `close`, or a process that ends, waits for the leases that are being freed.
+# At the limit of threads, how many `lost` callbacks can run at the same time.
+PARALLEL_CALLBACKS = 8
+# How long `close`, or a process that ends, waits for the next of the leases that are being freed.
 LONGEST_END = 3.0
 # How often the loop probes the nodes at which requests wait.
 PROBE_INTERVAL = 1.0
@@ -48,7 +56,7 @@ PROBE_INTERVAL = 1.0
 CHECKS_PER_SECOND = 2_500
 # The shortest pause between two checks. Thousands of leases could otherwise leave little time for the requests.
 SHORTEST_PAUSE = 0.04
-NO_THREAD = "cannot start the thread that renews locks"
+NO_THREAD = "cannot start the threads that renew locks"
 
 
 class Pausable(Protocol):
@@ -62,7 +70,10 @@ class Pausable(Protocol):
 pausables: set[Pausable] = set()
 # The keepers that have leases.
 _keepers: set[Keeper] = set()
-_is_paused = False
+# Has an item for each lease that the background is ending.
+_ending: set[int] = set()
+# The process in which `_finish_process` was last registered.
+_registered_in = os.getpid()
 
 
 class Keeper:
@@ -75,38 +86,55 @@ class Keeper:
         self.leases: dict[str, Lease] = {}
         # The locks that the background is freeing, and until when a new request for them should wait for that.
         self.freeing: dict[str, float] = {}
-        # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
-        self._is_running = _thread.allocate_lock()
+        # The secrets of the leases whose `lost` callback needs a thread.
+        self._with_callback: set[str] = set()
+        self._thread = Resident(self._run, self._is_needed)
+        self._renewals, self.callbacks = Reserve(), Reserve(PARALLEL_CALLBACKS)
         # Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
         self._bell = _thread.allocate_lock()
         self._next_check = self._next_probe = 0.0
+        _register_in_child()
 
     def add(self, secret: str, lease: Lease) -> None:
         """Watches a lease until it is removed."""
-        global _is_paused
         self.leases[secret] = lease
+        if lease.has_callback:
+            self._with_callback.add(secret)
         _keepers.add(self)
-        _is_paused = False
+        pause.is_on = False
         if not self.resume():
-            if threading.main_thread().is_alive():
-                del self.leases[secret]
+            if not sys.is_finalizing():
+                lease.forget_secret()
                 raise RuntimeError(NO_THREAD)
-            # While Python exits, it may start no thread. A lock then lasts until its first deadline. `warn` would need
-            # a thread too.
+            # While Python exits, it may start no thread. A lock then lasts until its first deadline.
             log.warning("%s, so %s will not be renewed", NO_THREAD, lease.options.names)
 
     def remove(self, secret: str) -> None:
         self.leases.pop(secret, None)
+        self._with_callback.discard(secret)
 
     def end_later(self, requests: list[Request], retry: Retry | None = None, held: Collection[str] = ()) -> None:
         """Sends the requests that end a lease, in the background. Calls `retry` if no node responds."""
-        unfinished.add(id(requests))
+        _ending.add(id(requests))
         self.freeing.update(dict.fromkeys(held, now() + LONGEST_END))
         self._releases.submit(functools.partial(self._end, requests, retry, held))
 
     def resume(self) -> bool:
-        """Starts the thread if it is needed. Returns False if that is impossible."""
-        return not self.leases or self._is_running.locked() or start(self._run, is_long=lambda: not _is_paused)
+        """Starts the threads if they are needed. Returns False if that is impossible."""
+        return not self.leases or (
+            self._thread.ensure()
+            and self._renewals.fill(self._is_needed)
+            and self.callbacks.fill(self._is_needed, len(self._with_callback))
+            and chores.fill(_is_any_needed)
+        )
+
+    def resume_after_fork(self) -> None:
+        """If the threads' places have been taken meanwhile, the locks are lost, and the program must learn that."""
+        if self.leases and not self._thread.ensure():
+            for lease in list(self.leases.values()):
+                lease.end_grant(f"{NO_THREAD} after a fork")
+                lease.poll(now())
+        self.resume()  # Without a reserve, the keeper's thread does that work itself.
 
     def check_by(self, time: float) -> None:
         """Makes sure that the loop checks all leases at this time at the latest."""
@@ -114,22 +142,22 @@ class Keeper:
             with contextlib.suppress(RuntimeError):  # It is already released.
                 self._bell.release()
 
+    def _is_needed(self) -> bool:
+        return bool(self.leases) and not pause.is_on
+
     def _run(self) -> None:
-        # Check again after the release, because `resume` starts no thread while the mutex is locked.
-        while self.leases and not _is_paused and self._is_running.acquire(blocking=False):
-            try:
-                self._loop()
-            finally:
-                self._is_running.release()
+        self._loop()
         # In this order, a lease that is added just now is not missed.
         if not self.leases:
             _keepers.discard(self)
         if self.leases:
             _keepers.add(self)
+        for reserve in (self._renewals, self.callbacks, chores):
+            reserve.wake()
 
     def _loop(self) -> None:
         allocate, is_woken = None, True
-        while self.leases and not _is_paused:
+        while self._is_needed():
             if allocate is not _thread.allocate_lock:
                 # gevent can replace this function at any time. Its greenlets run only while we wait for its own mutex.
                 allocate = _thread.allocate_lock
@@ -147,7 +175,7 @@ class Keeper:
         self._next_probe = time + PROBE_INTERVAL
         for node in self._nodes.all:
             if time - node.waited_at < PROBE_INTERVAL and time >= node.probing_until:
-                start_or_call(functools.partial(self._probe, node))
+                start(functools.partial(self._probe, node))  # Without a probe, a wait only ends later.
 
     def _check_leases(self) -> None:
         time = now()
@@ -158,7 +186,7 @@ class Keeper:
         batches = gather_batches(leases, time)
         full_requests = count_full_requests(batches)
         for batch in batches:
-            start_or_call(functools.partial(self._renew, batch, full_requests))
+            self._renewals.start(functools.partial(self._renew, batch, full_requests))
         self._next_check = min([next_check, *[lease.renew_at for lease in leases]])
 
     def _renew(self, batch: list[Ticket], full_requests: int) -> None:
@@ -183,7 +211,7 @@ class Keeper:
         finally:
             for name in held:
                 self.freeing.pop(name, None)
-            unfinished.discard(id(requests))
+            _ending.discard(id(requests))
 
     def _probe(self, node: Node) -> None:
         """Nothing else detects a hung node, whose connections stay open."""
@@ -199,37 +227,54 @@ class Keeper:
         node.probing_until = 0.0
 
 
-def is_finishing() -> bool:
-    """Whether leases are being freed, or observers have not heard everything yet."""
+def _is_any_needed() -> bool:
+    return not pause.is_on and any(keeper.leases for keeper in _keepers.copy())
+
+
+def _count_releases() -> int:
     leases = (lease for keeper in _keepers.copy() for lease in list(keeper.leases.values()))
-    return bool(unfinished) or any(not lease.is_wanted for lease in leases)
+    return len(_ending) + sum(not lease.is_wanted or lease.is_abandoned for lease in leases)
+
+
+def pauses_until_finished() -> Iterator[float]:
+    """Gives the pauses to make while leases are being freed, or observers have not heard everything yet.
+
+    Only a new minimum of pending releases extends the wait. Otherwise, a busy client could extend it for ever.
+    """
+    fewest, until = math.inf, 0.0
+    while (pending := _count_releases()) or unfinished:
+        if pending < fewest:
+            fewest, until = pending, now() + LONGEST_END
+        elif now() >= until:
+            if pending:
+                log.warning("%s releases are not confirmed, so their locks may stay held for their TTL", pending)
+            return
+        yield 0.01
 
 
 def wait_until_finished() -> None:
-    until = now() + LONGEST_END
-    while is_finishing() and now() < until:
-        time.sleep(0.01)
+    for seconds in pauses_until_finished():
+        time.sleep(seconds)
 
 
 def _pause() -> None:
     """Ends the threads before a fork."""
-    global _is_paused
     for each in pausables.copy():
         each.pause()
+    # At the limit of threads, the child would take the place of a keeper's thread.
+    may_end = not _is_any_needed() or has_free_thread()
     # The keepers' threads end last, and only if the others have ended. So a job that hangs does not stop them.
-    if wait_for_threads():
-        _is_paused = True
+    if wait_for_threads() and may_end:
+        pause.is_on = True
         for keeper in _keepers.copy():
             keeper.check_by(0)
         wait_for_threads()
 
 
 def _resume() -> None:
-    global _is_paused
-    _is_paused = False
+    pause.is_on = False
     for keeper in _keepers.copy():
-        if not keeper.resume():
-            log.warning("%s after a fork, so they will be lost", NO_THREAD)
+        keeper.resume_after_fork()
     for each in pausables.copy():
         each.resume()
 
@@ -239,6 +284,16 @@ def _begin_child() -> None:
     while _keepers:
         _keepers.pop().leases.clear()
     pausables.clear()
+    _ending.clear()
+
+
+def _register_in_child() -> None:
+    """`multiprocessing` removes the exit handlers that its forked children inherit."""
+    global _registered_in
+    processes = sys.modules.get("multiprocessing.process")
+    if _registered_in != os.getpid() and processes and processes.parent_process():
+        _registered_in = os.getpid()
+        atexit.register(_finish_process)
 
 
 def _finish_process() -> None:

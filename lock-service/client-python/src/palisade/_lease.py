@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import math
 import os
 from collections.abc import Callable, Collection, Iterator
@@ -11,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from ._background import CHECK_INTERVAL, Workers, call_in_thread, now, warn
+from ._block import Block
 from ._errors import JobError, LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._exchange import LONGEST_OVERTIME
 from ._observer import Observer, Reporter
@@ -120,6 +122,8 @@ class Lease:
         # Called once, in the keeper's thread, if the lock is lost. Must not block. It tells the program first, and then
         # calls `report_end`.
         self.on_loss: Callable[[Lease, LockLost], object] = lambda *_: None
+        # Whether `on_loss` needs a thread for a callback of the program.
+        self.has_callback = False
         # False after the caller has finished with the lock, or was interrupted. If the caller does not manage to end
         # the lease itself, the keeper ends it.
         self.is_wanted = True
@@ -130,11 +134,14 @@ class Lease:
         # The tasks that are cancelled if the lock is lost, and whether that has happened.
         self.work: set[asyncio.Future[Any]] = set()
         self.has_cancelled_work = False
+        self.block: Block | None = None
         # A weak reference, which returns None after the lock object has been deleted. A finalizer is not used, because
         # it would swallow the exceptions of signal handlers. Such an exception can also keep Python from calling
         # `__exit__`.
         self.lock_ref: Callable[[], object] = lambda: True
-        # The `with` statement that has a reference to the lock object. If the object is deleted, its block has ended.
+        # Whether the lock is freed if its object is deleted: its `with` block has then ended, or has failed to begin.
+        self.ends_with_object = False
+        # The `with` statement that holds the lock.
         self.statement: Statement | None = None
         self.tokens: dict[str, int] = {}
         # What the grant says about the run.
@@ -176,6 +183,8 @@ class Lease:
         self._failure = ""
         # Until this time, the caller tries to end the lease, and the keeper does not interfere.
         self._caller_ends_until = 0.0
+        # The caller's requests for that. Their time in the client's queue extends it.
+        self._caller_sends: list[Request] = []
         self._unwanted_since = math.inf
         # The result of a job, while the caller sends it. If the caller is interrupted, the lease's end sends it.
         self._result: Json | None = None
@@ -215,6 +224,15 @@ class Lease:
         except LockLost:
             return self._loss != RELEASED
         return False
+
+    def check_not_lost(self) -> None:
+        """Like `check`, but the program may have released the lock."""
+        if self.is_lost:
+            self.check()
+
+    @property
+    def is_abandoned(self) -> bool:
+        return self.ends_with_object and self.lock_ref() is None
 
     def report_end(self, error: BaseException | None = None) -> None:
         """Tells the observer, once, how the wait or the hold has ended. `error` is why a wait has failed."""
@@ -277,7 +295,7 @@ class Lease:
     def poll(self, time: float) -> float:
         """Ends an unwanted lease, or reports a lost lock. Returns the time at which it must be called again."""
         if self.lock_ref() is None and self.is_wanted:
-            if self.statement is not None:
+            if self.ends_with_object:
                 self.is_wanted = False
             else:
                 # The program may want to hold the lock for as long as it runs.
@@ -299,11 +317,13 @@ class Lease:
     def _end_unwanted(self, time: float) -> float:
         # Wait a moment, because the caller may be about to end the lease itself.
         self._unwanted_since = min(self._unwanted_since, time)
-        end_at = max(self._unwanted_since + CHECK_INTERVAL, self._caller_ends_until)
+        busy_until = (request.busy_until + LONGEST_OVERTIME for request in self._caller_sends)
+        end_at = max(self._unwanted_since + CHECK_INTERVAL, self._caller_ends_until, *busy_until)
         if time < end_at:
             return end_at
         if self.reporter.is_open:
-            call_in_thread("palisade-observer", self.report_end, self.loss_error("it is no longer wanted"))
+            report = functools.partial(self.report_end, self.loss_error("it is no longer wanted"))
+            call_in_thread("palisade-observer", report)
         self.end_later()
         return math.inf
 
@@ -439,7 +459,9 @@ class Lease:
         self._result, until = body, now() + limit
         # In this order, so that the keeper neither ends the lease nor reports a loss.
         self._caller_ends_until, self.is_wanted, self._loss = until + LONGEST_OVERTIME, False, RELEASED
-        return Request("/v1/finish", body, until=until, traceparent=self.options.traceparent)
+        request = Request("/v1/finish", body, patience=limit, traceparent=self.options.traceparent)
+        self._caller_sends = [request]
+        return request
 
     def record_finish(self) -> None:
         self._result = None
@@ -472,12 +494,14 @@ class Lease:
             yield []
             return
         self._loss = self._loss or RELEASED
-        # Only half of the time, because an attempt may need as long for connecting as for the response.
-        left = (self.deadline - now()) / 2 if self.tokens else math.inf
-        until = now() + min(LONGEST_RELEASE, self._call_timeout, left)
-        self._caller_ends_until = until + LONGEST_OVERTIME
+        patience, deadline = min(LONGEST_RELEASE, self._call_timeout), self.deadline if self.tokens else math.inf
+        self._caller_ends_until = min(now() + patience, deadline) + LONGEST_OVERTIME
         try:
-            yield self._end_requests(self.secret, now(), until, self.options.traceparent)
+            self._caller_sends = [
+                Request(path, body, patience=patience, deadline=deadline, traceparent=self.options.traceparent)
+                for path, body in self._end_steps(self.secret)
+            ]
+            yield self._caller_sends
             self.forget_secret()
         except Unavailable:
             pass  # The background continues.
@@ -487,7 +511,7 @@ class Lease:
                 warn("%s could not be released and becomes free after its TTL: %s", self.options.names, error)
         finally:
             self.end_later()
-            self._caller_ends_until = 0.0
+            self._caller_ends_until, self._caller_sends = 0.0, []
 
     def forget_secret(self) -> None:
         self._stop_renewals()
@@ -502,7 +526,8 @@ class Lease:
             return
 
         def requests() -> list[Request]:
-            return self._end_requests(secret, self.since, now() + self.options.ttl, None)
+            until = now() + self.options.ttl
+            return [Request(path, body, since=self.since, until=until) for path, body in self._end_steps(secret)]
 
         def retry() -> list[Request]:
             return requests() if self.is_campaigning() else []
@@ -510,7 +535,7 @@ class Lease:
         self._keeper.end_later(requests(), retry if self.tokens else None, self.tokens)
         self.forget_secret()
 
-    def _end_requests(self, secret: str, since: float, until: float, traceparent: str | None) -> list[Request]:
+    def _end_steps(self, secret: str) -> list[tuple[str, Json]]:
         steps: list[tuple[str, Json]] = []
         if (undecided := self.undecided) is not None:
             # That request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
@@ -518,7 +543,7 @@ class Lease:
         if (result := self._result) is not None:
             steps.append(("/v1/finish", result))
         steps.append(("/v1/leases/revoke", {"lease": secret}))
-        return [Request(path, body, since=since, until=until, traceparent=traceparent) for path, body in steps]
+        return steps
 
     def _stop_renewals(self) -> None:
         self._keeper.remove(self.secret or "")

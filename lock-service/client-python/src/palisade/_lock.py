@@ -11,7 +11,6 @@ import contextlib
 import functools
 import threading
 import time
-import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
@@ -19,17 +18,25 @@ from typing import Any, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, call_safely, is_background, warn
+from ._block import Block
 from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
+from ._keeper import Keeper
 from ._lease import Lease
+from ._misuse import RejectsAsync, RejectsWith
+from ._results import check_ended, check_ended_in_loop, check_succeeded
 from ._statement import Statement
-from ._work import Work, cancel_and_wait, check_ended, check_ended_in_loop, raise_at_shutdown
+from ._work import Work, cancel_and_wait, raise_at_shutdown
 
 Lost = Callable[[LockLost], object]
 
-NESTED_WITH = (
-    "locks are not reentrant: the end of this `with` releases a lock that a calling function has acquired; "
-    "remove this `with`, or move acquire() into its statement"
+SINGLE_USE = (
+    "a lock object is single-use, and locks are not reentrant: call client.lock(...) for each use; "
+    "to release a lock at the end of a block, write `with lock.acquire():` in the thread or task that acquires it"
+)
+RELEASED_BY_WITH = (
+    "locks are not reentrant: a `with` on the result of acquire() has already released this lock; "
+    "remove either that `with` or this release()"
 )
 
 
@@ -62,10 +69,7 @@ class BaseLock:
         self._owner: object = None
         # The `with` statement that is about to call `__enter__`.
         self._statement: Statement | None = None
-        # The call of `acquire`, once it has got the lock.
-        self._acquired_at: Statement | None = None
-        # Whether a `with` block has begun or ended, and whether it is below the function that has called `acquire`.
-        self._has_entered = self._has_exited = self._is_nested = False
+        self._has_entered = False
         # The threads or tasks whose `acquire` failed because this object had already been used.
         self._rejected_callers: list[object] = []
 
@@ -118,28 +122,27 @@ class BaseLock:
 
     def _claim(self, caller: object) -> None:
         if not self._is_unused.acquire(blocking=False):
-            self._rejected_callers.append(caller)
-            raise RuntimeError("a lock object is single-use: call client.lock(...) for each")
+            raise RuntimeError(SINGLE_USE)
         self._owner = self._lease.caller = caller
         self._lease.lock_ref = weakref.ref(self)
 
-    def _enter(self, caller: object) -> bool:
-        """Begins a `with` block. Returns whether it takes over a held lock, as in `with lock.acquire():`."""
-        # `gather` and `shield` acquire the lock in a task of its own.
-        is_owner = caller is self._owner or (isinstance(self._owner, asyncio.Task) and self._owner.done())
-        is_held = self._acquired_at is not None and is_owner and self._lease.is_wanted and not self._has_entered
-        # `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
-        statement = self._statement if self._statement and self._statement.is_on_stack() else None
-        if is_held:
-            # If `acquire` had a task of its own, its caller is the asyncio loop, which is above every statement.
-            if statement and self._acquired_at and caller is self._owner and self._acquired_at.is_above(statement):
-                warnings.warn(NESTED_WITH, RuntimeWarning, stacklevel=3)
-                self._is_nested = True
-            self._owner = self._lease.caller = caller
-        else:
+    def _begin_acquire(self, caller: object) -> None:
+        try:
             self._claim(caller)
-        self._has_entered, self._lease.statement = True, statement
-        return is_held
+        except RuntimeError:
+            self._rejected_callers.append(caller)
+            raise
+
+    def _enter(self, caller: object) -> None:
+        """Begins a `with` block."""
+        self._claim(caller)
+        self._mark_entered()
+
+    def _mark_entered(self) -> None:
+        self._has_entered = True
+        # `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
+        if self._statement and self._statement.is_on_stack():
+            self._lease.statement, self._lease.ends_with_object = self._statement, True
 
     def _check_value(self, value: object) -> None:
         if value is not None and not isinstance(value, str):
@@ -156,26 +159,20 @@ class BaseLock:
                 warn("the failure of the job %s may not be recorded: %s", self.name, error)
 
     def _check_may_release(self, caller: object) -> None:
+        """Rejects the `release` in the `finally` of a failed `acquire`. The holder may pass the lock on later."""
         if caller is not self._owner and caller in self._rejected_callers:
+            self._rejected_callers.remove(caller)
             raise RuntimeError("another thread or task holds this lock; acquire() has failed in this one")
 
     def _check_second_release(self) -> None:
-        """A second `release` does nothing, unless the caller has relied on the lock after a nested `with`."""
-        if self._is_nested and self._has_exited:
-            raise RuntimeError("locks are not reentrant: the end of `with` has already released this lock")
+        """A second `release` does nothing."""
 
 
 class Lock(BaseLock):
     """A lock for programs with threads. Use each object only once, preferably in a `with` statement.
 
-    The object belongs to one thread. A second `acquire()` raises `RuntimeError`, and the first caller keeps the lock.
-
-    `with` takes over a lock that you have acquired, as in `with lock.acquire():`, and releases it at the end of the
-    block. Another `release()` does nothing. But locks are not reentrant: if the `with` is in a function below the one
-    that has called `acquire()`, it gives a `RuntimeWarning`, and a `release()` after its block raises `RuntimeError`.
-    `ExitStack` takes over a lock without a warning.
-
-    `await` on the result of `acquire()` raises `TypeError`, and leaves the lock held. Use `AsyncClient` with asyncio.
+    Locks are not reentrant. A second `acquire()`, or `with` on a held lock, raises `RuntimeError`, and the first caller
+    keeps the lock.
     """
 
     def __init__(self, cluster: Cluster, lease: Lease, lost: Lost | None) -> None:
@@ -183,15 +180,19 @@ class Lock(BaseLock):
         self._is_updating = threading.Lock()
 
     def acquire(self) -> Lock:
-        """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`."""
-        self._claim(threading.current_thread())
+        """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`.
+
+        Returns a handle, which has the methods of the lock. The thread can also use it in one `with` statement, whose
+        end releases the lock, as in `with lock.acquire():`. After that, the handle's `release` raises `RuntimeError`.
+        """
+        self._begin_acquire(threading.current_thread())
         try:
             self._wait()
-            self._acquired_at = Statement.of_caller()
+            handle = _LockHandle(self)
             # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
             for _ in range(9):
                 pass
-            return self
+            return handle
         except BaseException as error:
             self._lease.is_wanted = False
             self._end(error)
@@ -201,7 +202,8 @@ class Lock(BaseLock):
         """Frees the lock. Raises `LockLost` if the lock was already lost, so somebody else may have held it.
 
         It waits up to 5 s, the client's `timeout`, or half of the time until the local deadline, whichever is shortest.
-        Then it continues in the background. For a lost lock, it does not wait at all.
+        Then it continues in the background. Time in the client's queue does not count while the cluster serves other
+        requests, but the wait always ends before the local deadline. For a lost lock, it does not wait at all.
         """
         # Call as little as possible before `try`. An exception from a signal handler there would leave the lock held.
         if self._rejected_callers:
@@ -235,13 +237,9 @@ class Lock(BaseLock):
                 raise
 
     def __enter__(self) -> Lock:
-        is_held = self._enter(threading.current_thread())
+        self._enter(threading.current_thread())
         try:
-            if is_held:
-                self.check()
-            else:
-                self._wait()
-            return self
+            return self._begin_block()
         except BaseException as error:
             self._lease.is_wanted = False
             self._end(error)
@@ -256,15 +254,22 @@ class Lock(BaseLock):
         except LockLost:
             if error is None:
                 raise
-        finally:
-            self._has_exited = True
+
+    def _begin_block(self) -> Lock:
+        self._wait()
+        return self
+
+    def _ended[T](self, result: T) -> T:
+        """Returns the result of the program's work, unless it shows that the work has not ended."""
+        check_ended(result, self._lease.check_not_lost)
+        return result
 
     def _do_job[T](self, work: Callable[[Lock], T]) -> T:
         """Acquires the lock, does the work, and records its result. An interruption, such as Ctrl-C, is no result."""
         with self:
             try:
-                result = work(self)
-                check_ended(result)
+                result = self._ended(work(self))
+                check_succeeded(result)
             except Exception as error:
                 with self._warn_if_unrecorded():
                     self._finish(error)
@@ -285,7 +290,8 @@ class Lock(BaseLock):
 
     def _wait(self) -> None:
         threads = self._cluster.threads()
-        self._lease.on_loss = functools.partial(_report_loss_in_thread, self._lost)
+        self._lease.on_loss = functools.partial(_report_loss_in_thread, self._cluster.local.keeper, self._lost)
+        self._lease.has_callback = self._lost is not None
         acquisition = Acquisition(self._lease, self._cluster)
         while not acquisition.is_done:
             if acquisition.must_end_lease:
@@ -315,7 +321,9 @@ class Lock(BaseLock):
 class AsyncLock(BaseLock):
     """A lock for asyncio. Use each object only once, preferably in an `async with` statement.
 
-    A plain `with` on an acquired lock raises `TypeError`, and leaves the lock held.
+    If the lock is lost, the task that has entered `async with` is cancelled, and the statement raises `LockLost`. So,
+    as with `asyncio.timeout`, only a context manager or a fixture should `yield` in the block. Any other generator's
+    consumer gets the `CancelledError`.
     """
 
     def __init__(self, cluster: Cluster, lease: Lease, lost: Lost | None) -> None:
@@ -324,13 +332,16 @@ class AsyncLock(BaseLock):
 
     async def acquire(self) -> AsyncLock:
         """Like `Lock.acquire`."""
-        self._claim(asyncio.current_task())
+        self._begin_acquire(asyncio.current_task())
+        handle = _AsyncLockHandle(self)
         await self._acquire()
-        self._acquired_at = Statement.of_caller()
-        return self
+        return handle
+
+    def _report_loss_to_this_loop(self) -> None:
+        self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
 
     async def _acquire(self) -> None:
-        self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
+        self._report_loss_to_this_loop()
         try:
             await self._wait()
         except BaseException as error:
@@ -349,6 +360,8 @@ class AsyncLock(BaseLock):
                 self._lease.check()
             finally:
                 self._lease.is_wanted = False
+                if self._lease.block:
+                    self._lease.block.spare()
                 await self._end()
         else:
             self._check_second_release()
@@ -367,62 +380,68 @@ class AsyncLock(BaseLock):
                 raise
 
     async def __aenter__(self) -> AsyncLock:
-        if not self._enter(asyncio.current_task()):
-            await self._acquire()
-        elif not self.held:
-            await self.release()  # raises `LockLost`
-        return self
+        self._enter(asyncio.current_task())
+        lock = await self._begin_block()
+        self._lease.block = Block()
+        return lock
 
     @_ends_with_statement
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        block = self._lease.block
+        loss = block.end(error) if block else None
         try:
-            await cancel_and_wait(self._lease.work)
+            await cancel_and_wait(self._lease.work, is_cancelled=self._lease.has_cancelled_work)
         finally:
             try:
                 await self.release()
             except LockLost:
                 if error is None:
                     raise
-            finally:
-                self._has_exited = True
+        if loss is not None:
+            raise loss from None
+
+    async def _begin_block(self) -> AsyncLock:
+        await self._acquire()
+        return self
 
     async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
-        """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`."""
+        """Does work while the lock is held. If the lock is lost, cancels the work and raises `LockLost`.
+
+        Use it after `acquire`, or in another task than that of `async with`. Like `Client.with_lock`, it raises
+        `TypeError` if the result is unfinished work.
+        """
+        lease = self._lease
         running = Work(work)
-        self._lease.work.add(running.task)
+        lease.work.add(running.task)
         if not self.held:
             running.task.cancel()
-        try:
-            await running.wait()
-        finally:
-            self._lease.work.discard(running.task)
+        with lease.block.leave_loss_to_run() if lease.block else contextlib.nullcontext():
+            try:
+                await running.wait(lambda: lease.block is not None and lease.block.has_cancelled)
+            finally:
+                lease.work.discard(running.task)
+            try:
+                if not running.task.cancelled() and running.task.exception() is None:
+                    await check_ended_in_loop(running.task.result(), lease.check_not_lost)
+            except TypeError:
+                lease.check_not_lost()
+                raise
         try:
             self.check()
         except LockLost as loss:
             raise loss from None if running.task.cancelled() else running.task.exception()
         return running.task.result()
 
-    async def _run_in_this_task[T](self, work: Coroutine[Any, Any, T]) -> T:
+    async def _run_in_block[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but a decorated function stays in its caller's task, with its context variables."""
-        task = asyncio.current_task()
-        if task is None or not self.held:
-            return await self.run(work)
-        earlier = task.cancelling()
-        self._lease.work.add(task)
         try:
-            try:
-                result = await work
-            finally:
-                self._lease.work.discard(task)
-                if self._lease.has_cancelled_work:
-                    task.uncancel()
-        except Exception, asyncio.CancelledError:
-            if task.cancelling() <= earlier:  # Nobody else has cancelled the task.
-                self.check()
+            result = await work
+            await check_ended_in_loop(result, self._lease.check_not_lost)
+        except Exception:
+            self._lease.check_not_lost()
             raise
-        self.check()
         return result
 
     async def _do_job[T](self, work: Callable[[AsyncLock], Coroutine[Any, Any, T]]) -> T:
@@ -431,7 +450,7 @@ class AsyncLock(BaseLock):
             try:
                 with raise_at_shutdown():
                     result = await self.run(work(self))
-                await check_ended_in_loop(result)
+                check_succeeded(result)
             except Exception as error:
                 with self._warn_if_unrecorded():
                     await self._finish(error)
@@ -475,6 +494,60 @@ class AsyncLock(BaseLock):
                 await self._cluster.tasks().call(request)
 
 
+class _Handle(BaseLock):
+    """What `acquire` returns: the same lock, except that `with` takes it over instead of acquiring it."""
+
+    __slots__ = ("_lock", "_is_released_by_with")
+
+    def __init__(self, lock: Any) -> None:
+        self.__dict__, self._lock, self._is_released_by_with = lock.__dict__, lock, False
+
+    def _enter(self, caller: object) -> None:
+        if self._has_entered or not self._lease.is_wanted:
+            raise RuntimeError(SINGLE_USE)
+        # `gather` and `shield` acquire the lock in a task of its own.
+        if caller is not self._owner and not (isinstance(self._owner, asyncio.Task) and self._owner.done()):
+            self._lease.ends_with_object = True  # The statement may have the only reference.
+            raise RuntimeError(SINGLE_USE)
+        self._owner = self._lease.caller = caller
+        self._mark_entered()
+
+    def _check_second_release(self) -> None:
+        """The program may have relied on the lock since a `with` in some helper has released it."""
+        if self._is_released_by_with:
+            raise RuntimeError(RELEASED_BY_WITH)
+
+
+class _LockHandle(_Handle, Lock, RejectsAsync):
+    def _begin_block(self) -> Lock:
+        self.check()
+        return cast(Lock, self._lock)
+
+    @_ends_with_statement
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        ends_hold = self._has_entered and self._lease.is_wanted
+        Lock.__exit__(self, kind, error, trace)
+        self._is_released_by_with = ends_hold and error is None
+
+
+class _AsyncLockHandle(_Handle, AsyncLock, RejectsWith):
+    async def _begin_block(self) -> AsyncLock:
+        self._report_loss_to_this_loop()
+        if not self.held:
+            await self.release()  # raises `LockLost`
+        return cast(AsyncLock, self._lock)
+
+    @_ends_with_statement
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        ends_hold = self._has_entered and self._lease.is_wanted
+        await AsyncLock.__aexit__(self, kind, error, trace)
+        self._is_released_by_with = ends_hold and error is None
+
+
 def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
     """Tells the program of a loss, and then the observer."""
     try:
@@ -484,10 +557,12 @@ def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
         lease.report_end()
 
 
-def _report_loss_in_thread(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
-    """Calls `lost` in a new thread, so that it may block and use the client."""
-    if lost is not None or lease.reporter.is_open:
-        call_in_thread("palisade-lost", _tell_loss, lost, lease, loss)
+def _report_loss_in_thread(keeper: Keeper, lost: Lost | None, lease: Lease, loss: LockLost) -> None:
+    """Calls `lost` in another thread, so that it may block and use the client."""
+    if lost is not None:
+        call_in_thread("palisade-lost", functools.partial(_tell_loss, lost, lease, loss), keeper.callbacks.submit)
+    elif lease.reporter.is_open:
+        call_in_thread("palisade-observer", lease.report_end)
 
 
 def _report_loss(loop: asyncio.AbstractEventLoop, lost: Lost | None, lease: Lease, loss: LockLost) -> None:
@@ -497,6 +572,8 @@ def _report_loss(loop: asyncio.AbstractEventLoop, lost: Lost | None, lease: Leas
         lease.has_cancelled_work = True
         for task in lease.work:
             task.cancel()
+        if lease.block:
+            lease.block.cancel(loss)
         _tell_loss(lost, lease, loss)
 
     try:

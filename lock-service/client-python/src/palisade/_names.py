@@ -22,11 +22,14 @@ class HostNames:
     def __init__(self, hosts: list[str]) -> None:
         self._names = {host: _Name(host) for host in hosts}
 
-    def look_up(self, host: str, limit: float) -> Lookup:
-        """Begins to resolve a name, for a caller that waits at most `limit` seconds."""
+    def look_up(self, host: str, limit: float, has_all_failed: bool) -> Lookup:
+        """Begins to resolve a name, for a caller that waits at most `limit` seconds.
+
+        has_all_failed: whether no node works at its last address.
+        """
         # Look up the other hosts too. The client may first need them when DNS has already failed.
         for each, name in self._names.items():
-            name.begin_lookup_if_due(is_needed=each == host)
+            name.begin_lookup_if_due(is_needed=each == host and (has_all_failed or not name.addresses))
         return Lookup(self._names[host], limit)
 
 
@@ -81,8 +84,8 @@ class _Name:
         try:
             # Nobody has to wait for this thread, because a name server may hang for minutes.
             _thread.start_new_thread(self._look_up, ())
-        except RuntimeError:  # Python is shutting down. A lookup that hangs would delay the exit, so avoid it.
-            if is_needed and not self.addresses:
+        except RuntimeError:  # Python exits, or is at its limit of threads. Risk a lookup that hangs only if need be.
+            if is_needed:
                 self._look_up()
             else:
                 self.began_at = -math.inf

@@ -105,6 +105,8 @@ class Nodes:
         self.outage_since = -math.inf
         # When the client noticed the first failure since a node last served a request, or infinity.
         self.failing_since = math.inf
+        # When a node has last served a request.
+        self.served_at = -math.inf
         # The hosts to which the client connects.
         self.names = HostNames([route.proxy.host] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]
@@ -133,6 +135,7 @@ class Nodes:
 
     def record_success(self, node: Node) -> None:
         self.outage_since = self.failing_since = math.inf
+        self.served_at = now()
         node.record_success()
         self._retries_left += 1  # `take_retry` applies the limit.
 

@@ -7,6 +7,7 @@ such a reply holds a lock that somebody else was granted.
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -51,6 +52,10 @@ class Request:
     body: Json | None = None
     # When to give up. By default, that is after the client's timeout, counted from the first delivery.
     until: float | None = None
+    # For a release, in place of `until`: how long it may take without the time in the client's queue, and the moment
+    # before which its caller must have returned in any case.
+    patience: float | None = None
+    deadline: float = math.inf
     # When the most urgent lease of a renewal runs out of time. The backoff ends before it.
     urgent: float | None = None
     # How long the first attempts may take, if not the usual time.
@@ -68,6 +73,8 @@ class Request:
     since: float = field(default_factory=now)
     # Set by the call after each failed delivery: its error if it gave up now.
     failure: Unavailable | None = None
+    # Set by the call of a release: until when it goes on at least, unless it is interrupted.
+    busy_until: float = 0.0
 
     @property
     def is_stream(self) -> bool:

@@ -1,4 +1,4 @@
-"""The `with` statement that holds a lock, or the statement that has acquired it.
+"""The `with` statement that holds a lock.
 
 The thread or task alone does not tell who will release a lock. A thread of a pool enters a context manager for one
 request, and then serves the next request, while another thread will leave the context manager.
@@ -21,10 +21,6 @@ class Statement:
         """The statement that has called the calling function. A compiled caller has no frame."""
         frame = sys._getframe(1)
         return Statement(frame.f_back or frame)
-
-    def is_above(self, running: Statement) -> bool:
-        """Whether this statement's function has called the function of `running`, directly or not."""
-        return self._frame_id != running._frame_id and self.is_on_stack()
 
     @property
     def is_in_coroutine(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -49,7 +50,7 @@ class Tasks:
             while pause := call.pause():
                 await asyncio.sleep(pause)
             turns = self._urgent_turns if call.is_urgent else self._turns
-            has_turn = request.needs_turn and await turns.take(request.until)
+            has_turn = request.needs_turn and await turns.take(call.queue_until)
             try:
                 delivery = call.next_delivery()
                 response = await self._send(delivery)
@@ -105,7 +106,7 @@ class Turns:
         self._free = PARALLEL_REQUESTS
         self._waiting: deque[asyncio.Future[None]] = deque()
 
-    async def take(self, until: float | None) -> bool:
+    async def take(self, until: Callable[[], float]) -> bool:
         """Returns False if no turn is free in time."""
         if self._free:
             self._free -= 1
@@ -113,7 +114,8 @@ class Turns:
         given: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(given)
         try:
-            await asyncio.wait({given}, timeout=None if until is None else until - now())
+            while not given.done() and (left := until() - now()) > 0:
+                await asyncio.wait({given}, timeout=None if left == math.inf else left)
         except asyncio.CancelledError:
             if not given.cancel():
                 self.give()

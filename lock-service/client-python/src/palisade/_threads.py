@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import math
 import sys
 import time
 import weakref
 from collections import deque
+from collections.abc import Callable
 from typing import Protocol
 
 from ._background import Mailbox, now, start
@@ -54,7 +54,7 @@ class Threads:
             while pause := call.pause():
                 time.sleep(pause)
             turns = self._urgent_turns if call.is_urgent else self._turns
-            turn = turns.take(request.until or math.inf) if needs_turn else None
+            turn = turns.take(call.queue_until) if needs_turn else None
             try:
                 delivery = call.next_delivery()
                 response = self.send(delivery)
@@ -116,13 +116,13 @@ class Turns:
         # An interrupted thread may never give its turn back. Python then deletes the turn, and `take` creates another.
         self._all = [weakref.ref(turn) for turn in self._free]
 
-    def take(self, until: float) -> Turn | None:
+    def take(self, until: Callable[[], float]) -> Turn | None:
         """Returns None if no turn is free in time."""
         if turn := self._take_spare():
             return turn
         given: Mailbox[Turn] = Mailbox()
         self._waiting.append(given)
-        while turn is None and (left := until - now()) > 0:
+        while turn is None and (left := until() - now()) > 0:
             # The more threads wait, the less often each looks for a lost turn. Otherwise they would use up the CPU.
             if turn := given.get(min(left, 0.2 * (1 + len(self._waiting) / PARALLEL_REQUESTS))):
                 return turn

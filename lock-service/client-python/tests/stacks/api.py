@@ -29,7 +29,7 @@ async def bill(token):
 @app.post("/invoices")
 async def send_invoices() -> str:
     async with async_client.lock("invoices", timeout=30) as lock:
-        await lock.run(bill(lock.token))
+        await bill(lock.token)
     return "sent"
 
 
@@ -40,8 +40,7 @@ async def locked():
 
 @app.post("/invoices-with-a-dependency")
 async def send_invoices_with_a_dependency(lock: Annotated[palisade.AsyncLock, Depends(locked)]) -> str:
-    while lock.held:
-        await asyncio.sleep(0.02)
+    await bill(lock.token)
     return "sent"
 
 
