@@ -15,6 +15,7 @@ use crate::connector::connector;
 use crate::gateway::GatewayOptions;
 use crate::http::{BearerToken, Http};
 use crate::observer::{LockObservation, Observer};
+use crate::renewal_loop::RenewalLoops;
 use crate::resolver::resolver;
 use crate::transport::Transport;
 use crate::{
@@ -30,6 +31,7 @@ pub struct ClientBuilder {
     authorities_pem: Option<Vec<u8>>,
     authorities_file: Option<PathBuf>,
     clock: Arc<dyn Clock>,
+    uses_callers_runtime: bool,
     exchange: Option<Box<dyn Exchange>>,
     gateway: GatewayOptions,
     observers: Vec<Observer>,
@@ -55,6 +57,7 @@ impl Default for ClientBuilder {
             authorities_pem: None,
             authorities_file: None,
             clock: Arc::new(BootClock),
+            uses_callers_runtime: false,
             exchange: None,
             gateway: GatewayOptions::default(),
             observers: Vec::new(),
@@ -181,7 +184,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds a function that is told of each wait, hold and loss, for example to update metrics. It runs on the tokio
+    /// Adds a function that is told of each wait, hold and loss, for example to update metrics. It runs on your tokio
     /// runtime, so it must not block. If it panics, the locks are not affected.
     #[must_use]
     pub fn observer(
@@ -192,15 +195,25 @@ impl ClientBuilder {
         self
     }
 
-    /// Replaces `CLOCK_BOOTTIME`, for tests.
+    /// Replaces `CLOCK_BOOTTIME`, for tests. Renewals then run on the caller's runtime instead of a thread of their own,
+    /// so that they follow tokio's paused time.
     #[must_use]
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Arc::new(clock);
+        self.renew_on_callers_runtime()
+    }
+
+    /// For `palisade`. If it hangs, its watchdog stops the work, and then the lease must expire.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn renew_on_callers_runtime(mut self) -> Self {
+        self.uses_callers_runtime = true;
         self
     }
 
     /// Replaces the HTTP client with your own, or with a simulation. It must itself send the access token, and take care
-    /// of TLS, proxies, headers and a path prefix.
+    /// of TLS, proxies, headers and a path prefix. Renewals call it on their own thread, unless you replace the
+    /// [`clock`](Self::clock) too.
     #[must_use]
     pub fn exchange(mut self, exchange: impl Exchange) -> Self {
         self.exchange = Some(Box::new(exchange));
@@ -311,7 +324,7 @@ impl ClientBuilder {
         Ok(Client {
             transport: Arc::new(Transport::new(endpoints, exchange, self.clock)?),
             background: TaskTracker::new(),
-            renewal_loops: Arc::default(),
+            renewal_loops: Arc::new(RenewalLoops::new(self.uses_callers_runtime)),
             request_timeout: self.request_timeout,
             attempt_timeout: self.attempt_timeout,
             trace_parent: None,

@@ -93,14 +93,15 @@ impl Client {
         settled
     }
 
-    /// Cleans up after a dropped future or guard: runs `request` in the background. Does nothing outside a tokio
-    /// runtime. `what` describes the request for the log.
+    /// Cleans up after a dropped future or guard: runs `request` in the background, on the caller's runtime if it
+    /// has one. `what` describes the request for the log.
     pub(crate) fn clean_up<T>(
         &self,
         what: &'static str,
         request: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) {
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let callers = tokio::runtime::Handle::try_current().ok();
+        if let Some(runtime) = callers.or_else(|| self.renewal_loops.any_runtime()) {
             let task = async move {
                 if let Err(error) = request.await {
                     tracing::warn!(%error, "cannot {what}; locks and waiting requests are removed when their lease \

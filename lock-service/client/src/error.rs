@@ -111,7 +111,7 @@ pub enum Error {
         /// The smallest TTL that allows this stop time.
         smallest_ttl_ms: u64,
     },
-    /// The HTTP client or a timer could not be created. Nothing was sent.
+    /// A setting is unusable, or the process cannot create a timer or a thread. No lock stays held.
     #[error("cannot set up the client: {0}")]
     SetUp(String),
     /// The cluster rejected the request. It had no effect and never will. If the cause can be temporary (a quota, a

@@ -36,7 +36,8 @@ pub struct Attempt {
     pub previous: Option<RunState>,
 }
 
-/// The locks that one request acquired. The client renews them in the background, within a third of their TTL.
+/// The locks that one request acquired. The client renews them within a third of their TTL, even if your runtime is
+/// blocked. To limit a job that may hang, set a [maximum hold](crate::LockRequest::maximum_hold).
 ///
 /// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. But a paused process cannot be
 /// told in time. So every use of the guard also reads the clock: [`LockGuard::token`] fails after the local deadline,
@@ -127,7 +128,7 @@ impl LockGuard {
         let keep_alive = Arc::clone(&self.keep_alive);
         self.view.maximum_end = Some(end);
         let view = self.view.clone();
-        let task = tokio::spawn(async move {
+        let task = self.keep_alive.renewal_loop.runtime.spawn(async move {
             // Without the loop, the lock is lost anyway, and its lease expires.
             if !keep_alive.renewal_loop.sleep_until(end).await {
                 return;

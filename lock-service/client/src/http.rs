@@ -34,6 +34,7 @@ use crate::ca_file::{CaFile, Trust};
 use crate::connector::{CONNECT_TIMEOUT, Connector};
 use crate::error::CERTIFICATE_REJECTED;
 use crate::gateway::Gateway;
+use crate::renewal_thread::RenewalThread;
 use crate::transport::{Check, Exchange, NoReply, WireReply, WireRequest};
 use crate::{Endpoint, Error};
 
@@ -45,8 +46,9 @@ type Pool = Client<Connector, Full<Bytes>>;
 pub(crate) struct Http {
     trust: RwLock<Arc<Trust>>,
     ca_file: Option<Arc<CaFile>>,
-    /// Each endpoint has its own pool of connections, which can be dropped alone.
-    pools: Mutex<HashMap<Endpoint, Pool>>,
+    /// Each endpoint has its own pool of connections, which can be dropped alone. A connection stalls with the runtime
+    /// that has opened it, so the [`RenewalThread`] has separate pools, whose key has `true`.
+    pools: Mutex<HashMap<(Endpoint, bool), Pool>>,
     /// For [`Exchange::is_leader`].
     leads: Mutex<HashMap<Endpoint, Option<bool>>>,
     authorization: RwLock<Option<HeaderValue>>,
@@ -211,7 +213,7 @@ impl Http {
 
     fn pool(&self, endpoint: &Endpoint) -> Pool {
         let mut pools = self.pools.lock();
-        let pool = pools.entry(endpoint.clone());
+        let pool = pools.entry((endpoint.clone(), RenewalThread::is_current()));
         pool.or_insert_with(|| new_client(&self.trust.read().connector))
             .clone()
     }
@@ -294,7 +296,7 @@ impl Exchange for Http {
     }
 
     fn discard_connections_to(&self, endpoint: &Endpoint) {
-        self.pools.lock().remove(endpoint);
+        self.pools.lock().retain(|(to, _), _| to != endpoint);
     }
 
     fn send<'a>(

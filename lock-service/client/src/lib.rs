@@ -1,6 +1,6 @@
 //! The async Rust client of Palisade, the lock service.
 //!
-//! [`Client::lock`] acquires a lock and returns a [`LockGuard`]. One task renews all leases of the client, and each guard
+//! [`Client::lock`] acquires a lock and returns a [`LockGuard`]. A thread of this crate renews all leases, and each guard
 //! knows how long its lock is safe to use. [`Session`] holds many locks with one lease, [`Election`] elects leaders, and
 //! [`Client::watch_lock`] reports events. [`Client::renew`] and the other methods are the calls of the HTTP API.
 //!
@@ -30,8 +30,9 @@
 //! - **A lost answer is not reported as a failure.** If no repeat is answered before the deadline of the call, the
 //!   error is [`Error::Unknown`], with the ids of the request.
 //! - **Local deadlines** are counted from the moment when the client *sent* the last confirmed renewal. No HTTP call
-//!   can delay them. They use `CLOCK_BOOTTIME`, which also runs while the machine is suspended. The clock can still be
-//!   wrong if a hypervisor freezes the virtual machine: only fencing tokens protect against that.
+//!   and no blocked runtime can delay them. They use `CLOCK_BOOTTIME`, which also runs while the machine is
+//!   suspended. The clock can still be wrong if a hypervisor freezes the virtual machine: only fencing tokens protect
+//!   against that.
 //! - **Retries.** A retry goes to the next endpoint. Pauses grow exponentially, with full jitter. All
 //!   calls of a client share one budget of retries, and every call has a deadline.
 //! - **Cancellation.** Every future can be dropped at any await point. Each method says what the cluster may
@@ -66,6 +67,7 @@ mod observer;
 mod periods;
 mod renewal;
 mod renewal_loop;
+mod renewal_thread;
 mod renewer;
 mod resolver;
 mod retry;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -10,11 +11,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use lock_api::{ErrorCode, MAX_BATCH};
 use parking_lot::Mutex;
-use tokio::runtime::{self, Handle};
-use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender, WeakUnboundedSender};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
 use crate::renewal::RenewalResult;
+use crate::renewal_thread::RenewalThread;
 use crate::renewer::Renewer;
 use crate::transport::Transport;
 use crate::{BootTime, Error, LeaseId, Timer};
@@ -23,14 +25,23 @@ use crate::{BootTime, Error, LeaseId, Timer};
 const LONGEST_SLEEP: Duration = Duration::from_secs(3_600);
 /// A node refuses to renew several leases whose locks have more bytes in their names.
 const MAX_BATCH_BYTES: usize = 1 << 20;
+/// How often the renewal thread opens a connection ahead of its use. It is less than the time that idle connections last.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The loops of a client. A task ends with its runtime, so each runtime that holds locks has its own.
-#[derive(Default)]
-pub(crate) struct RenewalLoops(Mutex<Vec<(runtime::Id, WeakUnboundedSender<Message>)>>);
+/// The loop of a client, on the [`RenewalThread`]. If the client uses its callers' runtimes instead, it has a loop on
+/// each, because a task ends with its runtime.
+pub(crate) struct RenewalLoops {
+    uses_callers_runtime: bool,
+    loops: Mutex<Vec<RenewalLoop>>,
+}
 
 /// A handle of a loop, which runs until all its handles are dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct RenewalLoop(UnboundedSender<Message>);
+pub(crate) struct RenewalLoop {
+    messages: UnboundedSender<Message>,
+    pub(crate) runtime: Handle,
+    _thread: Option<Arc<RenewalThread>>,
+}
 
 #[derive(Debug)]
 enum Message {
@@ -41,38 +52,73 @@ enum Message {
 }
 
 impl RenewalLoops {
-    /// Returns the loop on the current runtime, and starts it if necessary.
-    pub(crate) fn current(&self, transport: &Arc<Transport>) -> Result<RenewalLoop, Error> {
-        let runtime = Handle::current().id();
-        let mut loops = self.0.lock();
-        loops.retain(|(_, sender)| sender.upgrade().is_some_and(|sender| !sender.is_closed()));
-        let running = loops.iter().find(|(id, _)| *id == runtime);
-        if let Some(sender) = running.and_then(|(_, sender)| sender.upgrade()) {
-            return Ok(RenewalLoop(sender));
+    pub(crate) fn new(uses_callers_runtime: bool) -> Self {
+        Self {
+            uses_callers_runtime,
+            loops: Mutex::default(),
         }
+    }
+
+    /// Returns the loop for a new lease, and starts it if necessary.
+    pub(crate) fn current(&self, transport: &Arc<Transport>) -> Result<RenewalLoop, Error> {
+        let callers = self.uses_callers_runtime.then(Handle::current);
+        let mut loops = self.loops.lock();
+        loops.retain(|it| !it.messages.is_closed());
+        let fits = |it: &&RenewalLoop| {
+            callers
+                .as_ref()
+                .is_none_or(|own| own.id() == it.runtime.id())
+        };
+        if let Some(running) = loops.iter().find(fits) {
+            return Ok(running.clone());
+        }
+        let started = RenewalLoop::start(transport, callers)
+            .map_err(|error| Error::SetUp(format!("cannot start the renewals: {error}")))?;
+        loops.push(started.clone());
+        Ok(started)
+    }
+
+    /// The runtime of a loop, if the client has ever held a lease.
+    pub(crate) fn any_runtime(&self) -> Option<Handle> {
+        self.loops.lock().last().map(|it| it.runtime.clone())
+    }
+}
+
+impl RenewalLoop {
+    fn start(transport: &Arc<Transport>, callers_runtime: Option<Handle>) -> io::Result<Self> {
+        let (runtime, thread) = match callers_runtime {
+            Some(runtime) => (runtime, None),
+            None => {
+                let thread = RenewalThread::shared()?;
+                (thread.runtime.clone(), Some(thread))
+            }
+        };
         #[expect(
             clippy::disallowed_methods,
             reason = "each acquire sends a few messages at most, and a drop cannot wait for room"
         )]
         let (sender, messages) = mpsc::unbounded_channel();
+        let now = transport.clock.now();
         let task = Task {
             transport: Arc::clone(transport),
             leases: BTreeMap::new(),
             sleepers: Vec::new(),
             requests: Vec::new(),
-            wake_at: transport.clock.now() + LONGEST_SLEEP,
+            wake_at: now + LONGEST_SLEEP,
+            connect_at: thread.is_some().then_some(now),
         };
-        let timer = transport
-            .clock
-            .timer()
-            .map_err(|error| Error::SetUp(format!("cannot create a timer: {error}")))?;
-        tokio::spawn(task.run(messages, timer));
-        loops.push((runtime, sender.downgrade()));
-        Ok(RenewalLoop(sender))
+        let timer = {
+            let _context = runtime.enter();
+            transport.clock.timer()?
+        };
+        runtime.spawn(task.run(messages, timer));
+        Ok(Self {
+            messages: sender,
+            runtime,
+            _thread: thread,
+        })
     }
-}
 
-impl RenewalLoop {
     pub(crate) fn add(&self, renewer: Renewer) {
         self.send(Message::Add(Box::new(renewer)));
     }
@@ -94,7 +140,7 @@ impl RenewalLoop {
 
     fn send(&self, message: Message) {
         // This fails if the runtime has stopped. The renewers are then dropped, which their holders see as a loss.
-        let _ = self.0.send(message);
+        let _ = self.messages.send(message);
     }
 }
 
@@ -114,6 +160,8 @@ struct Task {
     requests: Vec<Request>,
     /// Nothing is due before this time.
     wake_at: BootTime,
+    /// From when a new lease makes the loop connect. `None` if the loop shares the connections of the acquires.
+    connect_at: Option<BootTime>,
 }
 
 impl Task {
@@ -161,6 +209,12 @@ impl Task {
             Message::Add(lease) => {
                 self.wake_at = self.wake_at.min(lease.next_event());
                 self.leases.insert(lease.id, *lease);
+                // With a short TTL, the attempts of a renewal leave no time for a handshake.
+                let now = self.transport.clock.now();
+                if self.connect_at.is_some_and(|time| time <= now) {
+                    self.connect_at = Some(now + CONNECT_INTERVAL);
+                    self.transport.connect_in_background();
+                }
             }
             Message::Remove(id) => drop(self.leases.remove(&id)),
             Message::RenewNow(id) => {

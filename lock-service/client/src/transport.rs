@@ -313,6 +313,17 @@ impl Transport {
         }
     }
 
+    /// Opens a connection from this thread to the preferred endpoint. If that fails, the next request connects again.
+    pub(crate) fn connect_in_background(self: &Arc<Self>) {
+        let endpoint = self.nodes.lock().choose(&[]).unwrap_or_default();
+        let transport = Arc::clone(self);
+        tokio::spawn(async move {
+            transport
+                .passes_check(endpoint, Check::Lives, MIN_PROBE_TIMEOUT)
+                .await
+        });
+    }
+
     fn prefer_if_leader(&self, endpoint: usize) -> Option<bool> {
         let is_leader = self.exchange.is_leader(&self.endpoints[endpoint])?;
         if is_leader {

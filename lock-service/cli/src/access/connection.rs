@@ -202,7 +202,9 @@ impl Connection {
     }
 
     fn builder(&self, endpoints: &[Endpoint]) -> ClientBuilder {
-        let mut builder = Client::builder().endpoints(endpoints.iter().map(Endpoint::as_str));
+        let mut builder = Client::builder()
+            .endpoints(endpoints.iter().map(Endpoint::as_str))
+            .renew_on_callers_runtime();
         if let Some(path) = &self.token_file {
             builder = builder.bearer_token_file(path);
         } else if let Some(token) = &self.token {

@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod blocked_runtime;
 mod certificates;
 mod deadlines;
 mod fake_server;

@@ -169,10 +169,11 @@ async fn first_renewal_after_a_wait_has_more_time_in_a_slow_cluster() {
 }
 
 #[test]
-fn client_renews_after_the_runtime_of_an_earlier_lock_has_ended() {
+fn client_with_its_own_clock_renews_after_the_runtime_of_an_earlier_lock_has_ended() {
     let start = || -> Runtime { Builder::new_current_thread().enable_all().build().unwrap() };
     let (first, second, server) = (start(), start(), healthy());
-    let client = http_builder(&[&server.endpoint]).build().unwrap();
+    let builder = http_builder(&[&server.endpoint]).clock(lock_client::BootClock);
+    let client = builder.build().unwrap();
     let earlier = first.block_on(take(&client, 1));
     drop(first);
     second.block_on(async {
