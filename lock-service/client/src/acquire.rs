@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt;
 use lock_api::{
-    AcquireRequest, DEFAULT_MAX_ATTEMPTS, EndReason, ErrorCode, GrantedResponse, InvalidText,
-    LeaseHold, LeaseSecret, LockMode, LockName, LockRequest as WireLock, LockValue,
+    AcquireRequest, BlockReason, DEFAULT_MAX_ATTEMPTS, EndReason, ErrorCode, GrantedResponse,
+    InvalidText, LeaseHold, LeaseSecret, LockMode, LockName, LockRequest as WireLock, LockValue,
     MAX_HTTP_WAIT_MS, Metadata, Once, Owner, Problem, RequestId, RunName, StartRequest,
     StartedResponse, path,
 };
@@ -22,7 +22,7 @@ use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;
 use crate::transport::WireRequest;
-use crate::{Attempt, BootTime, Client, Error, LockGuard, Loss};
+use crate::{Attempt, AttemptFailure, BootTime, Client, Error, LockGuard, Loss};
 
 /// If a wait ended early, the client queues again, but only if at least this much of the wait is left.
 const SHORTEST_NEW_WAIT: Duration = Duration::from_secs(1);
@@ -46,6 +46,8 @@ pub struct LockRequest<L = SessionRequest> {
     maximum_hold: Option<Duration>,
     /// Set if the hold is recorded.
     job: Option<Box<Job>>,
+    /// Whether the caller handles outages and the wait after a restore.
+    leaves_outages_to_caller: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -53,7 +55,6 @@ struct Job {
     run: Option<RunName>,
     max_attempts: Option<u32>,
     retry_failed: bool,
-    gives_up_in_outages: bool,
     next_due: Option<SystemTime>,
     /// Of this run, and of the next one.
     starts: Option<(SystemTime, SystemTime)>,
@@ -141,6 +142,7 @@ impl<L> LockRequest<L> {
             body: AcquireRequest::default(),
             maximum_hold: None,
             job: None,
+            leaves_outages_to_caller: false,
         }
     }
 
@@ -284,25 +286,48 @@ impl<L> LockRequest<L> {
         self
     }
 
-    /// For a job of `palisade`, which handles outages itself.
+    /// For `palisade`, which explains outages and restores itself, and waits through them only on request.
     #[doc(hidden)]
     pub fn give_up_in_outages(mut self) -> Self {
-        if let Some(job) = &mut self.job {
-            job.gives_up_in_outages = true;
-        }
+        self.leaves_outages_to_caller = true;
         self
     }
 
     fn waits_through_outages(&self) -> bool {
-        self.job
-            .as_ref()
-            .is_some_and(|job| !job.gives_up_in_outages)
+        self.job.is_some() && !self.leaves_outages_to_caller
     }
 
     fn begin_wait(&self, client: &Client) -> Wait {
         let names = self.locks.iter().map(|lock| &lock.name);
         let choices = self.body.one_of.iter().flatten();
         Wait::begin(client, names.chain(choices).cloned().collect())
+    }
+
+    fn end_wait(
+        &self,
+        client: &Client,
+        wait: Wait,
+        acquired: Result<LockGuard, Error>,
+    ) -> Result<LockGuard, Error> {
+        let error = match acquired {
+            Ok(mut guard) => {
+                guard.begin_hold(wait);
+                return Ok(guard);
+            }
+            // A program would skip its work if the lock looked held, but nobody holds it.
+            Err(Error::Refused { problem })
+                if is_wait_after_restore(&problem) && !self.leaves_outages_to_caller =>
+            {
+                let failures = vec![AttemptFailure {
+                    endpoint: client.endpoints()[client.transport.preferred_endpoint()].clone(),
+                    reason: problem.to_string(),
+                }];
+                Error::Unavailable { failures }
+            }
+            Err(error) => error,
+        };
+        wait.fail(&error);
+        Err(error)
     }
 
     /// Builds the body of the request, still without lease and ids.
@@ -359,7 +384,8 @@ impl LockRequest {
     ///
     /// # Errors
     /// - [`Error::Refused`] with `lock_held` or `wait_timeout` if a lock was not free in time.
-    /// - [`Error::Unavailable`] if no node could serve the request; [`Error::Unknown`] if no answer arrived in time.
+    /// - [`Error::Unavailable`] if no node could serve the request, or if the cluster grants no locks after a restore.
+    /// - [`Error::Unknown`] if no answer arrived in time.
     /// - [`Error::TtlTooShort`] if the TTL is too short for the safety margin, the stop time and one renewal.
     /// - [`Error::LostBeforeUse`] if the first renewal showed that the locks were already lost.
     /// - [`Error::InvalidText`] for an invalid name.
@@ -371,15 +397,15 @@ impl LockRequest {
         let body = self.body()?;
         let wait = self.begin_wait(&self.lease.client);
         let acquired = if self.waits_through_outages() {
-            let acquire = |body| self.clone().acquire_with_new_lease(body).boxed();
+            let acquire = |body| self.acquire_with_new_lease(body).boxed();
             wait_through_outages(&self.lease.client, body, Error::is_outage, acquire).await
         } else {
             self.acquire_with_new_lease(body).await
         };
-        end_wait(wait, acquired)
+        self.end_wait(&self.lease.client, wait, acquired)
     }
 
-    async fn acquire_with_new_lease(self, body: AcquireRequest) -> Result<LockGuard, Error> {
+    async fn acquire_with_new_lease(&self, body: AcquireRequest) -> Result<LockGuard, Error> {
         if self.lease.metadata.is_empty() {
             self.acquire_with_own_lease(body).await
         } else {
@@ -389,7 +415,7 @@ impl LockRequest {
     }
 
     /// Only the request that creates a session can have metadata. The guard then owns its lease.
-    async fn acquire_in_own_session(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
+    async fn acquire_in_own_session(&self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
         let client = &self.lease.client;
         let wait_until = client.now() + Duration::from_millis(body.wait_ms);
         loop {
@@ -409,17 +435,11 @@ impl LockRequest {
         }
     }
 
-    async fn acquire_with_own_lease(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
-        let SessionRequest {
-            client,
-            ttl,
-            stop_time,
-            owner,
-            ..
-        } = self.lease;
+    async fn acquire_with_own_lease(&self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
+        let (client, ttl, stop_time) = (&self.lease.client, self.lease.ttl, self.lease.stop_time);
         check_ttl(ttl, stop_time)?;
         body.ttl_ms = Some(whole_milliseconds(ttl));
-        body.owner = owner;
+        body.owner.clone_from(&self.lease.owner);
         let wait_until = client.now() + Duration::from_millis(body.wait_ms);
         // Each round is a new request with a new lease. There is a second round only if the cluster ended the wait
         // early.
@@ -427,7 +447,7 @@ impl LockRequest {
             let (secret, request_id) = (new_lease_secret(), new_request_id()?);
             body.lease = Some(secret.clone());
             body.request_id = Some(request_id);
-            let cancel = cancel_on_drop(&client, &secret, request_id, ttl);
+            let cancel = cancel_on_drop(client, &secret, request_id, ttl);
             let error = match client.acquire(&body, self.job.as_deref(), ttl).await {
                 Ok(acquired) => break (secret, request_id, cancel, acquired),
                 Err(error) => error,
@@ -435,7 +455,7 @@ impl LockRequest {
             if !matches!(error, Error::Unknown { .. }) {
                 ScopeGuard::into_inner(cancel);
             }
-            body.wait_ms = pause_before_new_wait(&client, wait_until, error).await?;
+            body.wait_ms = pause_before_new_wait(client, wait_until, error).await?;
         };
         let (holds, sent) = (acquired.holds, acquired.sent);
         let lease = NewLease {
@@ -451,7 +471,7 @@ impl LockRequest {
             // The lease ends when its locks are released.
             is_explicit: false,
         };
-        let keep_alive = KeepAlive::start(&client, lease)
+        let keep_alive = KeepAlive::start(client, lease)
             .await
             .map_err(|error| match error {
                 Error::Unknown {
@@ -495,7 +515,7 @@ impl LockRequest<SessionLease> {
         } else {
             acquire(body).await
         };
-        end_wait(wait, acquired)
+        self.end_wait(&session.client, wait, acquired)
     }
 }
 
@@ -588,12 +608,8 @@ async fn pause_before_new_wait(
     Ok(whole_milliseconds(left.saturating_sub(pause)))
 }
 
-fn end_wait(wait: Wait, mut acquired: Result<LockGuard, Error>) -> Result<LockGuard, Error> {
-    match &mut acquired {
-        Ok(guard) => guard.begin_hold(wait),
-        Err(error) => wait.fail(error),
-    }
-    acquired
+fn is_wait_after_restore(problem: &Problem) -> bool {
+    problem.code == ErrorCode::HeldBack || problem.reason == Some(BlockReason::Restored)
 }
 
 #[derive(Debug)]

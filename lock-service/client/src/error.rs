@@ -115,13 +115,14 @@ pub enum Error {
     #[error("cannot set up the client: {0}")]
     SetUp(String),
     /// The cluster rejected the request. It had no effect and never will. If the cause can be temporary (a quota, a
-    /// limit, a full disk or a recent restore), the client may have retried until the deadline.
+    /// limit or a full disk), the client may have retried until the deadline.
     #[error("{problem}")]
     Refused {
         /// The cluster's reason.
         problem: Box<Problem>,
     },
-    /// No node could serve the request before the deadline. It had no effect and never will.
+    /// No node could serve the request before the deadline, or the cluster grants no locks yet after a restore. The
+    /// request had no effect and never will.
     #[error("no node could serve the request in time ({})", join_failures(.failures))]
     Unavailable {
         /// The last failure of each endpoint that was tried.

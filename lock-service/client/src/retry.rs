@@ -468,7 +468,11 @@ impl<'a> Call<'a> {
                 ErrorCode::NoLeader | ErrorCode::DeadlineExceeded
             );
             let retry_after_ms = problem.retry_after_ms.filter(|_| of_cluster);
-            let retry_after = Duration::from_millis(retry_after_ms.unwrap_or(0));
+            let mut retry_after = Duration::from_millis(retry_after_ms.unwrap_or(0));
+            // The wait after a restore has a fixed end, so an earlier retry is futile.
+            if problem.code != ErrorCode::HeldBack {
+                retry_after = retry_after.min(LONGEST_RETRY_AFTER);
+            }
             let reason = problem.to_string();
             if is_of_cluster(&problem.code) {
                 self.rejection = Some(Box::new(problem));
@@ -476,7 +480,7 @@ impl<'a> Call<'a> {
             return ReplyMeaning::Failed(Failure {
                 uncertain,
                 of_cluster,
-                retry_after: retry_after.min(LONGEST_RETRY_AFTER),
+                retry_after,
                 reason,
             });
         }

@@ -313,10 +313,13 @@ impl Transport {
         }
     }
 
+    pub(crate) fn preferred_endpoint(&self) -> usize {
+        self.nodes.lock().choose(&[]).unwrap_or_default()
+    }
+
     /// Opens a connection from this thread to the preferred endpoint. If that fails, the next request connects again.
     pub(crate) fn connect_in_background(self: &Arc<Self>) {
-        let endpoint = self.nodes.lock().choose(&[]).unwrap_or_default();
-        let transport = Arc::clone(self);
+        let (transport, endpoint) = (Arc::clone(self), self.preferred_endpoint());
         tokio::spawn(async move {
             transport
                 .passes_check(endpoint, Check::Lives, MIN_PROBE_TIMEOUT)
