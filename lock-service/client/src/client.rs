@@ -112,26 +112,36 @@ impl Client {
         }
     }
 
-    /// Runs a release, cancel or revocation, and waits for its result for at most the request timeout. After the
-    /// timeout, or if this future is dropped, the request continues in the background.
+    /// Runs a release, cancel or revocation, and waits for its result for the request timeout, but not beyond `limit`.
+    /// The timeout starts again whenever the client's queue of such requests moves. After it, or if this future is
+    /// dropped, the request continues in the background.
     pub(crate) async fn clean_up_and_wait<T: Send + 'static>(
         &self,
         what: &'static str,
+        limit: Duration,
         request: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let (sender, result) = oneshot::channel();
+        let (sender, mut result) = oneshot::channel();
         self.clean_up(what, async move {
             // If the caller no longer waits, `clean_up` gets the result and logs an error.
             sender.send(request.await).err().transpose()
         });
-        match tokio::time::timeout(self.request_timeout, result).await {
-            Ok(Ok(result)) => result,
-            _ => Err(Error::Unknown {
-                lease: None,
-                request_id: None,
-                failures: self.transport.failures(),
-            }),
+        let (mut since, latest) = (self.now(), self.now() + limit);
+        loop {
+            let end = (since + self.request_timeout).min(latest);
+            let waited = tokio::time::timeout(end.saturating_since(self.now()), &mut result).await;
+            let moved_at = *self.transport.repeatable_queue_moved_at.lock();
+            match waited {
+                Ok(Ok(result)) => return result,
+                Err(_) if moved_at > since && end < latest => since = moved_at,
+                _ => break,
+            }
         }
+        Err(Error::Unknown {
+            lease: None,
+            request_id: None,
+            failures: self.transport.failures(),
+        })
     }
 
     pub(crate) fn call(&self, request: WireRequest, effect: Effect, ids: Ids) -> Call<'_> {

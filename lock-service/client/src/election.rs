@@ -312,7 +312,9 @@ impl Leadership {
         guard.abandon();
         let revocation = revoke(&session, candidate);
         let client = &session.keep_alive.client;
-        client.clean_up_and_wait("resign", revocation).await
+        client
+            .clean_up_and_wait("resign", Duration::MAX, revocation)
+            .await
     }
 }
 

@@ -351,17 +351,19 @@ impl LockGuard {
     ///
     /// Cancellation safe: if the future is dropped, the client releases the locks in the background.
     pub async fn release(mut self) -> Result<ReleaseResponse, Error> {
-        let mut timeout = self.keep_alive.client.request_timeout;
+        let mut limit = Duration::MAX;
         // A caller may step down only after this returns, which must be before another client can get the lock.
         if matches!(self.check(), Ok(_) | Err(Loss::NotRenewed { .. })) {
-            timeout = timeout.min(self.view.time_to_deadline());
+            limit = self.view.time_to_deadline();
         }
         self.end_hold();
         self.view.lose(Loss::NotHeld);
         self.give_up();
         let release = self.begin_release();
-        let client = self.keep_alive.client.with_timeout(timeout);
-        client.clean_up_and_wait("release a lock", release).await
+        let client = &self.keep_alive.client;
+        client
+            .clean_up_and_wait("release a lock", limit, release)
+            .await
     }
 
     /// Releases locks that you did not use. Unlike [`LockGuard::release`], this also ends their minimum hold.
@@ -382,7 +384,9 @@ impl LockGuard {
                 .inspect(|_| end_lease())
         };
         let client = &self.keep_alive.client;
-        client.clean_up_and_wait("release a lock", cancel).await
+        client
+            .clean_up_and_wait("release a lock", Duration::MAX, cancel)
+            .await
     }
 
     /// Stops the renewals but does not release the lock, which becomes free after its TTL. Call this if something may

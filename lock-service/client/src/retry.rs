@@ -269,8 +269,12 @@ impl<'a> Call<'a> {
             Effect::Read | Effect::OnceFor { .. } => Some(&self.transport.calls),
         };
         if let Some(places) = places {
+            let must_wait = places.available_permits() == 0;
             let turn = self.transport.wait_for_turn(places, self.timeout).await;
             self.turn = Some(turn.map_err(|failures| Error::Unavailable { failures })?);
+            if must_wait && self.effect == Effect::Repeatable {
+                *self.transport.repeatable_queue_moved_at.lock() = self.now();
+            }
         }
         self.began = Some(self.now());
         Ok(())

@@ -168,6 +168,8 @@ impl Session {
         let (client, lease) = self.keep_alive.clean_up_client();
         let end = async move { client.revoke_lease(&lease).await };
         let client = &self.keep_alive.client;
-        client.clean_up_and_wait("close a session", end).await
+        client
+            .clean_up_and_wait("close a session", Duration::MAX, end)
+            .await
     }
 }

@@ -20,7 +20,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore, SemaphorePermit};
 use tower::retry::budget::{Budget, TpsBudget};
 
 use crate::nodes::{MIN_PROBE_TIMEOUT, Nodes};
-use crate::{AttemptFailure, Clock, Endpoint, Error};
+use crate::{AttemptFailure, BootTime, Clock, Endpoint, Error};
 
 /// The longest answer that is read, in bytes. A full page of locks with the largest values fits.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
@@ -220,6 +220,8 @@ pub(crate) struct Transport {
     pub(crate) calls: Semaphore,
     /// Limits the concurrent releases, cancels and revocations, so that they never wait behind other calls.
     pub(crate) repeatable_calls: Semaphore,
+    /// When one of these calls last got its turn after waiting for it.
+    pub(crate) repeatable_queue_moved_at: Mutex<BootTime>,
     pub(crate) manual_renewals: Semaphore,
 }
 
@@ -242,6 +244,7 @@ impl Transport {
             recovered: Notify::new(),
             calls: Semaphore::new(MAX_CALLS),
             repeatable_calls: Semaphore::new(MAX_CALLS),
+            repeatable_queue_moved_at: Mutex::new(clock.now()),
             manual_renewals: Semaphore::new(MAX_CALLS),
             clock,
             endpoints,
