@@ -188,11 +188,13 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 			return 0, true
 		}
 		// The wait for a turn does not count against the timeout, unless the cluster has been failing all that time.
-		if !a.isRelease && now()-queued > c.timeout && c.hasFailedFor(c.timeout) {
+		// A release then still gets the rest of its own time, which can be longer.
+		isDown := now()-queued > c.timeout && c.hasFailedFor(c.timeout)
+		if isDown && !a.isRelease {
 			a.err = a.giveUp(nil)
 			return 0, true
 		}
-		if a.until != 0 {
+		if !isDown && a.until != 0 {
 			a.until += now() - queued
 		}
 	}

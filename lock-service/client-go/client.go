@@ -38,8 +38,9 @@ import (
 // here.
 type Config struct {
 	// Endpoints are nodes of one cluster, as http://HOST:PORT or https://HOST:PORT. Any node answers any request, so
-	// name several nodes. One string may name several nodes, separated by commas. The default scheme is http. The
-	// default port is 7101 for http, and 443 for https.
+	// name several nodes. One string may name several nodes, separated by commas. The default port is 7101, or 443
+	// after https://. Without a scheme, the client uses https if it has a CA, and otherwise http. But it sends an access
+	// token to another machine unencrypted only if you write http://.
 	Endpoints []string
 	// CA is a PEM file with the CAs to trust for https, instead of those of the machine. The client reads it again if
 	// it cannot verify a node's certificate.
@@ -113,6 +114,8 @@ type Client struct {
 	accepted atomic.Bool
 	// When Close has last returned. The program may use the client again afterwards.
 	closedAt atomic.Int64
+	// When a node last served a revocation or a cancellation.
+	releasedAt atomic.Int64
 	// The time of the first failure since a node last served a request. It is forever if there is none, and zero at first.
 	failingSince atomic.Int64
 	// When the client noticed that failure, which is much later if the process was paused. It is zero if there is none.
@@ -132,26 +135,29 @@ func New(config Config) (*Client, error) {
 	if err := config.checkHTTPClient(); err != nil {
 		return nil, err
 	}
-	var pem []byte
+	var saved login
 	if len(config.Endpoints) == 0 {
 		var err error
-		if pem, err = config.fillFromEnvironment(); err != nil {
+		if saved, err = config.fillFromEnvironment(); err != nil {
 			return nil, err
 		}
-	}
-	nodes, err := parseEndpoints(config.Endpoints)
-	if err != nil {
-		return nil, err
-	}
-	httpClient, err := newHTTPClient(config, pem, nodes)
-	if err != nil {
-		return nil, err
 	}
 	bearer, err := newBearer(config.Token, config.TokenFile)
 	if err != nil {
 		return nil, err
 	}
 	headers, err := parseHeaders(config.Headers, bearer.current() != "")
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := newNodes(config.Endpoints, schemeRule{
+		hasCA: config.CA != "", hasProxy: config.Proxy != "", saved: saved.endpoints,
+		hasCredentials: bearer.current() != "" || headers.Get("Authorization") != "",
+	})
+	if err != nil {
+		return nil, err
+	}
+	httpClient, err := newHTTPClient(config, saved.ca, nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -206,25 +212,38 @@ func New(config Config) (*Client, error) {
 }
 
 // Close waits until the client has finished freeing locks in the background, for example after a loss or a cancelled
-// Lock. It waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still
-// hold.
+// Lock. It gives up once the cluster has confirmed no release for Config.Timeout. Call it before the program ends. It does
+// not unlock the locks that you still hold.
 //
 // During an outage, calls that still run then return ErrUnavailable. Otherwise they continue, also through later outages.
 func (c *Client) Close() {
 	c.leader.stopSearching()
-	until := now() + c.timeout
-	defer time.AfterFunc(c.timeout, c.cleaned.Broadcast).Stop()
-	c.mutex.Lock()
-	for c.cleanUps > 0 && now() < until {
-		c.cleaned.Wait()
-	}
-	left := c.cleanUps
-	c.mutex.Unlock()
-	if left > 0 {
+	if left := c.waitForCleanUps(); left > 0 {
 		c.warn("closed while locks are still being released; those that are not become free after their TTL: ", left)
 	}
 	c.closedAt.Store(int64(now()))
 	c.http.closeIdle()
+}
+
+// waitForCleanUps waits for as long as releases make progress, and returns how many clean-ups are left.
+func (c *Client) waitForCleanUps() int {
+	began := now()
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for c.cleanUps > 0 {
+		left := max(began, time.Duration(c.releasedAt.Load())) + c.timeout - now()
+		if left <= 0 {
+			break
+		}
+		timer := time.AfterFunc(left, func() {
+			c.mutex.Lock() // Otherwise, the timer could fire before Wait has begun.
+			defer c.mutex.Unlock()
+			c.cleaned.Broadcast()
+		})
+		c.cleaned.Wait()
+		timer.Stop()
+	}
+	return c.cleanUps
 }
 
 // isClosedSince reports whether Close was called after t, and during the current outage.

@@ -12,8 +12,8 @@ var (
 	// ErrLost means that you no longer have the lock, or never had it. Stop using the resource that the lock protects.
 	ErrLost = errors.New("the lock is lost")
 	// ErrUnavailable means that no node could serve the request in time. The request may still have had its effect. If
-	// it acquired a lock, the client releases this lock in the background. Try again, unless the message is about a
-	// certificate.
+	// it acquired a lock, the client releases this lock in the background. It is also the error while a cluster grants
+	// no locks after a restore. Try again, unless the message is about a certificate.
 	ErrUnavailable = errors.New("no node could serve the request in time")
 	// ErrRefused means that the request was rejected and had no effect. Error.Code says why.
 	ErrRefused = errors.New("the cluster rejected the request")

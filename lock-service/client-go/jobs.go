@@ -5,16 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"net/url"
-	"strings"
 	"time"
 	"unicode/utf8"
 )
 
-const (
-	// The result of a job is sent for one TTL, or for this long if that is longer. Without it, the work runs again.
-	shortestFinish  = 30 * time.Second
-	maxMessageBytes = 512
-)
+// The result of a job is sent for one TTL, or for this long if that is longer. Without it, the work runs again.
+const shortestFinish = 30 * time.Second
 
 // RunState is what has become of a run, or of one of its attempts.
 type RunState string
@@ -56,10 +52,10 @@ func (l *Lock) PreviousAttempt() RunState { return l.previousAttempt }
 // through outages, until [Wait] or ctx ends.
 //
 // If the work returns nil, the run has succeeded. If it returns an error, the run has failed, and the history shows the
-// error's text. After a loss of the lock, the end of ctx or a panic, the attempt is unfinished, and the next caller takes
+// error's type. After a loss of the lock, the end of ctx or a panic, the attempt is unfinished, and the next caller takes
 // over. Work that dies before its result is recorded runs again, so make it repeatable or use the fencing token.
 //
-// The history keeps the first 512 bytes of the error's text, so keep secrets out of it. A panic propagates. The work
+// To store a message in the history instead of the error's type, return a [JobError]. A panic propagates. The work
 // must wait for its goroutines, because the result is recorded as soon as it returns, even if ctx ends after that. If
 // the lock was lost, Once returns ErrLost, whatever the work has returned.
 //
@@ -118,10 +114,10 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 		return &Error{detail: l.first + ": the work may be incomplete, so its result is not recorded", cause: err}
 	}
 	lease.markReleased() // Otherwise, a renewal could take the release for a loss.
-	about := subject{lease: lease.secret, token: l.tokens[asSent(l.first)], result: Succeeded}
+	about := subject{lease: lease.secret(), token: l.tokens[asSent(l.first)], result: Succeeded}
 	body := map[string]any{"lock": l.first, "lease": about.lease, "token": about.token}
 	if workErr != nil {
-		about.result, body["message"] = AttemptFailed, shortened(workErr.Error())
+		about.result, body["message"] = AttemptFailed, historyMessage(workErr)
 	}
 	body["result"] = about.result
 	until := now() + max(lease.order.ttl, shortestFinish)
@@ -147,15 +143,6 @@ func stopReason(ctx context.Context) error {
 		return context.DeadlineExceeded
 	}
 	return ctx.Err()
-}
-
-// shortened returns the beginning of a text, as valid UTF-8 that fits into the message of a result.
-func shortened(text string) string {
-	text = asSent(text)
-	if len(text) <= maxMessageBytes {
-		return text
-	}
-	return strings.ToValidUTF8(text[:maxMessageBytes], "")
 }
 
 // History is what the cluster has recorded about the jobs of a lock.

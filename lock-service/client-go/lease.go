@@ -28,9 +28,10 @@ func safeTime(ttl, stopTime time.Duration) time.Duration {
 // lease holds the locks of one Lock, and knows how long they are safe to use. The client's renewer renews it until the
 // locks are released or lost.
 type lease struct {
-	client     *Client
-	secret, id string
-	order      *order
+	client *Client
+	secret func() string // A function, so that fmt cannot print it.
+	id     string
+	order  *order
 	// The result of heldBytes.
 	bytes int
 
@@ -64,7 +65,7 @@ type lease struct {
 
 func (c *Client) newLease(o *order) *lease {
 	secret := newID()
-	return &lease{client: c, secret: secret, id: leaseID(secret), order: o, bytes: heldBytes(o), holdUntil: forever}
+	return &lease{client: c, secret: func() string { return secret }, id: leaseID(secret), order: o, bytes: heldBytes(o), holdUntil: forever}
 }
 
 // wasGranted reports whether markHeld has succeeded. After that, the locks are lost as soon as the deadline passes.
@@ -306,20 +307,22 @@ func (l *lease) revokeInBackground(undecidedID string) {
 // revoke asks the cluster to end the lease, which frees its locks. undecidedID is the id of an acquire request whose
 // outcome is unknown, or empty. revoke cancels that request first.
 func (l *lease) revoke(ctx context.Context, undecidedID string, since, timeout time.Duration) error {
-	until := now() + timeout
 	send := func(path string, body any, about subject) error {
-		_, err := l.client.call(ctx, request{path: path, body: body, about: about, since: since, until: until, isRelease: true})
+		_, err := l.client.call(ctx, request{path: path, body: body, about: about, since: since, until: now() + timeout, isRelease: true})
+		if err == nil || isLeaseGone(err) {
+			l.client.releasedAt.Store(int64(now()))
+		}
 		return err
 	}
 	if undecidedID != "" {
 		// The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
-		body := map[string]string{"lease": l.secret, "request_id": undecidedID}
-		err := send("/v1/cancel", body, subject{lease: l.secret, requestID: undecidedID})
+		body := map[string]string{"lease": l.secret(), "request_id": undecidedID}
+		err := send("/v1/cancel", body, subject{lease: l.secret(), requestID: undecidedID})
 		if err != nil && !isLeaseGone(err) {
 			return err
 		}
 	}
-	err := send("/v1/leases/revoke", map[string]string{"lease": l.secret}, subject{lease: l.secret})
+	err := send("/v1/leases/revoke", map[string]string{"lease": l.secret()}, subject{lease: l.secret()})
 	if isLeaseGone(err) {
 		return nil
 	}

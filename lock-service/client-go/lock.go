@@ -180,8 +180,8 @@ func ThroughOutages() Option { return func(o *order) { o.throughOutages = true }
 // When ctx ends, the wait ends. If you already hold the lock, [Lock.Context] ends, but the lock stays held until you call
 // Unlock, because your work may still run. To limit only the wait, use [Wait].
 //
-// Lock returns ErrHeld if the lock did not become free in time, and ErrUnavailable if no node answers. It returns
-// ErrRefused, for example, if the access token may not acquire this lock.
+// Lock returns ErrHeld if the lock did not become free in time, and ErrUnavailable if no node answers, or if the
+// cluster grants no locks yet after a restore. It returns ErrRefused, for example, if the access token may not acquire this lock.
 //
 // Locks are not reentrant. If ctx is derived from [Lock.Context] of the same lock, Lock returns ErrRefused with the
 // code "already_held", because the call would wait for itself forever. With any other context, Lock waits. That
@@ -241,7 +241,7 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		case ctx.Err() != nil:
 			// A response can arrive just as ctx is done.
 			err = o.explain(err)
-			isBusy := errors.Is(err, ErrHeld) && errors.As(err, &blocked)
+			isBusy := (errors.Is(err, ErrHeld) || isAfterRestore(err)) && errors.As(err, &blocked)
 			if isBusy || blocked != nil && errors.Is(err, context.DeadlineExceeded) {
 				blocked.cause = ctx.Err()
 				return nil, blocked
@@ -256,7 +256,8 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 			continue
 		case errors.As(err, &refusal) && isWaitOver(refusal) && timeLeft >= shortestNewWait:
 			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
-			// Try again.
+			// Try again. If the lease is gone, the cluster may have been restored, so first ask why the lock is not free.
+			queue = queue && !isLeaseGone(err)
 		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
 			c.logRepeated(!past.hasBegun, "still trying: ", err)
 			queue, past.hasBegun = true, true
@@ -297,6 +298,12 @@ func isWaitOver(err *Error) bool {
 		err.problem.LeaseEnd != "lease_revoked_by_id"
 }
 
+// isAfterRestore reports whether err says that the cluster grants no locks yet, because it was restored from a backup.
+func isAfterRestore(err error) bool {
+	e, found := errors.AsType[*Error](err)
+	return found && e.problem != nil && (e.Code == "held_back" || e.problem.Reason == "restored")
+}
+
 // isOutage reports whether the same request may succeed later. A wrong setup, such as an untrusted certificate, counts
 // as an outage only if a node has served this client before.
 func (c *Client) isOutage(err *Error) bool {
@@ -316,7 +323,7 @@ func (c *Client) acquire(
 	ctx, parent context.Context, o order, until time.Duration, queue bool, past *outage,
 ) (lock *Lock, err error) {
 	lease := c.newLease(&o)
-	o.Lease, o.RequestID = lease.secret, newID()
+	o.Lease, o.RequestID = lease.secret(), newID()
 	if o.follower != nil {
 		o.follower.add(lease)
 	}
@@ -387,7 +394,7 @@ func (c *Client) acquire(
 		return nil, err
 	}
 	if c.fake != nil {
-		c.fake.NoteHeld(lease.secret, func() { lease.lose("its lease expired or was revoked") })
+		c.fake.NoteHeld(lease.secret(), func() { lease.lose("its lease expired or was revoked") })
 	}
 	lock = &Lock{
 		lease: lease, ctx: &lockContext{held, lease}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name,
@@ -406,7 +413,10 @@ func (o *order) explain(err error) error {
 	}
 	reason, _, _ := strings.Cut(e.detail, ";")
 	switch {
-	case hasCode(e, "lock_held", "held_back"):
+	case isAfterRestore(e):
+		// Nobody holds the lock. A program that skips its work on ErrHeld would skip it on every machine.
+		return &Error{kind: ErrUnavailable, Code: e.Code, detail: e.detail, problem: e.problem}
+	case hasCode(e, "lock_held"):
 		return &Error{kind: ErrHeld, Code: e.Code, detail: reason}
 	case isWaitOver(e):
 		detail := fmt.Sprintf("%s did not become free within %v", o.names(), o.wait)
@@ -478,7 +488,7 @@ func (l *Lock) TokenOf(name string) int64 {
 // Unlock releases the lock. It returns ErrLost at once if the lock was already lost. In that case, somebody else may have
 // held the lock while you worked. If no node confirms the release within 5 s, or before the lock's local deadline, Unlock
 // returns ErrUnavailable. In both cases, the release continues in the background, and [Client.Close] waits for it. The
-// lock becomes free after its TTL at the latest.
+// lock becomes free after its TTL at the latest. Time behind other releases in the client does not count towards the 5 s.
 //
 // Unlock releases the lock even if ctx has ended. A second call changes nothing and returns the same result.
 func (l *Lock) Unlock(ctx context.Context) error {

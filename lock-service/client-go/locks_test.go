@@ -141,22 +141,64 @@ func (l lateRejection) RoundTrip(*http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusConflict, Body: io.NopCloser(body)}, nil
 }
 
-func TestABusyLockAtTheDeadlineIsHeldAndNotRefused(t *testing.T) {
-	for code, isBusy := range map[string]bool{"lock_held": true, "held_back": true, "wait_timeout": true, "forbidden": false} {
+func TestARejectionAtTheDeadlineKeepsItsKind(t *testing.T) {
+	for code, kind := range map[string]error{
+		"lock_held": palisade.ErrHeld, "wait_timeout": palisade.ErrHeld, "held_back": palisade.ErrUnavailable,
+		"forbidden": palisade.ErrRefused,
+	} {
 		eventually(t, "the request is sent before its deadline", func() bool {
 			ctx, cancel := context.WithTimeout(background, 100*time.Millisecond)
 			defer cancel()
 			config := palisade.Config{Endpoints: []string{"127.0.0.1"}, HTTPClient: &http.Client{Transport: lateRejection{ctx, code}}}
 			_, err := newClient(t, config).Lock(ctx, "a")
-			if errors.Is(err, palisade.ErrUnavailable) {
+			if e, _ := errors.AsType[*palisade.Error](err); e.Code == "" {
 				return false
 			}
-			if errors.Is(err, palisade.ErrRefused) == isBusy || errors.Is(err, palisade.ErrHeld) != isBusy ||
-				errors.Is(err, context.DeadlineExceeded) != isBusy {
+			for _, each := range []error{palisade.ErrHeld, palisade.ErrUnavailable, palisade.ErrRefused} {
+				if errors.Is(err, each) != (each == kind) {
+					t.Error(err, "; compared with: ", each)
+				}
+			}
+			if errors.Is(err, context.DeadlineExceeded) == (kind == palisade.ErrRefused) {
 				t.Error(err)
 			}
 			return true
 		})
+	}
+}
+
+// expiring is a context whose deadline passes when it is cancelled.
+type expiring struct{ context.Context }
+
+func (e expiring) Err() error {
+	if e.Context.Err() != nil {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+func TestAWaitThatOutlivesARestoreIsUnavailableAtItsDeadline(t *testing.T) {
+	ctx, expire := context.WithCancel(background)
+	defer expire()
+	isRestored := false
+	s := startScript(t, func(got received) (int, string) {
+		switch isWait := got.body["wait_ms"] != 0.0; {
+		case got.path != "/v1/acquire":
+			return http.StatusOK, longJSON
+		case !isRestored && !isWait:
+			return http.StatusConflict, takenJSON
+		case !isRestored:
+			isRestored = true
+			return http.StatusNotFound, `{"code":"lease_not_found"}`
+		case !isWait:
+			return http.StatusServiceUnavailable, `{"code":"held_back","retryable":true,"detail":"restored from a backup"}`
+		}
+		expire()
+		return http.StatusConflict, `{"code":"still_waiting","granted":false}`
+	})
+	_, err := patientClient(t, s).Lock(expiring{ctx}, "a")
+	if errors.Is(err, palisade.ErrHeld) || !errors.Is(err, palisade.ErrUnavailable) || !strings.Contains(err.Error(), "from a backup") {
+		t.Error(err)
 	}
 }
 
@@ -209,7 +251,7 @@ func TestWorkThatHasLostItsLockReturnsBeforeTheRevocation(t *testing.T) {
 
 func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
 	for _, config := range []palisade.Config{{Token: "a\nb"}, {Token: "a", TokenFile: "b"}, {TokenFile: "/missing"}, {CA: "/missing"}, {CA: "go.mod"}} {
-		config.Endpoints = []string{"a"}
+		config.Endpoints = []string{"http://a"}
 		if _, err := palisade.New(config); err == nil {
 			t.Errorf("%+v is accepted", config)
 		}

@@ -22,14 +22,20 @@ type storedCluster struct {
 	Token     string
 }
 
+// login is what a client takes from a saved login, beyond the fields of Config.
+type login struct {
+	endpoints []endpoint
+	// The PEM text of its CA. It is nil if the client uses another CA, or none.
+	ca []byte
+}
+
 // fillFromEnvironment completes a Config that has no Endpoints. It uses the environment variables, or else the cluster
-// that `palisade login` stored. If it uses the stored CA, it returns the PEM text of this CA. docs/reference/clients.md
-// has the rules, which are the same in all languages.
-func (c *Config) fillFromEnvironment() (pem []byte, err error) {
+// that `palisade login` stored. docs/reference/clients.md has the rules, which are the same in all languages.
+func (c *Config) fillFromEnvironment() (saved login, err error) {
 	endpoints, name := readVariable("ENDPOINTS"), readVariable("CLUSTER")
 	file, stored, err := readClusters()
 	if err != nil {
-		return nil, err
+		return saved, err
 	}
 	names := slices.Sorted(maps.Keys(stored.Clusters))
 	if endpoints == "" && name == "" {
@@ -38,11 +44,11 @@ func (c *Config) fillFromEnvironment() (pem []byte, err error) {
 	cluster, found := stored.Clusters[name]
 	switch {
 	case name != "" && !found:
-		return nil, fmt.Errorf("there is no cluster %q in %s; `palisade login` has stored %q", name, file, names)
+		return saved, fmt.Errorf("there is no cluster %q in %s; `palisade login` has stored %q", name, file, names)
 	case name != "" && endpoints != "" && !cluster.hasEndpoints(endpoints):
-		return nil, errors.New("PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them")
+		return saved, errors.New("PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them")
 	case name == "" && endpoints == "":
-		return nil, errors.New("no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`")
+		return saved, errors.New("no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`")
 	case name == "":
 		// A stored access token only goes to the cluster for which it was stored.
 		for _, name := range names {
@@ -68,9 +74,12 @@ func (c *Config) fillFromEnvironment() (pem []byte, err error) {
 		c.CA = readVariable("CA")
 	}
 	if c.CA == "" && cluster.CA != "" {
-		c.CA, pem = file, []byte(cluster.CA)
+		c.CA, saved.ca = file, []byte(cluster.CA)
 	}
-	return pem, nil
+	if cluster.Endpoints != nil {
+		saved.endpoints, err = parseEndpoints(cluster.Endpoints)
+	}
+	return saved, err
 }
 
 func readVariable(name string) string { return trimPadding(os.Getenv("PALISADE_" + name)) }
@@ -106,12 +115,8 @@ func readClusters() (file string, stored storedClusters, err error) {
 func (s *storedCluster) hasEndpoints(endpoints string) bool {
 	given, err := parseEndpoints([]string{endpoints})
 	known, _ := parseEndpoints(s.Endpoints)
-	urls := make(map[string]bool)
-	for _, node := range known {
-		urls[node.url] = true
-	}
-	for _, node := range given {
-		if !urls[node.url] {
+	for _, e := range given {
+		if _, isFound := e.findIn(known); !isFound {
 			return false
 		}
 	}

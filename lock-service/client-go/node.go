@@ -2,12 +2,6 @@ package palisade
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"net"
-	"net/url"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -180,42 +174,4 @@ func (n *node) probeDuringWaits() {
 		}
 		n.mutex.Unlock()
 	}
-}
-
-func invalidEndpoint(text string) error {
-	return fmt.Errorf("invalid endpoint %q: expected http://HOST:PORT or https://HOST:PORT", text)
-}
-
-// parseEndpoints reads addresses that are separated by commas, semicolons or spaces.
-func parseEndpoints(texts []string) ([]*node, error) {
-	all := strings.Join(texts, ",")
-	// Check before splitting, because a password can contain a separator.
-	if shown := withoutCredentials(all); shown != all {
-		return nil, fmt.Errorf("%w, without a user or a query", invalidEndpoint(shown))
-	}
-	var nodes []*node
-	isSeparator := func(c rune) bool { return isPadding(c) || c == ',' || c == ';' }
-	for _, text := range strings.FieldsFunc(all, isSeparator) {
-		scheme, host, found := strings.Cut(text, "://")
-		if !found {
-			scheme, host = "http", text
-		}
-		scheme, host = strings.ToLower(scheme), strings.TrimRight(host, "/")
-		port, known := map[string]string{"http": "7101", "https": "443"}[scheme]
-		parsed, err := url.Parse(scheme + "://" + host)
-		if err == nil && parsed.Port() != "" {
-			port = parsed.Port()
-		}
-		number, portErr := strconv.ParseUint(port, 10, 16)
-		isIPv6 := err == nil && strings.Contains(parsed.Hostname(), ":")
-		if !known || err != nil || portErr != nil || number == 0 || parsed.Hostname() == "" || parsed.Host != host ||
-			isIPv6 != strings.HasPrefix(host, "[") {
-			return nil, invalidEndpoint(text)
-		}
-		nodes = append(nodes, &node{url: scheme + "://" + net.JoinHostPort(parsed.Hostname(), port)})
-	}
-	if len(nodes) == 0 {
-		return nil, errors.New("no endpoints: name at least one node as http://HOST:PORT")
-	}
-	return nodes, nil
 }

@@ -66,6 +66,49 @@ func TestCloseWaitsForAReleaseThatUnlockHasLeftToTheBackground(t *testing.T) {
 	}
 }
 
+// slowRevocations delays each revocation, and counts those that the node has received.
+type slowRevocations struct {
+	next     http.RoundTripper
+	delay    time.Duration
+	received *atomic.Int64
+}
+
+func (s slowRevocations) RoundTrip(request *http.Request) (*http.Response, error) {
+	if request.URL.Path != "/v1/leases/revoke" {
+		return s.next.RoundTrip(request)
+	}
+	time.Sleep(s.delay)
+	response, err := s.next.RoundTrip(request)
+	if err == nil {
+		s.received.Add(1)
+	}
+	return response, err
+}
+
+func TestCloseWaitsForABurstOfReleasesThatOutlastsTheTimeout(t *testing.T) {
+	t.Parallel()
+	const delay, turns = 250 * time.Millisecond, 64
+	// On a busy machine, a short timeout can run out by itself.
+	for _, timeout := range []time.Duration{time.Second, 3 * time.Second, 8 * time.Second} {
+		var received atomic.Int64
+		c := newClient(t, palisade.Config{
+			Endpoints: inTurn(t, longJSON).urls, Timeout: timeout, Log: func(...any) {},
+			Transport: func(next http.RoundTripper) http.RoundTripper { return slowRevocations{next, delay, &received} },
+		})
+		var locks []*palisade.Lock
+		for range 2 * turns * int(timeout/delay) {
+			locks = append(locks, take(t, c, "a", palisade.TTL(5*patience), palisade.StopTime(patience), palisade.MaximumHold(1)))
+		}
+		for _, lock := range locks {
+			_ = lock.Unlock(background) // The lock is lost, so its release runs in the background.
+		}
+		if c.Close(); received.Load() >= int64(len(locks)) {
+			return
+		}
+	}
+	t.Error("Close has left releases behind")
+}
+
 func TestATaskThatAlreadyHoldsTheLockDoesNotWaitForItself(t *testing.T) {
 	c, name := client(t)
 	outer := take(t, c, name)

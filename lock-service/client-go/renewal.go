@@ -98,7 +98,7 @@ func (r *renewal) send() {
 func (r *renewal) call() ([]leaseResult, error) {
 	secrets, shortestTTL := make([]string, len(r.leases)), forever
 	for i, l := range r.leases {
-		secrets[i], shortestTTL = l.secret, min(shortestTTL, l.order.ttl)
+		secrets[i], shortestTTL = l.secret(), min(shortestTTL, l.order.ttl)
 	}
 	r.request.attempt = renewalAttempt(r.fullRequests, shortestTTL, r.request.urgent-now())
 	r.request.body = map[string][]string{"leases": secrets}

@@ -47,8 +47,8 @@ func (l *Lock) setValue(ctx context.Context, text string) error {
 		}
 		answer, err := lease.client.call(ctx, request{
 			path:  "/v1/update",
-			body:  map[string]any{"lease": lease.secret, "token": token, "value": value},
-			about: subject{lease: lease.secret, lock: name, token: token, after: l.valuePosition},
+			body:  map[string]any{"lease": lease.secret(), "token": token, "value": value},
+			about: subject{lease: lease.secret(), lock: name, token: token, after: l.valuePosition},
 		})
 		if err != nil {
 			return err

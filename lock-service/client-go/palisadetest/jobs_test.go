@@ -3,6 +3,8 @@ package palisadetest_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -22,11 +24,32 @@ func lastHold(ctx context.Context, t *testing.T, client *palisade.Client) (palis
 
 func TestTheMessageOfAFailureIsMadeValidAndShortened(t *testing.T) {
 	onBoth(t, func(ctx context.Context, t *testing.T, _ cluster, client *palisade.Client) {
-		failure := errors.New("\xff\n" + strings.Repeat("€", 200))
+		failure := &palisade.JobError{Message: "\xff\n" + strings.Repeat("€", 200)}
 		_, err := client.Once(ctx, "a", "v7", func(context.Context, *palisade.Lock) error { return failure })
 		expect(t, err, failure)
 		if hold, _ := lastHold(ctx, t, client); hold.Message != "\uFFFD\n"+strings.Repeat("€", 169) {
 			t.Error(hold.Message)
+		}
+	})
+}
+
+func TestTheHistoryGetsTheTypeOfAnErrorOrTheMessageOfAJobError(t *testing.T) {
+	secret := &fs.PathError{Op: "open", Path: "sesame", Err: fs.ErrNotExist}
+	onBoth(t, func(ctx context.Context, t *testing.T, _ cluster, client *palisade.Client) {
+		for failure, stored := range map[error]string{
+			errors.New("sesame"):                      "*errors.errorString",
+			context.DeadlineExceeded:                  "context.deadlineExceededError",
+			fmt.Errorf("sesame: %w", nil):             "*fmt.wrapError",
+			fmt.Errorf("sesame: %w", secret):          "*fs.PathError",
+			fmt.Errorf("%w, %w", secret, fs.ErrExist): "*fs.PathError",
+			errors.Join(fmt.Errorf("%w", secret)):     "*fs.PathError",
+			fmt.Errorf("sesame: %w", &palisade.JobError{Message: "no input", Err: secret}): "no input",
+		} {
+			expect(t, client.Record(ctx, "a", func(context.Context, *palisade.Lock) error { return failure }), failure)
+			history, err := client.History(ctx, "a", "")
+			if expect(t, err, nil); history.Holds[0].Message != stored {
+				t.Errorf("%v: got %q, want %q", failure, history.Holds[0].Message, stored)
+			}
 		}
 	})
 }

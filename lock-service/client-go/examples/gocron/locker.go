@@ -3,6 +3,8 @@ package scheduler
 
 import (
 	"context"
+	"errors"
+	"log"
 	"time"
 
 	palisade "example.invalid/palisade/lock-service/client-go"
@@ -17,6 +19,9 @@ type locker struct {
 func (l locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
 	lock, err := l.client.TryLock(ctx, "cron/"+job, palisade.MinimumHold(l.interval*95/100))
 	if err != nil {
+		if !errors.Is(err, palisade.ErrHeld) {
+			log.Print(job, " is skipped, and may run nowhere: ", err) // gocron treats all errors alike.
+		}
 		return nil, err
 	}
 	return lock, nil

@@ -40,6 +40,7 @@ type request struct {
 	RetryFailed bool   `json:"retry_failed"`
 	NextDue     *int64 `json:"next_due_unix_ms"`
 	Fails       bool
+	Message     *string
 	Stops       bool
 	Releases    bool
 	AwaitsLoss  bool `json:"awaits_loss"`
@@ -64,13 +65,26 @@ type request struct {
 	PathPrefix              string `json:"path_prefix"`
 }
 
+func (r request) header() http.Header {
+	header := make(http.Header)
+	for name, value := range r.Headers {
+		header.Set(name, value)
+	}
+	return header
+}
+
 // message is an answer or an event.
 type message map[string]any
 
 var (
 	errUsage = errors.New("wrong request")
-	errWork  = errors.New("the work has failed")
+	errWork  = error(&WorkFailed{})
 )
+
+// WorkFailed is the type that the job history shows for errWork.
+type WorkFailed struct{}
+
+func (*WorkFailed) Error() string { return "the work has failed" }
 
 func usage(text string) error { return fmt.Errorf("%w: %s", errUsage, text) }
 
@@ -157,10 +171,11 @@ func (u *user) answer(id int64, result any) {
 }
 
 func kind(err error) string {
+	_, hasMessage := err.(*palisade.JobError)
 	switch {
 	case errors.Is(err, context.Canceled):
 		return "cancelled"
-	case err == errWork:
+	case err == errWork || hasMessage:
 		return "work"
 	case errors.Is(err, palisade.ErrRunFailed):
 		return "run_failed"
@@ -183,10 +198,7 @@ func (u *user) do(r request) any {
 			CA: r.CA, TokenFile: r.TokenFile, Transport: u.bug.plant,
 			Log:   func(line ...any) { fmt.Fprintln(os.Stderr, line...) },
 			Proxy: r.Proxy, Certificate: r.Certificate, Key: r.Key, PathPrefix: r.PathPrefix,
-			Headers: make(http.Header), Timeout: time.Duration(r.RequestTimeoutMS) * time.Millisecond,
-		}
-		for name, value := range r.Headers {
-			config.Headers.Set(name, value)
+			Headers: r.header(), Timeout: time.Duration(r.RequestTimeoutMS) * time.Millisecond,
 		}
 		if r.Fake {
 			u.fake = palisadetest.NewFakeCluster(&testing.T{})
@@ -298,7 +310,7 @@ func settings(r request) any {
 		os.Setenv(name, value)
 	}
 	answer := message{}
-	config := palisade.Config{CA: r.CA, TokenFile: r.TokenFile}
+	config := palisade.Config{CA: r.CA, TokenFile: r.TokenFile, Proxy: r.Proxy, Headers: r.header()}
 	if r.Endpoints != "" {
 		config.Endpoints = []string{r.Endpoints}
 	}
@@ -362,6 +374,9 @@ func (u *user) once(r request) any {
 		}
 		if r.Stops {
 			stop()
+		}
+		if r.Fails && r.Message != nil {
+			return &palisade.JobError{Message: *r.Message, Err: errWork}
 		}
 		if r.Fails {
 			return errWork
