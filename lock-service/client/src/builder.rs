@@ -8,7 +8,7 @@ use std::time::Duration;
 use lock_api::DEFAULT_REQUEST_TIMEOUT_MS;
 use raft_core_shared::host_names::HostNames;
 use tokio_util::task::TaskTracker;
-use user_input::unquote;
+use user_input::{SchemeSettings, unquote};
 
 use crate::ca_file::{CaFile, Trust};
 use crate::connector::connector;
@@ -19,12 +19,15 @@ use crate::renewal_loop::RenewalLoops;
 use crate::resolver::resolver;
 use crate::transport::Transport;
 use crate::{
-    BootClock, Client, Clock, Endpoint, Error, Exchange, StoredClusters, parse_endpoints, tls,
+    BootClock, Client, Clock, Endpoint, Error, Exchange, StoredCluster, StoredClusters,
+    parse_endpoints, tls,
 };
 
 /// The settings of a [`Client`].
 pub struct ClientBuilder {
     endpoints: Vec<String>,
+    /// The saved login that has provided defaults.
+    login: Option<StoredCluster>,
     request_timeout: Duration,
     attempt_timeout: Duration,
     bearer_token: Option<BearerToken>,
@@ -51,6 +54,7 @@ impl Default for ClientBuilder {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
+            login: None,
             request_timeout: Duration::from_millis(DEFAULT_REQUEST_TIMEOUT_MS),
             attempt_timeout: Duration::from_secs(1),
             bearer_token: None,
@@ -90,6 +94,9 @@ impl ClientBuilder {
     /// Adds the addresses of the cluster's nodes, as `http://host:port`, `https://host:port` or `host:port`. One text
     /// can contain several addresses, separated by commas or spaces. Any node answers any request. With several
     /// addresses, the client continues to work when one node fails.
+    ///
+    /// `host:port` means https if you give a CA, and otherwise http. But if http would send an access token to another
+    /// machine, [`build`](Self::build) fails and asks for a scheme.
     #[must_use]
     pub fn endpoints<S: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = S>) -> Self {
         self.endpoints
@@ -117,8 +124,8 @@ impl ClientBuilder {
         self
     }
 
-    /// The access token to send with every request, for clusters with an `--auth-file`. Over plain
-    /// http, anybody on the network path can read it.
+    /// The access token to send with every request, for clusters with an `--auth-file`. With an `http://` endpoint,
+    /// anybody on the network path can read it.
     #[must_use]
     pub fn bearer_token(mut self, token: impl Into<String>) -> Self {
         self.bearer_token = Some(BearerToken::Text(token.into()));
@@ -250,7 +257,29 @@ impl ClientBuilder {
                 None => self.authorities_pem = stored.and_then(|it| Some(it.ca.clone()?.into())),
             }
         }
+        self.login = stored.cloned();
         Ok(self)
+    }
+
+    fn endpoints_with_schemes(&self) -> Result<Vec<Endpoint>, Error> {
+        let mut names = self.gateway.headers.iter().map(|(name, _)| name);
+        let has_token = match &self.bearer_token {
+            Some(BearerToken::Text(text)) => !unquote(text).is_empty(),
+            Some(BearerToken::File(_)) => true,
+            None => false,
+        };
+        let settings = SchemeSettings {
+            has_ca: self.authorities_pem.is_some(),
+            has_token: has_token || names.any(|it| it.eq_ignore_ascii_case("authorization")),
+            has_proxy: self.gateway.proxy.is_some(),
+        };
+        let mut endpoints = Vec::new();
+        for list in &self.endpoints {
+            for endpoint in parse_endpoints(list)? {
+                endpoints.push(endpoint.with_scheme(settings, self.login.as_ref())?);
+            }
+        }
+        Ok(endpoints)
     }
 
     /// Builds the client. It reads its files and sends nothing; see [`Client::connect`].
@@ -268,12 +297,7 @@ impl ClientBuilder {
         if let (None, Some(path)) = (&self.authorities_pem, &self.authorities_file) {
             self.authorities_pem = Some(tls::read_file(path)?);
         }
-        let endpoints = self
-            .endpoints
-            .iter()
-            .map(|text| parse_endpoints(text))
-            .collect::<Result<Vec<_>, _>>()?
-            .concat();
+        let endpoints = self.endpoints_with_schemes()?;
         let exchange = match self.exchange {
             Some(exchange) => match self.gateway.any_name() {
                 None => exchange,
@@ -371,6 +395,35 @@ mod tests {
                 Err(Error::NoEndpoints) if unquote(row.text()).is_empty() => Ok(Value::Null),
                 client => endpoints_of(client),
             });
+        }
+    }
+
+    #[test]
+    fn schemes_are_chosen_as_in_the_shared_table() {
+        let ca = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        let table = include_str!("../../../tests/support/inputs/schemes.json");
+        for row in rows(table, "variable") {
+            let mut builder = Client::builder();
+            for setting in row.field("with").as_array().unwrap() {
+                builder = match setting.as_str().unwrap() {
+                    "ca" => builder.certificate_authorities(ca.as_str()),
+                    "token" => builder.bearer_token("sesame"),
+                    "proxy" => builder.proxy("http://proxy:3128"),
+                    _ => builder.header("Authorization", "Basic sesame"),
+                };
+            }
+            let mut stored = StoredClusters::default();
+            let login = serde_json::from_value::<Option<_>>(row.field("login").clone()).unwrap();
+            stored
+                .clusters
+                .extend(login.map(|it| ("main".to_owned(), it)));
+            let environment =
+                |name: &str| (name == "PALISADE_ENDPOINTS").then(|| row.text().to_owned());
+            let builder = builder.add_defaults(environment, &stored).unwrap();
+            if let Some(is_used) = row.field("login_is_used").as_bool() {
+                assert_eq!(builder.bearer_token.is_some(), is_used, "{}", row.text());
+            }
+            row.check(endpoints_of(builder.build()));
         }
     }
 

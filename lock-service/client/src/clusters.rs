@@ -46,12 +46,11 @@ impl std::fmt::Debug for StoredCluster {
 }
 
 impl StoredCluster {
-    /// Whether all these endpoints belong to this cluster.
+    /// Whether all these endpoints belong to this cluster. One without a scheme matches either scheme.
     pub fn has(&self, endpoints: &[Endpoint]) -> bool {
         endpoints
             .iter()
-            .map(Endpoint::as_str)
-            .all(|endpoint| self.endpoints.iter().any(|known| known == endpoint))
+            .all(|endpoint| self.endpoints.iter().any(|known| endpoint.matches(known)))
     }
 }
 

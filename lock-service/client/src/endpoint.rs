@@ -5,7 +5,9 @@ use std::str::FromStr;
 
 use hyper::http::uri::Authority;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT};
-use user_input::{split_list, unquote};
+use user_input::{SchemeSettings, split_list, unquote};
+
+use crate::{Error, StoredCluster};
 
 /// Where a cluster started by `palisaded dev` listens.
 pub const DEFAULT_ENDPOINTS: &str =
@@ -14,19 +16,49 @@ pub const DEFAULT_ENDPOINTS: &str =
 /// The port of `https://host`, where a proxy usually listens.
 const HTTPS_PORT: u16 = 443;
 
-/// The address of a node's HTTP API: `http://host:port` or `https://host:port`. Parsing also accepts
-/// `host:port` and `host`, which mean http. The default port is 7101 for http and 443 for https.
+/// The address of a node's HTTP API: `http://host:port` or `https://host:port`. The default port is 443 after
+/// `https://`, and otherwise 7101. An address may have no scheme until a client chooses one: see
+/// [`ClientBuilder::endpoints`](crate::ClientBuilder::endpoints).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint(String);
 
 impl Endpoint {
-    /// The address as `scheme://host:port`.
+    /// The address as `scheme://host:port`, or as `host:port` if it has no scheme yet.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
+    /// Whether this address means the node at `url`.
+    pub(crate) fn matches(&self, url: &str) -> bool {
+        url == self.0
+            || url
+                .split_once("://")
+                .is_some_and(|(_, rest)| rest == self.0)
+    }
+
+    /// Adds a scheme if there is none. Unless there is a CA, that is the scheme in the saved `login`.
+    #[doc(hidden)]
+    pub fn with_scheme(
+        &self,
+        settings: SchemeSettings,
+        login: Option<&StoredCluster>,
+    ) -> Result<Self, Error> {
+        if self.0.contains("://") {
+            return Ok(self.clone());
+        }
+        let mut saved = login.into_iter().flat_map(|it| &it.endpoints);
+        match saved.find(|url| self.matches(url) && url.contains("://")) {
+            Some(url) if !settings.has_ca => Ok(url.parse()?),
+            _ => match settings.scheme_of(&self.0) {
+                Ok(scheme) => Ok(Self(format!("{scheme}://{self}"))),
+                Err(error) => Err(Error::SetUp(error.to_string())),
+            },
+        }
+    }
+
     /// The host name or IP address. An IPv6 address is in brackets.
-    pub(crate) fn host(&self) -> &str {
+    #[doc(hidden)]
+    pub fn host(&self) -> &str {
         let authority = self.0.rsplit('/').next().unwrap_or_default();
         authority
             .rsplit_once(':')
@@ -77,10 +109,11 @@ impl FromStr for Endpoint {
             text: text.rsplit('@').next().unwrap_or_default().to_owned(),
             reason: reason.to_owned(),
         };
-        let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
-        let (scheme, default_port) = match scheme.to_ascii_lowercase().as_str() {
-            "http" => ("http", DEFAULT_HTTP_PORT),
-            "https" => ("https", HTTPS_PORT),
+        let (scheme, rest) = text.split_at(text.find("://").map_or(0, |at| at + "://".len()));
+        let scheme = scheme.to_ascii_lowercase();
+        let default_port = match scheme.as_str() {
+            "" | "http://" => DEFAULT_HTTP_PORT,
+            "https://" => HTTPS_PORT,
             _ => return Err(invalid("only http and https are supported")),
         };
         let authority = rest.trim_end_matches('/');
@@ -110,7 +143,7 @@ impl FromStr for Endpoint {
         match (authority.host(), authority.port_u16()) {
             ("", _) => Err(invalid("the host is missing")),
             (_, None | Some(0)) => Err(invalid("the port is not a number from 1 to 65535")),
-            (host, Some(port)) => Ok(Self(format!("{scheme}://{host}:{port}"))),
+            (host, Some(port)) => Ok(Self(format!("{scheme}{host}:{port}"))),
         }
     }
 }

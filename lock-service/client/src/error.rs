@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn unavailable_names_each_endpoint() {
-        let failures = ["a:7101", "[::1]:7203"]
+        let failures = ["http://a:7101", "http://[::1]:7203"]
             .map(|endpoint| AttemptFailure {
                 endpoint: endpoint.parse().unwrap(),
                 reason: "gone".to_owned(),

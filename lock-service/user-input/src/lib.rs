@@ -11,6 +11,7 @@ mod number;
 mod pem;
 mod printable;
 mod replacement;
+mod scheme;
 mod shell;
 mod text;
 
@@ -29,5 +30,6 @@ pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
 pub use replacement::{
     close_to_others, copy_owner_and_group_access, copy_owner_and_mode, follow_links,
 };
+pub use scheme::{MissingScheme, SchemeSettings};
 pub use shell::{shell_operand, shell_word};
 pub use text::{NotText, UnreplacedTilde, decode_text, path, prefix, split_list, unquote};

@@ -18,6 +18,7 @@ pub struct Row {
     result: Value,
     error: Option<String>,
     secret: Option<String>,
+    fields: Value,
 }
 
 /// Returns the rows of `table` whose input can occur at `place`, such as `variable`.
@@ -49,12 +50,18 @@ fn row(row: &Value) -> Row {
         result: row["result"].clone(),
         error: text("error"),
         secret: text("secret"),
+        fields: row.clone(),
     }
 }
 
 impl Row {
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.content).unwrap()
+    }
+
+    /// Returns a field that only some tables have, or `null`.
+    pub fn field(&self, name: &str) -> &Value {
+        &self.fields[name]
     }
 
     /// Checks what a program read against the row's result or error. `null` means that the program was given no value.

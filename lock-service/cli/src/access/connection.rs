@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use lock_api::MemberView;
-use lock_client::{Client, ClientBuilder, Endpoint, Error, StoredClusters, read_token, token_in};
+use lock_client::{
+    Client, ClientBuilder, Endpoint, Error, StoredCluster, StoredClusters, read_token, token_in,
+};
+use user_input::SchemeSettings;
 
 /// The help heading for the options that all commands share. It makes a command's own options appear first.
 pub(crate) const COMMON: &str = "Global options";
@@ -39,7 +42,7 @@ pub(crate) struct ConnectionArguments {
     #[arg(long, env = "PALISADE_TOKEN_FILE", global = true, help_heading = COMMON, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
 
-    /// PEM file of the CAs to trust for https [default: the system trust store]
+    /// PEM file of the CAs to trust. Makes https the default scheme [default: the system trust store]
     #[arg(long, env = "PALISADE_CA", global = true, help_heading = COMMON, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 
@@ -78,8 +81,25 @@ pub(crate) struct GatewayArguments {
     pub(crate) path_prefix: Option<String>,
 }
 
+impl GatewayArguments {
+    fn headers(&self) -> anyhow::Result<Vec<(&str, &str)>> {
+        let lines = self.headers.iter().flat_map(|text| text.lines());
+        let headers = lines.filter(|line| !line.trim().is_empty()).map(|line| {
+            // The error does not quote the line, which may be a secret.
+            let (name, value) = line
+                .split_once(':')
+                .context("--header must be NAME: VALUE")?;
+            Ok((name.trim(), value))
+        });
+        headers.collect()
+    }
+}
+
 pub(crate) struct Connection {
+    /// These have schemes once [`Self::choose_schemes`] has run.
     pub(crate) endpoints: Vec<Endpoint>,
+    /// Whether the user has written `http://`, which allows an unencrypted access token.
+    allows_plain_http: bool,
     pub(crate) token: Option<String>,
     token_file: Option<PathBuf>,
     /// The certificate authorities, as the content of a PEM file.
@@ -122,7 +142,30 @@ impl Connection {
                  Name the cluster's nodes with --endpoints or PALISADE_ENDPOINTS, or run `palisade login`"
             );
         }
+        connection.choose_schemes(stored)?;
         Ok(connection)
+    }
+
+    /// Call this once the access token and the CA are known.
+    pub(crate) fn choose_schemes(&mut self, login: Option<&StoredCluster>) -> anyhow::Result<()> {
+        let saved = login
+            .iter()
+            .flat_map(|it| &it.endpoints)
+            .map(String::as_str);
+        let mut written = self.endpoints.iter().map(Endpoint::as_str).chain(saved);
+        self.allows_plain_http = written.any(|it| it.starts_with("http://"));
+        drop(written);
+        let mut headers = self.gateway.headers()?.into_iter();
+        let settings = SchemeSettings {
+            has_ca: self.authorities.is_some(),
+            has_token: self.token.is_some()
+                || headers.any(|(name, _)| name.eq_ignore_ascii_case("authorization")),
+            has_proxy: self.gateway.proxy.is_some(),
+        };
+        for endpoint in &mut self.endpoints {
+            *endpoint = endpoint.with_scheme(settings, login)?;
+        }
+        Ok(())
     }
 
     /// Ignores what `palisade login` stored. Takes the access token from `--token-file`, or else from `PALISADE_TOKEN`.
@@ -139,6 +182,7 @@ impl Connection {
         };
         Ok(Self {
             endpoints,
+            allows_plain_http: false,
             token,
             token_file: arguments.token_file.clone(),
             authorities: arguments.ca.as_deref().map(read).transpose()?,
@@ -158,12 +202,22 @@ impl Connection {
     }
 
     pub(crate) fn client_of_member(&self, member: &MemberView) -> anyhow::Result<Client> {
-        let scheme = if self.uses_tls() { "https" } else { "http" };
+        let scheme = match (self.uses_tls(), self.allows_plain_http) {
+            (true, _) => "https://",
+            (false, true) => "http://",
+            (false, false) => "",
+        };
         // Some nodes announce a URL instead of HOST:PORT.
         let address = member.http_address.rsplit("://").next();
-        let endpoint = format!("{scheme}://{}", address.unwrap_or_default()).parse()?;
+        let endpoint = format!("{scheme}{}", address.unwrap_or_default()).parse()?;
         // A member's own address may need the proxy, but does not lead to the gateway.
-        Ok(self.builder(&[endpoint]).build()?)
+        self.builder(&[endpoint]).build().map_err(|error| match scheme {
+            "" => anyhow!(
+                "{} is reached over plain HTTP. To send it the access token unencrypted, write http:// in your endpoints",
+                member.http_address
+            ),
+            _ => error.into(),
+        })
     }
 
     pub(crate) fn is_direct(&self) -> bool {
@@ -181,13 +235,8 @@ impl Connection {
             (None, Some(_)) => bail!("--client-key needs --client-cert"),
             (None, None) => {}
         }
-        let lines = gateway.headers.iter().flat_map(|text| text.lines());
-        for line in lines.filter(|line| !line.trim().is_empty()) {
-            // The error does not quote the line, which may be a secret.
-            let (name, value) = line
-                .split_once(':')
-                .context("--header must be NAME: VALUE")?;
-            builder = builder.header(name.trim(), value);
+        for (name, value) in gateway.headers()? {
+            builder = builder.header(name, value);
         }
         if let Some(prefix) = &gateway.path_prefix {
             builder = builder.path_prefix(prefix);

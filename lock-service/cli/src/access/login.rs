@@ -44,16 +44,16 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
     let first = endpoints
         .first()
         .ok_or_else(|| Failure::usage(Error::NoEndpoints))?;
-    let authority = first.as_str().split("://").last().unwrap_or_default();
-    let host = authority
-        .rsplit_once(':')
-        .map_or(authority, |(host, _)| host);
-    let name = arguments.name.clone().unwrap_or_else(|| host.to_owned());
+    let name = arguments
+        .name
+        .clone()
+        .unwrap_or_else(|| first.host().to_owned());
     let mut connection = Connection::from_arguments(common, endpoints).map_err(Failure::usage)?;
     if connection.token.is_none() {
         let unread = |error| Failure::usage(format_args!("cannot read the token: {error}"));
         connection.token = ask_for_token().map_err(unread)?;
     }
+    connection.choose_schemes(None).map_err(Failure::usage)?;
     let client = connection.client().map_err(Failure::usage)?;
     if let Err(error) = client.cluster().await {
         match (error.code(), &connection.token) {

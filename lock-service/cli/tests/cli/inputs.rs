@@ -14,7 +14,7 @@ use crate::support::{palisade_of, stderr};
 
 const ACCESS_TOKENS: &str = include_str!("../../../../tests/support/inputs/access-tokens.json");
 const FILE_NAMES: &str = include_str!("../../../../tests/support/inputs/file-names.json");
-const CA_FILES: &str = include_str!("../../../../tests/support/inputs/ca-files.json");
+pub const CA_FILES: &str = include_str!("../../../../tests/support/inputs/ca-files.json");
 
 /// Starts a cluster that refuses every request, so that each command ends quickly.
 fn cluster() -> FakeServer {

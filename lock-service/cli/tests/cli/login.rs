@@ -8,6 +8,8 @@ use std::process::{Command, Output};
 use serde_json::json;
 
 use crate::fake_server::{FakeServer, answer, cancelled, granted, problem, released, renewed};
+use crate::inputs::CA_FILES;
+use crate::shared_inputs::rows;
 use crate::support::{assert_ends, cluster_of, palisade_of};
 
 /// A cluster that knows the access token `good`, which may lock but not see the cluster.
@@ -134,4 +136,40 @@ fn settings_for_a_real_cluster_need_its_endpoints() {
     }
     assert!(login(home.path(), &server, "main", "good").status.success());
     assert_ends(&with("PALISADE_TOKEN_FILE", file), 0, &[]);
+}
+
+#[test]
+fn endpoint_without_a_scheme_gets_no_access_token_unencrypted_by_default() {
+    let (home, server) = (tempfile::tempdir().unwrap(), cluster());
+    let (home, address) = (home.path(), server.endpoint.replace("http://", ""));
+    std::fs::write(home.join("ca"), &rows(CA_FILES, "file")[0].content).unwrap();
+    let palisade = |endpoints: &str| {
+        let mut palisade = palisade_of(home);
+        palisade.current_dir(home).env("PALISADE_TOKEN", "good");
+        palisade.env("PALISADE_ENDPOINTS", endpoints);
+        palisade
+    };
+    let run = |endpoints, line: &str| palisade(endpoints).args(line.split(' ')).output().unwrap();
+
+    let https = format!("https://{address}");
+    for line in ["leases --ca ca", &format!("login {address} --ca ca")] {
+        assert_ends(&run(&address, line), 69, &[&https, "does it serve http"]);
+    }
+    let advice = "write https://a.invalid:7101, or http://a.invalid:7101";
+    for line in ["leases", "login a.invalid", "lock a -- true"] {
+        assert_ends(&run("a.invalid", line), 2, &[advice]);
+    }
+    for path in ["/v1/leases", "/v1/cluster"] {
+        assert!(server.requests(path).is_empty(), "{path}");
+    }
+    assert_ends(&lock(palisade(&address)), 0, &[]);
+}
+
+#[test]
+fn other_machines_get_no_access_token_because_a_local_node_names_them() {
+    let server = FakeServer::start(|_| answer(cluster_of(&["a"])));
+    let mut palisade = crate::support::palisade(&server.endpoint.replace("http://", ""));
+    palisade.env("PALISADE_TOKEN", "good");
+    let output = palisade.args(["members", "finish-upgrade"]).output();
+    assert_ends(&output.unwrap(), 69, &["write http:// in your endpoints"]);
 }

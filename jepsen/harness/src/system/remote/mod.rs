@@ -12,6 +12,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use hyper::Uri;
 use itertools::Itertools;
 use tokio::time::Instant;
+use user_input::SchemeSettings;
 
 use super::palisade::Palisade;
 use super::{Feature, System};
@@ -42,17 +43,22 @@ pub(crate) struct Remote {
 impl Remote {
     /// Checks the arguments, and reads the files that they name. Sends no request.
     pub(crate) fn new(arguments: &RemoteArguments, is_palisade: bool) -> Result<Self> {
+        let (token_file, ca) = (arguments.token_file.as_deref(), arguments.ca.as_deref());
+        let settings = SchemeSettings {
+            has_ca: ca.is_some(),
+            has_token: token_file.is_some(),
+            has_proxy: false,
+        };
         let endpoints: Vec<String> = arguments
             .endpoints
             .iter()
             .flat_map(|list| user_input::split_list(list))
-            .map(|endpoint| read_endpoint(endpoint, is_palisade))
+            .map(|endpoint| read_endpoint(endpoint, is_palisade.then_some(settings)))
             .try_collect()?;
         ensure!(!endpoints.is_empty(), "--endpoints names no endpoint");
         if let Some(twice) = endpoints.iter().duplicates().next() {
             bail!("--endpoints names {twice} twice");
         }
-        let (token_file, ca) = (arguments.token_file.as_deref(), arguments.ca.as_deref());
         let access = if is_palisade {
             Some(Access::read(token_file, ca)?)
         } else if token_file.or(ca).is_some() {
@@ -127,15 +133,16 @@ impl Remote {
     }
 }
 
-/// Returns an endpoint as clients use it. As in Palisade's clients, the default is `http` and port 7101.
-fn read_endpoint(text: &str, is_palisade: bool) -> Result<String> {
+/// Returns an endpoint as clients use it. `settings` is `None` for an adapter. Scheme and port have the same defaults as in
+/// Palisade's clients.
+fn read_endpoint(text: &str, settings: Option<SchemeSettings>) -> Result<String> {
     if text.contains('@') {
         // The text is not quoted, because it may contain a password.
         bail!("--endpoints must not contain a user or a password, because the report shows them");
     }
-    if !is_palisade {
+    let Some(settings) = settings else {
         return Ok(text.to_owned());
-    }
+    };
     if text.contains(['?', '#']) {
         bail!("--endpoints must not contain `?` or `#`");
     }
@@ -159,6 +166,11 @@ fn read_endpoint(text: &str, is_palisade: bool) -> Result<String> {
         None => String::new(),
     };
     let path = url.path().trim_end_matches('/');
+    let scheme = if text.contains("://") {
+        &scheme
+    } else {
+        settings.scheme_of(&format!("{host}{port}"))?
+    };
     Ok(format!("{scheme}://{host}{port}{path}"))
 }
 
@@ -173,9 +185,28 @@ mod tests {
             ("[::1]:8", "http://[::1]:8"),
             ("HTTPS://a/locks/", "https://a/locks"),
         ] {
-            assert_eq!(read_endpoint(text, true).unwrap(), url);
+            assert_eq!(
+                read_endpoint(text, Some(SchemeSettings::default())).unwrap(),
+                url
+            );
         }
-        assert_eq!(read_endpoint("a:5432", false).unwrap(), "a:5432");
+        assert_eq!(read_endpoint("a:5432", None).unwrap(), "a:5432");
+    }
+
+    #[test]
+    fn read_endpoint_sends_no_access_token_unencrypted_by_default() {
+        let read = |text, has_ca| {
+            let settings = SchemeSettings {
+                has_ca,
+                has_token: true,
+                has_proxy: false,
+            };
+            read_endpoint(text, Some(settings)).map_err(error_text)
+        };
+        assert_eq!(read("a/locks", true).unwrap(), "https://a:7101/locks");
+        assert!(read("a", false).unwrap_err().contains("http://a:7101"));
+        assert_eq!(read("http://a", false).unwrap(), "http://a:7101");
+        assert_eq!(read("[::1]", false).unwrap(), "http://[::1]:7101");
     }
 
     #[test]
@@ -188,7 +219,8 @@ mod tests {
             "a?token=secret",
             "me:secret@a",
         ] {
-            let error = error_text(read_endpoint(text, true).unwrap_err());
+            let error =
+                error_text(read_endpoint(text, Some(SchemeSettings::default())).unwrap_err());
             assert!(
                 error.contains("--endpoints") && !error.contains("secret"),
                 "{error}"
