@@ -160,7 +160,7 @@ struct Task {
     requests: Vec<Request>,
     /// Nothing is due before this time.
     wake_at: BootTime,
-    /// From when a new lease makes the loop connect. `None` if the loop shares the connections of the acquires.
+    /// From when a new lease with a short TTL makes the loop connect. `None` if the loop shares the connections of the acquires.
     connect_at: Option<BootTime>,
 }
 
@@ -208,13 +208,12 @@ impl Task {
         match message {
             Message::Add(lease) => {
                 self.wake_at = self.wake_at.min(lease.next_event());
-                self.leases.insert(lease.id, *lease);
-                // With a short TTL, the attempts of a renewal leave no time for a handshake.
                 let now = self.transport.clock.now();
-                if self.connect_at.is_some_and(|time| time <= now) {
+                if !lease.has_time_to_connect() && self.connect_at.is_some_and(|time| time <= now) {
                     self.connect_at = Some(now + CONNECT_INTERVAL);
                     self.transport.connect_in_background();
                 }
+                self.leases.insert(lease.id, *lease);
             }
             Message::Remove(id) => drop(self.leases.remove(&id)),
             Message::RenewNow(id) => {

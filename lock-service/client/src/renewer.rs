@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::connector::CONNECT_TIMEOUT;
 use crate::error::join_failures;
 use crate::local_deadline::local_deadline;
 use crate::renewal::{RenewalCall, RenewalResult, has_ended};
@@ -131,6 +132,11 @@ impl Renewer {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether the first attempt of a renewal is long enough to open a connection too.
+    pub(crate) fn has_time_to_connect(&self) -> bool {
+        self.attempt_timeout > CONNECT_TIMEOUT
     }
 
     fn due_at(&self) -> Option<BootTime> {
