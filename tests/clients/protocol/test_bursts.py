@@ -6,6 +6,7 @@ import itertools
 import threading
 import time
 
+import pytest
 from cluster import eventually
 from scripted_nodes import DROP, HANG, Answer, Json, Request
 from users import ACQUIRE, LOCK_HELD, LONG_TTL_MS, RELEASES, RENEW, User, always, at_first, healthy, leases_of, reply
@@ -21,6 +22,7 @@ def leases_at(user: User, *paths: str) -> set[str]:
     return {lease for it in user.nodes.to(*paths) for lease in leases_of(it)}
 
 
+@pytest.mark.idle_machine
 def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) -> None:
     """The node is slow until it has seen all three, so a client that queues one must first send the whole burst."""
 
@@ -64,6 +66,7 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
     assert user.count_held() == count
 
 
+@pytest.mark.idle_machine
 def test_lost_response_does_not_fail_a_burst_that_outlasts_the_request_timeout(user: User) -> None:
     def count_errors(timeout: int) -> int:
         def respond(request: Request, answer: Json) -> Answer | None:
@@ -85,27 +88,31 @@ def test_lost_response_does_not_fail_a_burst_that_outlasts_the_request_timeout(u
     assert any(count_errors(timeout) == 0 for timeout in (2, 5, 12))
 
 
-def test_burst_of_releases_that_outlasts_the_request_timeout_frees_all_locks(user: User) -> None:
-    def count_left_behind(timeout: int) -> int:
-        def respond(request: Request, answer: Json) -> None:
-            if request.path in RELEASES:
-                time.sleep(SLOW_COMMIT / 2)
+def test_all_locks_of_a_burst_are_held_until_a_burst_of_releases_frees_them(user: User) -> None:
+    """Both bursts outlast the request timeout."""
 
-        prefix = f"{timeout}/"
+    def respond(request: Request, answer: Json) -> None:
+        if request.path in (ACQUIRE, *RELEASES):
+            time.sleep(SLOW_COMMIT / 2)
+
+    def find_fault(timeout: int) -> str | None:
+        count, earlier = TURNS * 5 * timeout, leases_at(user, ACQUIRE)
         user.open(respond, request_timeout_ms=timeout * 1000)
-        user.take(TURNS * 6 * timeout, LONG_TTL_MS, prefix)
-        assert user.ok("give_back")["errors"] == 0
+        failed = user.ok("take", count=count, prefix=f"{timeout}/", ttl_ms=timeout * 60_000)["errors"]
+        leases = leases_at(user, ACQUIRE) - earlier
+        eventually("all are renewed", lambda: len(leases & leases_at(user, RENEW)) >= count - failed)
+        held = user.count_held()
+        failed += user.ok("give_back")["errors"]
         # The program could exit now, so what it sends later does not count.
-        return len(leases_at(user, ACQUIRE) - earlier - leases_at(user, *RELEASES))
+        unsent = len(leases - leases_at(user, *RELEASES))
+        is_right = (failed, held, unsent) == (0, count, 0)
+        return None if is_right else f"{count} locks: {failed} calls failed, {held} held, {unsent} releases not sent"
 
     # On a busy machine, a short timeout can run out by itself.
-    for timeout in (1, 3, 8):
-        earlier = leases_at(user, ACQUIRE)
-        if (left_behind := count_left_behind(timeout)) == 0:
-            return
-    raise AssertionError(f"the releases have returned, but {left_behind} were not sent")
+    assert any((fault := find_fault(timeout)) is None for timeout in (1, 3, 8)), fault
 
 
+@pytest.mark.idle_machine
 def test_outage_ends_a_burst_and_its_unsent_requests_need_no_cancel(user: User) -> None:
     """A client cancels each acquire whose outcome it considers unknown."""
     count = 8 * TURNS
