@@ -1,7 +1,9 @@
 //! [`LockGuard`] keeps the locks of one request, and knows their local deadline: the time until which they are safe to
 //! use. Each renewal moves the local deadline.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use lock_api::{
@@ -224,9 +226,12 @@ impl LockGuard {
     ///
     /// Cancellation safe if `work` is cancellation safe.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Loss> {
+        // After a pause of the process, the work can wake before the renewal thread has reported the loss.
+        let overdue = poll_fn(|_| self.check().err().map_or(Poll::Pending, Poll::Ready));
         tokio::select! {
             biased;
             loss = self.lost() => Err(loss),
+            loss = overdue => Err(loss),
             done = work => self.check().map(|_| done),
         }
     }

@@ -130,6 +130,22 @@ async fn work_under_a_guard_is_dropped_when_the_lock_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn work_does_not_resume_after_a_pause_that_outlasts_the_deadline() {
+    let (server, machine) = (server(|_| Reaction::Hang), Machine::default());
+    let client = builder(&[&server]).clock(clock(&machine)).build().unwrap();
+    let held = client.lock("a").ttl(TTL).acquire().await.unwrap();
+    // The work wakes before the renewal loop does.
+    machine.freeze(2 * TTL);
+    let mut has_resumed = false;
+    let work = async {
+        sleep(TTL).await;
+        has_resumed = true;
+    };
+    assert!(matches!(held.run(work).await, Err(Loss::NotRenewed { .. })));
+    assert!(!has_resumed);
+}
+
+#[tokio::test(start_paused = true)]
 async fn session_renews_all_its_guards_together() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/leases" => answer(json!({
