@@ -1,5 +1,6 @@
 // Builds dist/. Node.js always loads the CommonJS build, so a program has each class once, even if it uses both
 // `import` and `require`. Bundlers always take the ESM build, through the condition "module" in package.json.
+// esbuild drops that condition if it is given others, and then finds "import". Node.js stops before, at "module-sync".
 //
 // Node.js could `require` the ESM build, but Jest's own loader cannot in its default configuration.
 

@@ -87,7 +87,7 @@ async function acquireWithRetries(
   const { cluster } = renewer;
   const until = now() + wanted.timeout;
   // An aborted wait may still hold these locks. Let its release finish first.
-  await cluster.waitForReleases(wanted.names);
+  await cluster.waitForReleasesOf(wanted.names);
   let wait = 0;
   let outage: UnavailableError | undefined;
   /** Cancels a request that was given up. The first cancel is tried for only one TTL, and an outage may be longer. */
@@ -213,10 +213,14 @@ function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOpt
 
 /**
  * If the lock did not become free, returns a `LockHeldError` whose advice names the options of this client. Returns
- * a `RunFailedError` for a run that has failed, and other errors unchanged.
+ * a `RunFailedError` for a run that has failed, an `UnavailableError` after a restore, and other errors unchanged.
  */
-function toClientError(error: RefusedError, wanted: AcquireOptions): RefusedError {
+function toClientError(error: RefusedError, wanted: AcquireOptions): PalisadeError {
   const { problem, code } = error;
+  // Nobody holds the lock. A program that skips its work on `LockHeldError` would skip it on every machine.
+  if (code === "held_back" || problem["reason"] === "restored") {
+    return new UnavailableError(error.message, false, "the cluster grants no locks yet");
+  }
   if (code === "run_failed") return new RunFailedError(problem);
   let reason = problem.detail?.split(";")[0] ?? code;
   if (WAIT_ENDED_CODES.includes(code)) {

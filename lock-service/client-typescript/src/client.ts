@@ -15,9 +15,10 @@ import {
 import { timers } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
+import { parseAddresses } from "./endpoints.js";
 import { LockLostError, RefusedError } from "./errors.js";
 import { createNodes } from "./gateway.js";
-import { checkEnded, dueField, endJob, runFields, type Failure } from "./jobs.js";
+import { dueField, endJob, runFields, type Failure } from "./jobs.js";
 import type { Json } from "./json.js";
 import type { Attempt, ConnectionOptions, History, Holder, LockEvent, Observer, OnceResult } from "./types.js";
 import { smallestTtl } from "./lease.js";
@@ -26,7 +27,8 @@ import { warn } from "./log.js";
 import { findCluster } from "./login.js";
 import { Renewer } from "./renewer.js";
 import { Report } from "./report.js";
-import { Authorities, Credentials, parseEndpoints } from "./settings.js";
+import { Authorities, Credentials } from "./settings.js";
+import { asLockCall, checkFinished } from "./unfinished.js";
 import { watch } from "./watch.js";
 
 /** All times are in milliseconds. */
@@ -159,7 +161,8 @@ export class Client {
    *
    * @param endpoints `http://HOST:PORT` of several nodes, as a list or separated by commas. Every node can answer every
    *     request. Default: the cluster that the environment variables name, or else the cluster of `palisade login`,
-   *     with its access token and CA.
+   *     with its access token and CA. Without a scheme, the client uses https if it has a CA, and otherwise http. But it
+   *     sends an access token to another machine unencrypted only if you write `http://`.
    */
   constructor(endpoints?: string | readonly string[], options: ClientOptions = {}) {
     options = checkOptions(options, CLIENT_OPTIONS);
@@ -170,9 +173,9 @@ export class Client {
     }
     const ca = options.ca === undefined ? undefined : Authorities.read(options.ca);
     const given = { token: options.token, tokenFile: options.tokenFile, ca };
-    const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
+    const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints, saved: [] };
     const credentials = new Credentials(found.token, found.tokenFile);
-    const nodes = createNodes(parseEndpoints(found.endpoints), options, found.ca, credentials.read() !== undefined);
+    const nodes = createNodes(parseAddresses(found.endpoints), options, found, credentials.read() !== undefined);
     const cluster = new Cluster(nodes, credentials, checkDuration("timeout", timeout));
     const renewer = new Renewer(cluster);
     this.cluster = () => cluster;
@@ -187,6 +190,11 @@ export class Client {
    * If the lock is lost, `lock.signal` is aborted. After `work` has ended, `withLock` then throws `LockLostError`. If
    * `work` failed for another reason, `withLock` throws the error of `work` instead.
    *
+   * `work` must await everything that it starts. If it returns a pending promise in a collection or a plain object, a
+   * generator, a lazy iterator, an open stream, or a running worker or child process, the client cancels what it can,
+   * keeps the lock until the rest has ended or the lock is lost, and throws `TypeError`. Plain objects are searched only
+   * for promises. The types of libraries, such as an array of Drizzle's lazy queries, are not detected.
+   *
    * Locks are not reentrant. Requesting the same lock from inside `work` throws `LockHeldError` with the code
    * `already_held`, even in a function that you start without `await`. To let such a function wait for the lock, create
    * `const outside = AsyncLocalStorage.snapshot()` at startup, and call `outside(task)`. A second request waits instead
@@ -194,12 +202,11 @@ export class Client {
    */
   withLock<T>(names: LockNames, work: (lock: Lock) => T): Promise<Awaited<T>>;
   withLock<T>(names: LockNames, options: LockOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
-  async withLock<T>(
-    names: LockNames,
-    ...rest: [(lock: Lock) => T] | [LockOptions, (lock: Lock) => T]
-  ): Promise<Awaited<T>> {
-    const [options, work] = splitWork("withLock", rest, LOCK_OPTIONS);
-    return this.runAndRelease(await this.lock(names, options), work);
+  withLock<T>(names: LockNames, ...rest: [(lock: Lock) => T] | [LockOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
+    return asLockCall(names, async (): Promise<Awaited<T>> => {
+      const [options, work] = splitWork("withLock", rest, LOCK_OPTIONS);
+      return this.runAndRelease(await this.lock(names, options), work);
+    });
   }
 
   /**
@@ -207,46 +214,46 @@ export class Client {
    * records a success if `work` returns, and a failure if it throws. After a loss of the lock, the attempt is unfinished,
    * and a process that waits takes over. So work that dies before its result is recorded runs again.
    *
-   * The job history records the class of an error, but not its message.
-   *
-   * `work` must await everything that it starts. The attempt fails with `TypeError` if `work` returns a generator, a
-   * running worker, a child process that has not exited successfully, or a collection that contains one of these or a
-   * pending promise. Plain objects are checked only for promises. Streams, other iterators, and arrays of lazy queries,
-   * such as Drizzle's, are not detected, and count as a success.
+   * The job history records the class of an error, but its message only if it is a `JobError`. The attempt also fails if
+   * `work` returns a rejected promise or a failed child process in a collection.
    *
    * Throws `RunFailedError` if the run gets no further attempt. If `work` has returned but the cluster does not confirm
    * the success, throws `LockLostError` or `UnavailableError`.
    */
   once<T>(name: string, run: string, work: RunWork<T>): Promise<OnceResult<Awaited<T>>>;
   once<T>(name: string, run: string, options: OnceOptions, work: RunWork<T>): Promise<OnceResult<Awaited<T>>>;
-  async once<T>(
+  once<T>(
     name: string,
     run: string,
     ...rest: [RunWork<T>] | [OnceOptions, RunWork<T>]
   ): Promise<OnceResult<Awaited<T>>> {
-    if (typeof (run as unknown) !== "string")
-      throw new TypeError("`once` needs the name of a run, such as a date or a version");
-    const [all, work] = splitWork("once", rest, [...LOCK_OPTIONS, "nextDue", "maxAttempts", "retryFailed"]);
-    const { nextDue, maxAttempts, retryFailed, ...options } = all;
-    const job = { ...runFields(run, maxAttempts, retryFailed), ...dueField(nextDue) };
-    let lock: Lock;
-    try {
-      lock = await this.checkAndAcquire(name, options, { job });
-    } catch (error) {
-      if (error instanceof RefusedError && error.code === "run_done") return { ran: false };
-      throw error;
-    }
-    return { ran: true, value: await this.runJob(lock, options.signal, () => work(lock, lock.attempt as Attempt)) };
+    return asLockCall(name, async (): Promise<OnceResult<Awaited<T>>> => {
+      if (typeof (run as unknown) !== "string")
+        throw new TypeError("`once` needs the name of a run, such as a date or a version");
+      const [all, work] = splitWork("once", rest, [...LOCK_OPTIONS, "nextDue", "maxAttempts", "retryFailed"]);
+      const { nextDue, maxAttempts, retryFailed, ...options } = all;
+      const job = { ...runFields(run, maxAttempts, retryFailed), ...dueField(nextDue) };
+      let lock: Lock;
+      try {
+        lock = await this.checkAndAcquire(name, options, { job });
+      } catch (error) {
+        if (error instanceof RefusedError && error.code === "run_done") return { ran: false };
+        throw error;
+      }
+      return { ran: true, value: await this.runJob(lock, options.signal, () => work(lock, lock.attempt as Attempt)) };
+    });
   }
 
   /** Like `once` without a run: every call runs `work`, and the cluster records the hold and its result. */
   record<T>(name: string, work: (lock: Lock) => T): Promise<Awaited<T>>;
   record<T>(name: string, options: JobOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
-  async record<T>(name: string, ...rest: [(lock: Lock) => T] | [JobOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
-    const [all, work] = splitWork("record", rest, [...LOCK_OPTIONS, "nextDue"]);
-    const { nextDue, ...options } = all;
-    const lock = await this.checkAndAcquire(name, options, { job: dueField(nextDue) });
-    return this.runJob(lock, options.signal, work);
+  record<T>(name: string, ...rest: [(lock: Lock) => T] | [JobOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
+    return asLockCall(name, async (): Promise<Awaited<T>> => {
+      const [all, work] = splitWork("record", rest, [...LOCK_OPTIONS, "nextDue"]);
+      const { nextDue, ...options } = all;
+      const lock = await this.checkAndAcquire(name, options, { job: dueField(nextDue) });
+      return this.runJob(lock, options.signal, work);
+    });
   }
 
   /** Returns the holds that `once` and `record` have recorded. With `run`, returns only its attempts, and its state. */
@@ -259,20 +266,22 @@ export class Client {
   }
 
   private runJob<T>(lock: Lock, signal: AbortSignal | undefined, work: (lock: Lock) => T): Promise<Awaited<T>> {
-    return this.runAndRelease(lock, () => checkEnded(work(lock)), endJob.bind(undefined, lock, signal));
+    return this.runAndRelease(lock, work, endJob.bind(undefined, lock, signal));
   }
 
+  /** With `recordResult`, the work is a job. */
   private async runAndRelease<T>(
     lock: Lock,
     work: (lock: Lock) => T,
-    release: (failure: Failure | undefined) => Promise<void> = () => lock.release(),
+    recordResult?: (failure: Failure | undefined) => Promise<void>,
   ): Promise<Awaited<T>> {
+    const release = recordResult ?? (() => lock.release());
     // This timer keeps the process alive. The work might wait for nothing but `lock.signal`, and then Node.js would
     // exit.
     const alive: NodeJS.Timeout = timers().setTimeout(() => alive.refresh(), 2 ** 30);
     let result: Awaited<T>;
     try {
-      result = await runAsHolder(lock, work);
+      result = await checkFinished(await runAsHolder(lock, work), lock, recordResult !== undefined);
     } catch (error) {
       const loss: unknown = await release({ error }).catch((loss: unknown) => loss);
       throw loss instanceof LockLostError && error instanceof Error && error.name === "AbortError" ? loss : error;
@@ -298,7 +307,7 @@ export class Client {
     // `names.map` also passes an index and the array.
     if (typeof options === "number" && Array.isArray(third)) return this.checkAndAcquire(names, {});
     if (third !== undefined) return Promise.reject(new TypeError("`lock` takes two arguments: names and options"));
-    return this.checkAndAcquire(names, options);
+    return asLockCall(names, () => this.checkAndAcquire(names, options));
   }
 
   /**
@@ -367,35 +376,37 @@ export class Client {
    *
    * The leader is the holder of the lock `name`. With the option `value`, the leader publishes a text, such as its
    * address. `work` must stop when `leadership.signal` is aborted. An error after a loss is only a warning. The lease is
-   * revoked when `work` settles, so `work` must first await everything that it has started.
+   * revoked when `work` settles, so `work` must first await everything that it has started, as in `withLock`.
    */
   lead<T>(name: string, work: (leadership: Lock) => T): Promise<Awaited<T>>;
   lead<T>(name: string, options: LeadOptions, work: (leadership: Lock) => T): Promise<Awaited<T>>;
-  async lead<T>(
+  lead<T>(
     name: string,
     ...rest: [(leadership: Lock) => T] | [LeadOptions, (leadership: Lock) => T]
   ): Promise<Awaited<T>> {
-    if (hasOneOf(name)) throw new TypeError("`lead` cannot use `oneOf`: each of its locks would have a leader");
-    const [{ onLeader, ...options }, work] = splitWork("lead", rest, [...LOCK_OPTIONS, "onLeader"]);
-    const ownLeaseIds = new Set<string>();
-    const end = new AbortController();
-    const election = { ownLeaseIds, campaignEnd: end.signal, closing: this.cluster().closing };
-    if (onLeader) void reportLeaders(this.cluster(), name, ownLeaseIds, onLeader, end.signal);
-    try {
-      for (;;) {
-        const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, election);
-        try {
-          return await this.runAndRelease(leadership, work);
-        } catch (error) {
-          if (!leadership.isLost) throw error;
-          if (!(error instanceof LockLostError)) {
-            warn(`${name}: the work failed after the leadership was lost: ${inspect(error)}`);
+    return asLockCall(name, async (): Promise<Awaited<T>> => {
+      if (hasOneOf(name)) throw new TypeError("`lead` cannot use `oneOf`: each of its locks would have a leader");
+      const [{ onLeader, ...options }, work] = splitWork("lead", rest, [...LOCK_OPTIONS, "onLeader"]);
+      const ownLeaseIds = new Set<string>();
+      const end = new AbortController();
+      const election = { ownLeaseIds, campaignEnd: end.signal, closing: this.cluster().closing };
+      if (onLeader) void reportLeaders(this.cluster(), name, ownLeaseIds, onLeader, end.signal);
+      try {
+        for (;;) {
+          const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, election);
+          try {
+            return await this.runAndRelease(leadership, work);
+          } catch (error) {
+            if (!leadership.isLost) throw error;
+            if (!(error instanceof LockLostError)) {
+              warn(`${name}: the work failed after the leadership was lost: ${inspect(error)}`);
+            }
           }
         }
+      } finally {
+        end.abort();
       }
-    } finally {
-      end.abort();
-    }
+    });
   }
 
   /** Returns the current holders of the lock. If the lock is used for an election, the first holder is the leader. */
@@ -442,9 +453,9 @@ export class Client {
   }
 
   /**
-   * Waits up to 3 s for the releases that run in the background, and closes idle connections. During an outage, calls
-   * that still run then fail with `UnavailableError`, so that the process can exit. Otherwise they continue, also through
-   * later outages. Locks that you still hold stay held, and later calls work as before.
+   * Waits for pending releases, until the cluster has confirmed none for 3 s, and closes idle connections. During an
+   * outage, calls that still run then fail with `UnavailableError`, so that the process can exit. Otherwise they continue,
+   * also through later outages. Locks that you still hold stay held, and later calls work as before.
    */
   close(): Promise<void> {
     return this.cluster().close();

@@ -56,14 +56,14 @@ export function sleep(milliseconds: number, signal?: AbortSignal): Promise<void>
   });
 }
 
-/** Waits until `work` has settled, but not for longer than this many milliseconds. */
-export function waitAtMost(milliseconds: number, work: Promise<unknown>): Promise<void> {
+/** Waits until `work` has settled, but not for longer than this many milliseconds. Returns whether it has settled. */
+export function waitAtMost(milliseconds: number, work: Promise<unknown>): Promise<boolean> {
   return new Promise((resolve) => {
     const end = (): void => {
       timers().clearTimeout(timer);
-      resolve();
+      resolve(true);
     };
-    const timer = timers().setTimeout(end, Math.max(milliseconds, 0));
+    const timer = timers().setTimeout(resolve, Math.max(milliseconds, 0), false);
     work.then(end, end);
   });
 }

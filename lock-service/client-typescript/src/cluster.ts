@@ -11,10 +11,12 @@ import { inBackground, now, sleep, waitAtMost } from "./clock.js";
 import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
 import { LeaderSearch } from "./leader-search.js";
+import { warn } from "./log.js";
 import { NoAnswer, type Node } from "./node.js";
 import { PROXY_PASSWORD_HINT } from "./proxy.js";
 import { Question, type Expected } from "./question.js";
 import type { Credentials } from "./settings.js";
+import { Turns } from "./turns.js";
 
 /**
  * How long one node may take before the client asks the next node. The time doubles with each round. All times are in
@@ -41,13 +43,8 @@ const MAX_RETRY_AFTER = 5000;
  * token.
  */
 const SHORT_AVOID_TIME = 250;
-/** How long `close`, or the next acquire of the same lock, waits for releases that run in the background. */
+/** How long an acquire waits for a background release of its lock, and `close` for the next confirmed release. */
 const MAX_BACKGROUND_WAIT = 3000;
-/**
- * How many short requests a client sends at the same time. Further requests wait for their turn, so that hundreds of
- * tasks need few connections. Renewals and waits for a lock do not count: each has its own connection.
- */
-const PARALLEL_REQUESTS = 32;
 /**
  * The retry budget, which all calls of a client share. After its first round, a call needs one retry from the budget
  * for most attempts. The budget holds at most `MAX_RETRY_BUDGET` retries. It grows by `RETRIES_PER_SECOND`, and by one
@@ -84,7 +81,7 @@ const RELEASE_PATHS = ["/v1/finish", "/v1/cancel", "/v1/leases/revoke"];
 const LEASE_PATHS = ["/v1/renew", "/v1/update", ...RELEASE_PATHS];
 
 export interface CallOptions {
-  /** When to give up, on the clock of `now`. Default: after the client's timeout. */
+  /** When to give up, on the clock of `now`. Default: after the client's timeout. A burst extends it for a release. */
   readonly until?: number | undefined;
   /** When the most urgent lease of a renewal runs out of time. The backoff ends before it. */
   readonly urgent?: number;
@@ -102,23 +99,6 @@ export interface CallOptions {
   /** Learns after each failed delivery why no node has served the request so far. */
   readonly onFailure?: (error: Error) => void;
   readonly traceparent?: string | undefined;
-}
-
-/** Lets `PARALLEL_REQUESTS` requests run, and gives the next turn to the one that has waited longest. */
-class Turns {
-  private running = 0;
-  private readonly waiting: (() => void)[] = [];
-
-  async take(): Promise<void> {
-    if (this.running < PARALLEL_REQUESTS) this.running += 1;
-    else await new Promise<void>((resolve) => this.waiting.push(resolve));
-  }
-
-  give(): void {
-    const next = this.waiting.shift();
-    if (next) next();
-    else this.running -= 1;
-  }
 }
 
 /** Knows the nodes of a cluster, and chooses the node for each request. */
@@ -139,6 +119,8 @@ export class Cluster {
   /** When the client noticed the first failure since the cluster last responded, or `Infinity`. */
   private failingSince = Infinity;
   private nextClose = sharedController();
+  /** All releases that have not ended. */
+  private readonly releases = new Set<Promise<unknown>>();
   /** The releases that run in the background, each with the names of its locks. */
   private readonly inBackground = new Map<Promise<unknown>, readonly string[]>();
 
@@ -195,13 +177,14 @@ export class Cluster {
     let wasSlow = false;
     // A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
     let keepsToken = wait > 0 || LEASE_PATHS.includes(path);
+    const isRelease = RELEASE_PATHS.includes(path);
     const needsTurn = wait === 0 && !isRenewal;
     for (;;) {
       // Slow attempts cause little load. And a proxy may cut hundreds of waits at once, the next holder's too.
       const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
       if (!isFree) await this.takeRetry(until, closing);
       const queued = now();
-      const turns = maybeApplied || RELEASE_PATHS.includes(path) ? this.urgentTurns : this.turns;
+      const turns = maybeApplied || isRelease ? this.urgentTurns : this.turns;
       if (needsTurn) await turns.take();
       const sent = now();
       if (options.until === undefined) {
@@ -210,6 +193,8 @@ export class Cluster {
         const isClusterDown =
           sent - Math.max(queued, this.failingSince) > this.timeout && this.nodes.every((each) => each.failure);
         until = isClusterDown ? sent : until + sent - queued;
+      } else if (isRelease) {
+        until += Math.max(turns.servedAt - queued, 0);
       }
       // A single address may be a load balancer. Then a second short attempt is likely to reach another node.
       const doublings = this.nodes.length > 1 ? round : Math.max(round - 1, 0);
@@ -232,6 +217,7 @@ export class Cluster {
         const { status, reply } = await node.request({ ...request, signal: signal ?? ending });
         if (isFinal(reply)) {
           this.recordSuccess(node);
+          if (needsTurn) turns.servedAt = now();
           if (isProblem(reply) && reply["granted"] !== false)
             throw new RefusedError(reply, maybeApplied && !DECISION_CODES.includes(reply.code));
           if (!keepsToken) this.acceptedToken = token;
@@ -328,28 +314,40 @@ export class Cluster {
     this.retryTokenUntil = now() + TOKEN_RETRY_TIME;
   }
 
-  /**
-   * Registers a release that runs in the background. The next acquire of a lock in `names` waits for it, and so does
-   * `close`. `work` must not reject.
-   */
-  freeInBackground(names: readonly string[], work: Promise<unknown>): void {
-    this.inBackground.set(work, names);
-    void work.finally(() => this.inBackground.delete(work));
+  /** Registers a release, so that `close` waits for it. `work` must not reject. */
+  addRelease(work: Promise<unknown>): void {
+    this.releases.add(work);
+    void work.then(() => this.releases.delete(work));
   }
 
-  /** Waits for the background releases of these locks, or of all locks without `names`, but only for a limited time. */
-  async waitForReleases(names?: readonly string[]): Promise<void> {
-    const work = [...this.inBackground].filter(([, others]) => !names || others.some((name) => names.includes(name)));
+  /** Like `addRelease`, if nobody else waits for it. The next acquire of a lock in `names` then does. */
+  freeInBackground(names: readonly string[], work: Promise<unknown>): void {
+    this.addRelease(work);
+    this.inBackground.set(work, names);
+    void work.then(() => this.inBackground.delete(work));
+  }
+
+  /** Waits for the background releases of these locks, but only for a limited time. */
+  async waitForReleasesOf(names: readonly string[]): Promise<void> {
+    const work = [...this.inBackground].filter(([, others]) => others.some((name) => names.includes(name)));
     if (work.length > 0) await waitAtMost(MAX_BACKGROUND_WAIT, Promise.all(work.map(([each]) => each)));
   }
 
+  /** Waits for a release, which may be queued behind thousands of others. See `Turns.waitWhileServed`. */
+  waitForRelease(work: Promise<unknown>, patience: number, until?: number): Promise<boolean> {
+    return this.urgentTurns.waitWhileServed(work, patience, until);
+  }
+
   async close(): Promise<void> {
-    await this.waitForReleases();
+    const isComplete = await this.waitForRelease(Promise.all(this.releases), MAX_BACKGROUND_WAIT);
     this.closedAt = now();
     this.nextClose.abort();
     this.nextClose = sharedController();
     this.leaderSearch.stop();
     for (const node of this.nodes) node.transport.closeIdle();
+    if (isComplete) return;
+    warn("closed while locks are still being released; those that are not become free after their TTL");
+    await sleep(0); // Node.js prints the warning later, and the program may call `process.exit` next.
   }
 
   /** Returns the next node that is not in `asked`. Returns an avoided node only if all remaining nodes are avoided. */

@@ -10,11 +10,20 @@ export interface Problem {
   readonly [field: string]: unknown;
 }
 
+/** The mark that the instances of each class have. See `mark`. */
+const marks = new Map<unknown, symbol>();
+
 /** The base of all errors of this package, except `TypeError` and `RangeError` for wrong arguments. */
 export class PalisadeError extends Error {
   override name = "PalisadeError";
   /** True if an answer was lost, so that the request may have had an effect. */
   readonly maybeApplied: boolean = false;
+
+  /** @internal */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    const own = marks.get(this);
+    return own ? own in (Object(value) as object) : super[Symbol.hasInstance](value);
+  }
 }
 
 /** The cluster rejected the request. The request had no effect, unless `maybeApplied` is set. */
@@ -30,11 +39,6 @@ export class RefusedError extends PalisadeError {
     super(`${problem.detail ?? problem.title ?? "the request was rejected"} (${problem.code})`);
     this.code = problem.code;
   }
-
-  /** @internal A class has only one base, but `RefusedForNowError` needs two. */
-  static override [Symbol.hasInstance](value: unknown): boolean {
-    return super[Symbol.hasInstance](value) || (this === RefusedError && value instanceof RefusedForNowError);
-  }
 }
 
 /** Somebody else holds the lock, and the lock did not become free within `timeout`. */
@@ -48,7 +52,7 @@ export class RunFailedError extends RefusedError {
 }
 
 /**
- * No node could serve the request in time.
+ * No node could serve the request in time, or the cluster grants no locks yet because it was restored from a backup.
  *
  * The error for an exceeded quota or limit, or a full disk, is both an `UnavailableError` and a `RefusedError`.
  */
@@ -60,9 +64,10 @@ export class UnavailableError extends PalisadeError {
   constructor(
     reason: string,
     override readonly maybeApplied: boolean,
+    summary = "no node could serve the request in time",
   ) {
     const effect = maybeApplied ? "; the request may have been applied" : "";
-    super(`no node could serve the request in time (${reason})${effect}`);
+    super(`${summary} (${reason})${effect}`);
     this.reason = reason;
   }
 }
@@ -87,3 +92,29 @@ export class RefusedForNowError extends UnavailableError {
 export class LockLostError extends PalisadeError {
   override name = "LockLostError";
 }
+
+/**
+ * Throw this in the work of `once` or `record` to store a message in the job history, up to 512 bytes. Everybody who may
+ * read the lock can read it. Of other errors, the history gets only the class, because their text may contain secrets.
+ */
+export class JobError extends PalisadeError {
+  override name = "JobError";
+}
+
+/**
+ * Makes `instanceof` also accept the errors of other copies of this package. Bundlers make such copies, and Next.js lets
+ * them share a client. `name` is given because bundlers rename classes.
+ */
+function mark(type: { readonly prototype: object }, name: string): void {
+  const symbol = Symbol.for(`palisade-client.${name}`);
+  marks.set(type, symbol);
+  Object.defineProperty(type.prototype, symbol, { value: true });
+}
+
+const exported = {
+  ...{ PalisadeError, RefusedError, LockHeldError, RunFailedError },
+  ...{ UnavailableError, LockLostError, JobError },
+};
+for (const [name, type] of Object.entries(exported)) mark(type, name);
+// A class has only one base, but this one needs two.
+Object.defineProperty(RefusedForNowError.prototype, marks.get(RefusedError) as symbol, { value: true });

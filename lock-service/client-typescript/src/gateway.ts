@@ -2,11 +2,12 @@
 
 import http from "node:http";
 
+import { toEndpoint, type Address } from "./endpoints.js";
 import { warn } from "./log.js";
 import { createLookup } from "./names.js";
 import { Node, Slack } from "./node.js";
 import { parseProxy } from "./proxy.js";
-import { readClientCertificate, type Authorities, type Endpoint } from "./settings.js";
+import { readClientCertificate, type Authorities } from "./settings.js";
 import { HttpTransport, type Transport } from "./transport.js";
 import type { ConnectionOptions } from "./types.js";
 
@@ -18,25 +19,28 @@ const RESERVED_HEADERS = [
   "palisade-timeout-ms",
 ];
 
-/** `ca` has the CAs to trust, which may come from the environment. */
+/** `ca` has the CAs to trust, which may come from the environment. `saved` are the addresses of the saved login. */
 export function createNodes(
-  endpoints: readonly Endpoint[],
+  addresses: readonly Address[],
   options: ConnectionOptions & { readonly [FAKE_TRANSPORT]?: Transport },
-  ca: Authorities | undefined,
+  { ca, saved }: { readonly ca: Authorities | undefined; readonly saved: readonly Address[] },
   hasToken: boolean,
 ): Node[] {
   const agent = checkAgent(options);
   const proxy = options.proxy === undefined ? undefined : parseProxy(options.proxy);
   const secure = {
-    // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA.
-    ...(ca === undefined ? {} : { allowPartialTrustChain: true }),
+    // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA. Trust no others, even
+    // if the process has NODE_TLS_REJECT_UNAUTHORIZED=0 for the sake of another server.
+    ...(ca === undefined ? {} : { allowPartialTrustChain: true, rejectUnauthorized: true }),
     ...readClientCertificate(options.certificate, options.key),
   };
-  const lookup = createLookup((proxy ? [proxy] : endpoints).map(({ host }) => host));
+  const lookup = createLookup((proxy ? [proxy] : addresses).map(({ host }) => host));
   const headers = parseHeaders(options.headers ?? {}, hasToken);
   const pathPrefix = parsePathPrefix(options.pathPrefix ?? "");
   const slack = new Slack();
-  return endpoints.map((endpoint) => {
+  const hasCredentials = hasToken || "authorization" in headers;
+  return addresses.map((address) => {
+    const endpoint = toEndpoint(address, { hasCa: ca !== undefined, hasCredentials, hasProxy: !!proxy, saved });
     const transport = options[FAKE_TRANSPORT] ?? new HttpTransport(endpoint, { agent, proxy, secure, ca, lookup });
     return new Node(endpoint, transport, pathPrefix, headers, slack);
   });

@@ -11,6 +11,7 @@ export type {
   OnceOptions,
 } from "./client.js";
 export {
+  JobError,
   LockHeldError,
   LockLostError,
   PalisadeError,

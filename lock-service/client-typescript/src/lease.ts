@@ -1,6 +1,6 @@
 import { randomBytes } from "node:crypto";
 
-import { inBackground, now, sleep, timers, waitAtMost } from "./clock.js";
+import { inBackground, now, sleep, timers } from "./clock.js";
 import { MAX_PAUSE, type CallOptions, type Cluster } from "./cluster.js";
 import { LockLostError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
@@ -18,7 +18,7 @@ const RATE_DIFFERENCE = 0.01;
  * known only to a hundredth of a second.
  */
 const SCHEDULING_MARGIN = 250;
-/** How long a caller waits for a release. After this time, the release continues in the background. */
+/** How long a caller waits for a release while none is confirmed. The release then continues in the background. */
 const MAX_RELEASE_WAIT = 2000;
 /** A lease outlasts an outage of the whole cluster, so a result is worth sending for longer than a short TTL. */
 const MIN_FINISH_TIMEOUT = 30_000;
@@ -213,8 +213,8 @@ export class Lease implements ScheduledLease {
   }
 
   /**
-   * Ends the lease, which releases its locks and ends its waits. Never fails, and takes two seconds at most. If no node
-   * has confirmed the end by then, the client keeps trying in the background. See also `freeUntilDeadline`.
+   * Ends the lease, which releases its locks and ends its waits. Never fails. If no node has confirmed the end after
+   * `MAX_RELEASE_WAIT`, the client keeps trying in the background. See also `freeUntilDeadline`.
    */
   async end(undecidedRequest?: string): Promise<void> {
     if (this.isEnded) return;
@@ -237,7 +237,7 @@ export class Lease implements ScheduledLease {
       // Other refusals do not tell whether an earlier attempt has recorded the result.
       throw error instanceof RefusedError ? new UnavailableError(error.message, true) : error;
     }
-    if (this.isCreatedFirst) await this.releaseOnCluster(undefined, { until: now() + MAX_RELEASE_WAIT });
+    if (this.isCreatedFirst) await this.releaseOnCluster(undefined, MAX_RELEASE_WAIT);
   }
 
   private markEnded(): void {
@@ -253,14 +253,17 @@ export class Lease implements ScheduledLease {
    */
   private async freeUntilDeadline(undecidedRequest?: string): Promise<void> {
     const freeing = this.free(undecidedRequest);
-    if (!this.loss) await waitAtMost(Math.min(this.deadline - now(), MAX_RELEASE_WAIT), freeing);
+    if (!this.loss && (await this.cluster.waitForRelease(freeing, MAX_RELEASE_WAIT, this.deadline))) return;
     this.cluster.freeInBackground(this.names, freeing);
   }
 
   /** Like `end`, for a lease that has already ended in this client. */
   async free(undecidedRequest: string | undefined): Promise<void> {
-    if ((await this.releaseOnCluster(undecidedRequest, { until: now() + MAX_RELEASE_WAIT })) === "released") return;
-    this.cluster.freeInBackground([], this.retryRelease(undecidedRequest));
+    const first = this.releaseOnCluster(undecidedRequest, MAX_RELEASE_WAIT);
+    this.cluster.addRelease(
+      first.then((result) => (result === "released" ? undefined : this.retryRelease(undecidedRequest))),
+    );
+    await first;
   }
 
   /**
@@ -271,7 +274,7 @@ export class Lease implements ScheduledLease {
     const { ttl, closing, campaignEnd } = this.options;
     const isBackground = this.loss !== undefined;
     do {
-      const result = await this.releaseOnCluster(undecidedRequest, { until: now() + ttl, closing, isBackground });
+      const result = await this.releaseOnCluster(undecidedRequest, ttl, { closing, isBackground });
       if (result === "released") return;
       if (result === "rejected" || !this.loss || !campaignEnd) break;
       await sleep(MAX_PAUSE, campaignEnd); // Some errors come at once.
@@ -296,15 +299,17 @@ export class Lease implements ScheduledLease {
 
   private async releaseOnCluster(
     undecidedRequest: string | undefined,
-    { closing = this.cluster.closing, ...others }: CallOptions,
+    timeout: number,
+    { closing = this.cluster.closing, ...others }: CallOptions = {},
   ): Promise<"released" | "rejected" | "unavailable"> {
-    const options = { closing, ...others };
+    // Each request has its own timeout, because the first may have waited long for its turn.
+    const options = (): CallOptions => ({ closing, until: now() + timeout, ...others });
     try {
       if (undecidedRequest !== undefined) {
         // The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
-        await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, options);
+        await this.cluster.call("/v1/cancel", { lease: this.secret, request_id: undecidedRequest }, options());
       }
-      await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, options);
+      await this.cluster.call("/v1/leases/revoke", { lease: this.secret }, options());
       return "released";
     } catch (error) {
       this.failure = ` (${(error as Error).message})`;

@@ -25,6 +25,9 @@ const forgotten = new FinalizationRegistry((lease: Lease) => {
   lease.reportForgotten();
 });
 
+/** The signals that the program has tested since it last read `Lock.signal`. */
+const tested = new WeakSet<AbortSignal>();
+
 /**
  * One or several locks that this process holds. The client renews their lease in the background until you release them.
  *
@@ -111,9 +114,14 @@ export class Lock {
       lease.onLoss = (loss) => {
         aborting.abort(loss);
       };
-      checkDeadlineOnUse(aborting.signal, () => lease.remainingMs());
+      checkDeadlineOnUse(aborting.signal, () => {
+        tested.add(aborting.signal);
+        lease.remainingMs();
+      });
     }
-    this.lease().remainingMs();
+    // `AbortSignal.any` needs this check, because it bypasses `aborted`. But the read after a test must not abort the
+    // signal: in `if (!lock.signal.aborted) lock.signal.addEventListener(...)`, the listener would never be called.
+    if (!tested.delete(this.aborting.signal)) this.lease().remainingMs();
     return this.aborting.signal;
   }
 
@@ -162,9 +170,9 @@ export class Lock {
 
   /**
    * Releases the lock. Throws `LockLostError` at once if the lock was already lost: somebody else may have held it
-   * since. Otherwise waits for the cluster for at most 2 s, and never past the lock's local deadline. In both cases, the
-   * release continues in the background, and `Client.close` waits for it. The release keeps the process alive for up
-   * to one TTL, or for 2 s after a loss.
+   * since. Otherwise waits for the cluster, but never past the lock's local deadline, and for only 2 s if the cluster
+   * confirms no release. In both cases, the release continues in the background, and `Client.close` waits for it. The
+   * release keeps the process alive for up to one TTL, or for 2 s after a loss.
    */
   release(): Promise<void> {
     this.releasing ??= this.checkAndEndLease();
@@ -205,6 +213,11 @@ export class Lock {
   /** @internal The fencing token, even after a loss. */
   get firstToken(): number {
     return this.tokens.values().next().value as number;
+  }
+
+  /** @internal See the option `stopTime`. */
+  get stopTime(): number {
+    return this.lease().options.stopTime;
   }
 
   /** @internal See `Lease.whenEnded`. */

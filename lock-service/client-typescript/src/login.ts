@@ -4,7 +4,8 @@
 
 import path from "node:path";
 
-import { Authorities, parseCertificates, parseEndpoints, readText, withoutQuotes } from "./settings.js";
+import { findSaved, parseAddresses, type Address } from "./endpoints.js";
+import { Authorities, parseCertificates, readText, withoutQuotes } from "./settings.js";
 
 interface StoredCluster {
   readonly endpoints: readonly string[];
@@ -18,11 +19,17 @@ interface GivenSettings {
   readonly ca: Authorities | undefined;
 }
 
+interface FoundSettings extends GivenSettings {
+  readonly endpoints: string | readonly string[];
+  /** The addresses of the saved login that applies. */
+  readonly saved: readonly Address[];
+}
+
 /**
  * Fills in the settings that the program did not give. The rules are the same in all languages: see
  * docs/reference/clients.md.
  */
-export function findCluster(given: GivenSettings): GivenSettings & { readonly endpoints: string | readonly string[] } {
+export function findCluster(given: GivenSettings): FoundSettings {
   const variable = (name: string) => withoutQuotes(process.env[`PALISADE_${name}`] ?? "") || undefined;
   const endpoints = variable("ENDPOINTS");
   const { file, clusters, current } = readClusters();
@@ -47,12 +54,13 @@ export function findCluster(given: GivenSettings): GivenSettings & { readonly en
   if (token === undefined) tokenFile ??= variable("TOKEN_FILE");
   if (tokenFile === undefined) token ??= variable("TOKEN") ?? stored?.token;
   const caFile = given.ca === undefined ? variable("CA") : undefined;
-  return { endpoints: nodes, token, tokenFile, ca: given.ca ?? (caFile ? Authorities.read(caFile) : stored?.ca) };
+  const ca = given.ca ?? (caFile ? Authorities.read(caFile) : stored?.ca);
+  return { endpoints: nodes, token, tokenFile, ca, saved: stored ? parseAddresses(stored.endpoints) : [] };
 }
 
 function hasEndpoints(cluster: StoredCluster, endpoints: string): boolean {
-  const known = parseEndpoints(cluster.endpoints).map(({ url }) => url);
-  return parseEndpoints(endpoints).every(({ url }) => known.includes(url));
+  const saved = parseAddresses(cluster.endpoints);
+  return parseAddresses(endpoints).every((address) => findSaved(address, saved));
 }
 
 interface ClustersFile {

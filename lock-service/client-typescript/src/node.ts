@@ -3,11 +3,11 @@
 import { finished, type Readable } from "node:stream";
 
 import { inBackground, now, timers } from "./clock.js";
+import type { Endpoint } from "./endpoints.js";
 import type { Problem, RefusedError } from "./errors.js";
 import type { Json } from "./json.js";
 import { TunnelRefused } from "./proxy.js";
 import type { Question } from "./question.js";
-import type { Endpoint } from "./settings.js";
 import { isCertificateError, OutdatedAuthorities, type HttpResponse, type Transport } from "./transport.js";
 
 /** How long a node may take to accept a connection. All times are in milliseconds. */

@@ -8,7 +8,7 @@ import type https from "node:https";
 import type { Socket } from "node:net";
 import type { Duplex } from "node:stream";
 
-import type { Endpoint } from "./settings.js";
+import type { Endpoint } from "./endpoints.js";
 import { TlsAgent, type OpeningOptions } from "./sockets.js";
 
 /** How many milliseconds a proxy may take to open a tunnel. The request that wanted it has given up by then. */

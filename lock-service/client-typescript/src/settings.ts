@@ -1,4 +1,4 @@
-/** Parses endpoints, access tokens and CA files. tests/support/inputs lists the spellings and encodings that are accepted. */
+/** Parses access tokens and CA files. tests/support/inputs lists the spellings and encodings that are accepted. */
 
 import { createPrivateKey, X509Certificate, type KeyObject } from "node:crypto";
 import { closeSync, openSync, readSync, statSync } from "node:fs";
@@ -6,51 +6,7 @@ import path from "node:path";
 
 import { warn } from "./log.js";
 
-const DEFAULT_PORTS = { http: 7101, https: 443 };
 const MAX_FILE_BYTES = 16 << 20;
-
-/** Where a node serves the HTTP API. */
-export interface Endpoint {
-  readonly url: string;
-  readonly isHttps: boolean;
-  readonly host: string;
-  readonly port: number;
-  readonly authority: string;
-}
-
-/** Parses endpoints from a list, or from a text in which commas, semicolons or spaces separate them. */
-export function parseEndpoints(endpoints: string | readonly string[]): Endpoint[] {
-  if (![endpoints].flat().every((each: unknown) => typeof each === "string" || each instanceof URL || !each)) {
-    throw new TypeError(
-      '`endpoints` must be a string or a list of strings: write new Client("http://HOST:PORT", options)',
-    );
-  }
-  const text = [endpoints].flat().join();
-  // Check before splitting, because a password can contain a separator. The error must show no part of it.
-  if (/[@?]/.test(text)) {
-    throw new TypeError(
-      "an endpoint must not have a user, password or query; expected http://HOST:PORT or https://HOST:PORT",
-    );
-  }
-  const found = text.split(/[\s,;"']+/).filter((each) => each !== "");
-  if (found.length === 0) throw new TypeError("no nodes: name at least one as http://HOST:PORT");
-  return found.map(parseEndpoint);
-}
-
-function parseEndpoint(endpoint: string): Endpoint {
-  const text = endpoint.includes("://") ? endpoint : `http://${endpoint}`;
-  const [, scheme, host, given] = /^(https?):\/\/(\[[\da-f:.]+\]|[^\s/:?#@[\]]+)(?::(\d+))?\/*$/i.exec(text) ?? [];
-  if (scheme === undefined || host === undefined || Number(given ?? 1) < 1 || Number(given ?? 1) > 65535) {
-    throw new TypeError(
-      `${JSON.stringify(endpoint)} is not the address of a node; expected http://HOST:PORT or https://HOST:PORT`,
-    );
-  }
-  const protocol = scheme.toLowerCase() as "http" | "https";
-  const port = Number(given ?? DEFAULT_PORTS[protocol]);
-  const authority = `${host}:${port}`;
-  const url = `${protocol}://${authority}`;
-  return { url, isHttps: protocol === "https", host: host.replace(/^\[|\]$/g, ""), port, authority };
-}
 
 /** Removes quotes and spaces around a value. `docker --env-file`, for example, leaves quotes in variables. */
 export function withoutQuotes(text: string): string {

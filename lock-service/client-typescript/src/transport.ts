@@ -7,8 +7,9 @@ import { pipeline, type Readable } from "node:stream";
 import tls from "node:tls";
 import { createGunzip } from "node:zlib";
 
+import type { Endpoint } from "./endpoints.js";
 import { TunnelAgent, type HttpProxy } from "./proxy.js";
-import type { Authorities, Endpoint } from "./settings.js";
+import type { Authorities } from "./settings.js";
 import { reset, TlsAgent } from "./sockets.js";
 
 /** Nothing limits the open connections: requests that wait for a lock would use up the limit, and block renewals. */

@@ -35,6 +35,14 @@ const FILES = {
     const isHeld = (error) => kinds.every((kind) => error instanceof kind);
     const tryTwice = (client) => client.withLock("a", () => client.lock("a", { timeout: 0 }).catch(isHeld));
     Promise.all([client, new FakeCluster().client()].map(tryTwice)).then((results) => console.log(results.join()));`,
+  "copy.mjs": `
+    import { createRequire } from "node:module";
+    import * as bundled from "palisade-client";
+    const other = createRequire(import.meta.url)("palisade-client");
+    const error = new other.LockHeldError({ code: "lock_held" });
+    const kinds = Object.keys(other).filter((name) => error instanceof bundled[name]);
+    class Own extends bundled.LockHeldError {}
+    console.log([other.Client === bundled.Client, kinds.sort(), error instanceof Own, new Own({}) instanceof Own].join(" "));`,
   "traced.mjs": `
     import { trace } from "@opentelemetry/api";
     import { FakeCluster } from "palisade-client/testing";
@@ -82,6 +90,13 @@ void test("import and require give the same classes, also in bundles", () => {
   for (const each of [project, install("repository", "../..")]) {
     assert.deepEqual(runInAllWays(path.join(each, "plain.mjs")), ["true,true", "true,true", "true,true"]);
   }
+});
+
+void test("a bundle works with conditions of its own, and knows the errors of another copy", () => {
+  const [program, outfile] = [path.join(project, "copy.mjs"), path.join(project, "copy.bundle.mjs")];
+  const options = { bundle: true, minify: true, platform: "node", format: "esm" } as const;
+  buildSync({ ...options, entryPoints: [program], outfile, conditions: ["development"] });
+  assert.equal(run(process.execPath, outfile), "false LockHeldError,PalisadeError,RefusedError false true");
 });
 
 void test("types resolve for import, require and bundlers, without other packages", () => {

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 
 import { TestNode } from "../src/testing.js";
 
@@ -38,4 +40,11 @@ export async function get(url: string): Promise<Record<string, unknown>> {
   const response = await fetch(url, { signal: AbortSignal.timeout(TEST_TIMEOUT) });
   assert.ok(response.ok, `${url}: HTTP ${response.status}`);
   return JSON.parse((await response.text()) || "{}") as Record<string, unknown>;
+}
+
+/** Runs a module that has `Client` in a process of its own. */
+export function runProgram(text: string, env = process.env): Promise<{ stdout: string; stderr: string }> {
+  const program = `import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};${text}`;
+  const options = ["--input-type=module", "--eval", program];
+  return promisify(execFile)(process.execPath, options, { timeout: TEST_TIMEOUT, env });
 }

@@ -6,7 +6,8 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
-import { Client, type JobOptions } from "../src/index.js";
+import { Client, JobError, type JobOptions } from "../src/index.js";
+import { FakeCluster } from "../src/testing.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
@@ -60,6 +61,16 @@ void test("if a failure is not recorded, the caller gets the work's error and a 
   assert.match(String(await warned), /the failure of the job may not be recorded/);
   assert.equal(nodes.to("/v1/finish")[0]?.body["message"], "€".repeat(170));
   await eventually("the lock is released", () => nodes.to("/v1/leases/revoke").length);
+});
+
+void test("the message of a JobError is stored as valid UTF-8, without its cause", async () => {
+  const client = new FakeCluster().client(PATIENT);
+  const error = new JobError("no input: \ud800", { cause: new Error("sesame") });
+  await assert.rejects(
+    client.record("a", () => Promise.reject(error)),
+    error,
+  );
+  assert.equal((await client.history("a")).holds[0]?.message, "no input: \ufffd");
 });
 
 void test("after the work, Node.js no longer tracks the program's promises", async () => {

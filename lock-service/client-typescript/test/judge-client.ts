@@ -10,6 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import {
   Client,
+  JobError,
   LockHeldError,
   LockLostError,
   RefusedError,
@@ -21,10 +22,9 @@ import {
   type Observation,
 } from "../src/index.js";
 import { Lease } from "../src/lease.js";
-import { findCluster } from "../src/login.js";
 import { Question } from "../src/question.js";
 import { now } from "../src/clock.js";
-import { Credentials, parseEndpoints, readCertificates } from "../src/settings.js";
+import { readCertificates } from "../src/settings.js";
 import { FakeCluster } from "../src/testing.js";
 
 interface Request {
@@ -48,6 +48,7 @@ interface Request {
   retry_failed?: boolean;
   next_due_unix_ms?: number;
   fails?: boolean;
+  message?: string;
   stops?: boolean;
   awaits_loss?: boolean;
   releases?: boolean;
@@ -107,11 +108,11 @@ class Tally {
 }
 
 const unended = {
-  generator: (function* () {
+  *generator() {
     yield 1;
-  })(),
-  iterator: [1].values(),
-  futures: new Set([new Promise(() => undefined)]),
+  },
+  iterator: () => [1].values(),
+  futures: () => new Set([sleep(100)]),
 };
 /** The reason of `AbortSignal.timeout`. */
 const TIMED_OUT = new DOMException("the time is up", "TimeoutError");
@@ -160,13 +161,13 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return {};
   },
 
-  settings({ variables, endpoints, token_file, ca }) {
+  settings({ variables, endpoints, token_file, ca, proxy, headers }) {
     Object.assign(process.env, variables);
-    const given = { token: undefined, tokenFile: token_file, ca: undefined };
-    const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
+    const cluster = new Client(endpoints, { tokenFile: token_file, ca, proxy, headers })["cluster"]();
     return {
-      endpoints: parseEndpoints(found.endpoints).map(({ url }) => url),
-      token: new Credentials(found.token, found.tokenFile).read(),
+      // A client begins with a random node, but its search for the leader keeps the order.
+      endpoints: cluster["leaderSearch"]["nodes"].map(({ endpoint }) => endpoint.url),
+      token: cluster["credentials"].read(),
       certificates: ca && readCertificates(ca).split("-----BEGIN").length - 1,
     };
   },
@@ -228,9 +229,10 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const work = async (held: Lock, attempt?: Attempt): Promise<object> => {
       while (request.awaits_loss && held.held) await sleep(10);
       if (request.releases) await held.release();
+      if (fails && request.message !== undefined) throw new JobError(request.message);
       if (fails) throw new WorkFailed("the work has failed");
       if (stops) stopping.abort(TIMED_OUT);
-      return returns ? unended[returns] : { attempt: attempt?.number ?? null, previous: attempt?.previous ?? null };
+      return returns ? unended[returns]() : { attempt: attempt?.number ?? null, previous: attempt?.previous ?? null };
     };
     if (run === null) return { ran: true, ...(await client.record(name, options, work)) };
     const limits = { maxAttempts: request.max_attempts, retryFailed: request.retry_failed };
@@ -361,7 +363,7 @@ class Cancelled extends Error {}
 class WorkFailed extends Error {}
 
 function kind(error: unknown): string {
-  if (error instanceof WorkFailed) return "work";
+  if (error instanceof WorkFailed || error instanceof JobError) return "work";
   if (error instanceof RunFailedError) return "run_failed";
   if (error instanceof LockHeldError) return "held";
   if (error instanceof LockLostError) return "lost";

@@ -118,6 +118,15 @@ void test("the first use of a lock after a blocked event loop notices the loss",
     (_, signal) => {
       assert.equal(signal.aborted, false);
     },
+    (lock) => {
+      assert.equal(lock.signal.reason, undefined);
+    },
+    (lock) => {
+      AbortSignal.any([lock.signal]).throwIfAborted();
+    },
+    (lock) => {
+      new Request("http://node.invalid", { signal: lock.signal }).signal.throwIfAborted();
+    },
   ];
   const options = { ttl: 6000, stopTime: 500 };
   const locks = await Promise.all(uses.map((_, number) => client.lock(`blocked/${number}`, options)));
@@ -127,6 +136,17 @@ void test("the first use of a lock after a blocked event loop notices the loss",
     assert.throws(() => use(locks[number] as Lock, signals[number] as AbortSignal));
   }
   for (const lock of locks) await assert.rejects(lock.release(), LockLostError);
+});
+
+void test("a listener is called if the lock is lost just after a test of `aborted`", async () => {
+  let isTold = false;
+  const lock = await client.lock("listener", { maximumHold: 200 });
+  // On a busy machine, the lock may be lost even before the test.
+  if (lock.signal.aborted) isTold = true;
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 250);
+  lock.signal.addEventListener("abort", () => (isTold = true));
+  await assert.rejects(lock.release(), LockLostError);
+  assert.ok(isTold);
 });
 
 void test("a program that forgets a lock, or loses one, ends by itself and quietly", () => {

@@ -13,7 +13,6 @@ import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 const REVOKE = "/v1/leases/revoke";
 const ENDED = { code: "lease_ended" };
 
-/** Reads `lock.signal` only once, because each read may abort it. */
 async function lose({ signal }: Lock): Promise<void> {
   if (!signal.aborted) await once(signal, "abort", { signal: AbortSignal.timeout(TEST_TIMEOUT) });
 }

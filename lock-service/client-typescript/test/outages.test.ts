@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError } from "../src/index.js";
-import { eventually, startNode, TEST_TIMEOUT } from "./cluster.js";
+import { eventually, runProgram, startNode, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 const take = (client: Client, times: number): Promise<void>[] =>
@@ -49,4 +49,30 @@ void test("a warning names a forgotten lock", async (t) => {
   const options = ["--expose-gc", "--input-type=module", "--eval", program];
   const printed = execFileSync(process.execPath, options, { encoding: "utf8", timeout: TEST_TIMEOUT, stdio: "pipe" });
   assert.match(printed, /forgotten was leaked without a release/);
+});
+
+void test("close waits for a burst of releases that nobody awaits, for as long as they are confirmed", async (t) => {
+  // Together, they take longer than `close` waits without progress.
+  const count = 32 * 20;
+  const nodes = await ScriptedNodes.start(t, 1, async ({ path }) => {
+    if (path === "/v1/leases/revoke") await sleep(200);
+    return [200, { ...GRANT, ttl_ms: 5 * TEST_TIMEOUT, renew_after_ms: TEST_TIMEOUT }];
+  });
+  await runProgram(`
+    const client = new Client(${JSON.stringify(nodes.urls)}, { timeout: ${TEST_TIMEOUT} });
+    const locks = await Promise.all(Array.from({ length: ${count} }, () => client.lock("a")));
+    for (const lock of locks) lock.release();
+    await client.close();
+    process.exit();`);
+  assert.equal(new Set(nodes.to("/v1/leases/revoke").map(({ body }) => body["lease"])).size, count);
+});
+
+void test("close warns of releases that it leaves behind, even if the process exits at once", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, ({ path }) => (path === "/v1/acquire" ? [200, GRANT] : undefined));
+  const { stderr } = await runProgram(`
+    const client = new Client(${JSON.stringify(nodes.urls)}, { timeout: ${TEST_TIMEOUT} });
+    (await client.lock("a")).release();
+    await client.close();
+    process.exit();`);
+  assert.match(stderr, /closed while locks are still being released/);
 });

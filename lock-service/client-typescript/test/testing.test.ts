@@ -76,11 +76,13 @@ onBoth("work that returns before it has succeeded is no success", async (_, clie
   const cases: [() => unknown, ErrorConstructor][] = [
     [() => generate(), TypeError],
     [() => [generate()], TypeError],
-    [() => [[new Promise(() => undefined)]], TypeError],
-    [() => ({ sent: new Promise(() => undefined) }), TypeError],
-    [() => [Promise.resolve(), new Promise(() => undefined)], TypeError],
+    [() => [[sleep(50)]], TypeError],
+    [() => ({ sent: sleep(50) }), TypeError],
+    [() => [Promise.resolve(), sleep(50)], TypeError],
     [() => [Promise.resolve(), Promise.reject(new RangeError())], RangeError],
     [() => spawn(process.execPath, ["--version"]), TypeError],
+    [() => Readable.from("ab"), TypeError],
+    [() => new Response("a").body, TypeError],
   ];
   for (const [number, [work, error]] of cases.entries()) {
     await assert.rejects(client.once("early", `v${number}`, work), error);
@@ -98,8 +100,8 @@ onBoth("a result that only resembles unfinished work is a success", async (_, cl
     "a".matchAll(/a/g),
     page,
     [page],
-    Readable.from("ab"),
-    new Response("a").body,
+    { body: Readable.from("ab") },
+    new Response("a"),
   ];
   for (const result of results) assert.equal(await client.record("finished", () => result), result);
 });

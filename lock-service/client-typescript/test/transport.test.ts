@@ -13,7 +13,7 @@ import { pipeline } from "node:stream";
 import { after, test, type TestContext } from "node:test";
 
 import { Client, type ClientOptions } from "../src/index.js";
-import { eventually, TEST_TIMEOUT } from "./cluster.js";
+import { eventually, runProgram, TEST_TIMEOUT } from "./cluster.js";
 
 const VIEW = JSON.stringify({ lock: "a", holders: [], position: "1.0" });
 
@@ -184,4 +184,24 @@ void test("watch can be aborted after its stream has ended", async (t) => {
   }, /granted/);
   // An error of the socket would end the process before this call returns.
   await client.holders("a");
+});
+
+void test("with `ca`, certificates are checked even if the process has turned the checks off", async (t) => {
+  const url = await startHttps(t);
+  const program = `
+    for (const ca of ${JSON.stringify([NODE.certificate, CLIENT.certificate])}) {
+      const reading = new Client(${JSON.stringify(url)}, { ca, timeout: ${TEST_TIMEOUT} }).holders("a");
+      console.log(await reading.then(() => "accepted", (error) => error.name));
+    }`;
+  const { stdout } = await runProgram(program, { ...process.env, NODE_TLS_REJECT_UNAUTHORIZED: "0" });
+  assert.equal(stdout, "accepted\nUnavailableError\n");
+});
+
+void test("a certificate for another name is rejected each time, also through a proxy", async (t) => {
+  const url = (await startHttps(t)).replace("127.0.0.1", "localhost");
+  for (const proxy of [undefined, `http://${await startProxy(t)}`]) {
+    const client = new Client(url, { ca: NODE.certificate, proxy, timeout: TEST_TIMEOUT });
+    // Node.js does not check the name in a resumed session.
+    for (let count = 0; count < 3; count += 1) await assert.rejects(client.holders("a"), /altnames/);
+  }
 });

@@ -1,0 +1,231 @@
+/**
+ * Finds unfinished work in what a function under a lock has returned, such as the promises of `items.map(async ...)`.
+ * Only built-in types count: a library's finished response can also have a `then` or be iterable.
+ */
+
+import { ChildProcess } from "node:child_process";
+import type { EventEmitter } from "node:events";
+import { OutgoingMessage } from "node:http";
+import { finished, isReadable, isWritable, Readable, Writable } from "node:stream";
+import { types } from "node:util";
+import { Worker } from "node:worker_threads";
+
+import { hasOneOf } from "./arguments.js";
+import { inBackground, timers } from "./clock.js";
+import type { Failure } from "./jobs.js";
+import type { Lock } from "./lock.js";
+import { warn } from "./log.js";
+
+/** Deeper collections are not searched, because a result may refer to all of a program's state. */
+const MAX_DEPTH = 3;
+/** Work that never ends keeps the lock, so a wait of this many milliseconds is reported. */
+const WARN_AFTER = 5000;
+const ITERATOR_HELPER: unknown = Object.getPrototypeOf([].values().drop(0));
+
+/** The promises of the client's own calls, each with its unchecked argument `names`. */
+const lockCalls = new WeakMap<object, unknown>();
+
+/**
+ * Runs a call that acquires these locks. The work under one of them may return its promise, because the call does not
+ * rely on that hold. Waiting for it would be a deadlock.
+ */
+export function asLockCall<T>(names: unknown, call: () => Promise<T>): Promise<T> {
+  const promise = call();
+  lockCalls.set(promise, names);
+  return promise;
+}
+
+function isCallFor(lock: Lock, promise: object): boolean {
+  const names = lockCalls.get(promise);
+  const wanted = [hasOneOf(names) ? names.oneOf : names].flat() as (string | { name: string } | undefined)[];
+  return lock.names.some((name) => wanted.some((each) => (typeof each === "string" ? each : each?.name) === name));
+}
+
+interface Unfinished {
+  /** What it is, and what to write instead. */
+  readonly advice: string;
+  /** Cancels it if that is possible, and settles when it no longer runs. */
+  readonly end: () => unknown;
+}
+
+/**
+ * Returns the result of the work if it shows no unfinished work. Otherwise ends that work, and throws `TypeError`. In a
+ * job, a part that has already failed is an error too.
+ */
+export async function checkFinished<T>(result: T, lock: Lock, isJob: boolean): Promise<T> {
+  // Work that has released the lock itself does not rely on it.
+  if (typeof result !== "object" || !(lock.held || lock.isLost)) return result;
+  const parts = new Parts(lock);
+  const unfinished = await parts.findUnfinished(result);
+  if (unfinished[0]) {
+    const problem = `${lock.name}: the work has returned ${unfinished[0].advice}`;
+    await waitWhileHeld(lock, problem, parts.endAll(unfinished));
+    throw new TypeError(problem, parts.failure && { cause: parts.failure.error });
+  }
+  if (isJob && parts.failure) throw parts.failure.error;
+  if (isJob && parts.hasFailedChild)
+    throw new TypeError(`${lock.name}: the work has returned a child process that has not succeeded`);
+  // Looking at a promise marks it as handled, so Node.js no longer reports it.
+  if (parts.failure) warn(`${lock.name}: the work has returned a rejected promise; check it, or await it`);
+  return result;
+}
+
+/** After a loss, the work has only its stop time left. */
+async function waitWhileHeld(lock: Lock, problem: string, ending: Promise<void>): Promise<void> {
+  const { promise: timeIsUp, resolve } = Promise.withResolvers<undefined>();
+  const pending = [inBackground(WARN_AFTER, warn.bind(undefined, `${problem}. The lock stays held until that ends`))];
+  const onLoss = (): void => {
+    pending.push(inBackground(lock.stopTime, resolve.bind(undefined, undefined)));
+  };
+  if (lock.signal.aborted) onLoss();
+  else lock.signal.addEventListener("abort", onLoss);
+  await Promise.race([ending, timeIsUp]);
+  lock.signal.removeEventListener("abort", onLoss);
+  for (const timer of pending) timers().clearTimeout(timer);
+}
+
+/** The parts of one result. */
+class Parts {
+  /** The first error of a part. */
+  failure: Failure | undefined;
+  hasFailedChild = false;
+  /** Collections may contain themselves, and promises may resolve to them. */
+  private readonly seen = new Set<object>();
+
+  constructor(private readonly lock: Lock) {}
+
+  /** Also searches the values of promises that have been fulfilled. */
+  async findUnfinished(value: unknown): Promise<Unfinished[]> {
+    const found: object[] = [];
+    this.collect(value, MAX_DEPTH, false, found);
+    this.hasFailedChild ||= found.some((each) => each instanceof ChildProcess && each.exitCode !== 0);
+    const promises = found.filter(types.isPromise).filter((each) => !isCallFor(this.lock, each));
+    const inPromises = await Promise.all(promises.map((each) => this.searchPromise(each)));
+    return [...found.flatMap((each) => describe(each) ?? []), ...inPromises.flat()];
+  }
+
+  /** Never rejects. What a part resolves to can be unfinished too. */
+  async endAll(parts: readonly Unfinished[]): Promise<void> {
+    const end = async (part: Unfinished): Promise<void> => {
+      try {
+        await this.endAll(await this.findUnfinished(await part.end()));
+      } catch (error) {
+        this.failure ??= { error };
+      }
+    };
+    await Promise.all(parts.map(end));
+  }
+
+  private async searchPromise(promise: Promise<unknown>): Promise<Unfinished[]> {
+    const pending = Symbol();
+    try {
+      // In a race, a promise that has settled wins against a later entry.
+      const value = await Promise.race([promise, Promise.resolve(pending)]);
+      if (value !== pending) return await this.findUnfinished(value);
+      return [{ advice: "a pending promise: await it, for example with `await Promise.all(...)`", end: () => promise }];
+    } catch (error) {
+      this.failure ??= { error };
+      return [];
+    }
+  }
+
+  /** In a plain object, only promises count: a finished response often has a stream as its body. */
+  private collect(value: unknown, depth: number, isField: boolean, found: object[]): void {
+    if (typeof value !== "object" || value === null || this.seen.has(value)) return;
+    const isCollection = Array.isArray(value) || types.isSet(value) || types.isMap(value);
+    if (!isCollection && !isPlainObject(value)) {
+      if (isField && !types.isPromise(value)) return;
+      this.seen.add(value);
+      found.push(value);
+    } else if (depth > 0) {
+      this.seen.add(value);
+      const entries = isCollection ? entriesOf(value) : fieldsOf(value);
+      for (const each of entries) this.collect(each, depth - 1, isField || !isCollection, found);
+    }
+  }
+}
+
+function isPlainObject(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === Object.prototype || prototype === null;
+}
+
+function entriesOf(collection: unknown[] | ReadonlySet<unknown> | ReadonlyMap<unknown, unknown>): Iterable<unknown> {
+  return types.isMap(collection) ? [...collection.keys(), ...collection.values()] : collection;
+}
+
+/** Getters are not called, because they could start work. */
+function fieldsOf(object: object): unknown[] {
+  return Object.keys(object).map((key): unknown => Object.getOwnPropertyDescriptor(object, key)?.value);
+}
+
+/** Returns nothing if the part is no work, or has finished. */
+function describe(part: object): Unfinished | undefined {
+  if (types.isGeneratorObject(part) || Object.getPrototypeOf(part) === ITERATOR_HELPER) {
+    const advice = "a generator or a lazy iterator: consume it, for example with `await Array.fromAsync(...)`";
+    return { advice, end: () => (part as Generator).return(undefined) };
+  }
+  if (part instanceof ChildProcess && part.exitCode === null && part.signalCode === null) {
+    return { advice: 'a running child process: write `await once(child, "exit")`', end: () => waitForChild(part) };
+  }
+  if (part instanceof Worker && part.threadId !== -1) {
+    const end = () => part.threadId !== -1 && firstOf(part, "exit");
+    return { advice: 'a running worker: write `await once(worker, "exit")`', end };
+  }
+  if (isOpenStream(part)) {
+    const advice = "an open stream: write `await pipeline(...)`, or return `{ stream }` if it does not need the lock";
+    return { advice, end: () => isOpenStream(part) && endStream(part) };
+  }
+  return undefined;
+}
+
+function waitForChild(child: ChildProcess): Promise<void> | undefined {
+  if (child.exitCode !== null || child.signalCode !== null) return undefined;
+  // The caller never gets the child, which would block on output that nobody reads.
+  for (const output of [child.stdout, child.stderr]) if (output?.readableFlowing === null) output.resume();
+  // If it could not be started, it only emits "close".
+  return firstOf(child, "exit", "close");
+}
+
+type Stream = Readable | Writable | OutgoingMessage | ReadableStream | WritableStream;
+
+function isOpenStream(part: object): part is Stream {
+  // A handler often returns the result of `response.end()`, whose data is complete.
+  if (part instanceof OutgoingMessage) return !part.writableEnded && isPipedInto(part);
+  if (part instanceof ReadableStream) return isReadable(part as never) === true;
+  if (part instanceof WritableStream) return isWritable(part as never) === true;
+  if (!(part instanceof Readable || part instanceof Writable) || part.destroyed || part.errored) return false;
+  return (part instanceof Readable && part.readable) || (part instanceof Writable && !part.writableFinished);
+}
+
+/** Waits for a destination that is being written. Cancels other streams, which may be waiting for the caller. */
+async function endStream(stream: Stream): Promise<void> {
+  if (stream instanceof ReadableStream || stream instanceof WritableStream) {
+    if (!stream.locked) return stream instanceof ReadableStream ? stream.cancel() : stream.abort();
+    return new Promise((resolve) => finished(stream as never, resolve as () => void));
+  }
+  if (!(stream instanceof Readable) && (stream.writableEnded || isPipedInto(stream))) {
+    // `pipe` does not end its destination if that is the standard output, or with `end: false`.
+    while (!stream.writableEnded && !stream.destroyed && isPipedInto(stream)) await firstOf(stream, "unpipe", "close");
+    if (!stream.writableEnded) return;
+  } else {
+    stream.destroy();
+  }
+  await new Promise((resolve) => finished(stream, resolve));
+}
+
+/** `pipe` listens to this event for as long as it writes to the stream. */
+function isPipedInto(stream: EventEmitter): boolean {
+  return stream.listenerCount("unpipe") > 0;
+}
+
+/** Unlike `once` of node:events, this does not handle "error", which is left to the program. */
+function firstOf(emitter: EventEmitter, ...events: string[]): Promise<void> {
+  return new Promise((resolve) => {
+    const end = (): void => {
+      for (const event of events) emitter.off(event, end);
+      resolve();
+    };
+    for (const event of events) emitter.on(event, end);
+  });
+}
