@@ -33,7 +33,8 @@ class ClosingTest {
     private static final Duration PATIENCE = Duration.ofMillis(TEST_TIMEOUT);
 
     private static OwnClient ownClient(AtomicLong maxIdleTime) throws Exception {
-        return new OwnClient(SSLContext.getDefault(), new OwnClient.Key(null, null), maxIdleTime::get);
+        SSLContext tls = SSLContext.getDefault();
+        return new OwnClient(() -> tls, new Threads().http, new OwnClient.Key(null, null), maxIdleTime::get);
     }
 
     /** The caller keeps the result, so the garbage collector cannot be what ends it. */

@@ -15,6 +15,7 @@ import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.net.Proxy;
 import java.net.ProxySelector;
 import java.net.ServerSocket;
@@ -137,6 +138,28 @@ class GatewaysTest {
                 watch.next();
             }
             assertEquals(List.of(), proxy.heads);
+        }
+    }
+
+    @Test
+    void the_jvms_proxy_gets_no_access_token_that_is_meant_for_this_machine() throws Exception {
+        try (var proxy = node()) {
+            setJvmProxy(proxy, DEAD);
+            try (var client = client(DEAD.replace("http://", "")).token("sesame").timeout(ofMillis(1_500)).build()) {
+                assertThrows(UnavailableException.class, () -> client.holders("a"));
+            }
+            assertEquals(List.of(), proxy.heads);
+        }
+    }
+
+    @Test
+    void own_tls_settings_imply_https_and_the_proxy_of_an_own_http_client_counts() throws Exception {
+        var secure = client("a").token("sesame").sslContext(SSLContext.getDefault());
+        assertEquals("https://a:7101", Settings.of(secure, Map.of()).nodes().getFirst().url);
+        try (var proxied = HttpClient.newBuilder().proxy(ProxySelector.of(InetSocketAddress.createUnresolved("p", 1))).build();
+                var direct = HttpClient.newBuilder().proxy(HttpClient.Builder.NO_PROXY).build()) {
+            assertThrows(IllegalArgumentException.class, () -> client("localhost").token("sesame").httpClient(proxied).build());
+            client("localhost").token("sesame").httpClient(direct).build().close();
         }
     }
 

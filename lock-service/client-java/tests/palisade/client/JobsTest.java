@@ -9,10 +9,7 @@ import static palisade.client.TestCluster.eventually;
 import java.io.IOException;
 import java.time.Instant;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.concurrent.FutureTask;
-import java.util.logging.Logger;
+import java.util.concurrent.CompletionException;
 import org.junit.jupiter.api.Test;
 import palisade.client.ScriptedNodes.Answer;
 import palisade.client.testing.FakeCluster;
@@ -52,20 +49,13 @@ class JobsTest {
     }
 
     @Test
-    void work_that_returns_an_unfinished_future_is_logged() throws Exception {
-        Logger logger = Logger.getLogger("palisade.client");
-        List<String> warned = new CopyOnWriteArrayList<>();
-        logger.setFilter(warning -> !(warning.getMessage().contains("unfinished Future")
-                && warned.add(warning.getMessage().split(":")[0])));
+    void the_history_gets_the_message_of_a_job_exception_but_not_that_of_its_cause() throws Exception {
         try (var fake = new FakeCluster()) {
             PalisadeClient client = fake.client();
-            client.lock("done").call(() -> CompletableFuture.completedStage(1));
-            client.lock("stage").call(() -> new CompletableFuture<>().minimalCompletionStage());
-            client.lock("task").lead(lock -> new FutureTask<>(() -> 1));
-            eventually("both are logged", () -> warned.size() >= 2);
-            assertEquals(List.of("stage", "task"), warned);
-        } finally {
-            logger.setFilter(null);
+            assertThrows(CompletionException.class, () -> client.lock("a").record(_ -> {
+                throw new CompletionException(new JobException("3 of 10 failed", new IOException("sesame")));
+            }));
+            assertEquals("3 of 10 failed", client.history("a").holds().getFirst().message());
         }
     }
 
@@ -73,5 +63,6 @@ class JobsTest {
     void a_long_message_is_cut_between_characters() {
         String face = Character.toString(0x1F600);
         assertEquals("a" + face.repeat(127), JobRunner.shortened("a" + face.repeat(200)));
+        assertEquals("a?b", JobRunner.shortened("a" + face.charAt(0) + "b"));
     }
 }

@@ -89,8 +89,8 @@ final class JudgeProgram {
         // A subclass comes before its superclass.
         var kinds = List.of(Map.entry(LockHeldException.class, "held"), Map.entry(LockLostException.class, "lost"),
                 Map.entry(UnavailableException.class, "unavailable"), Map.entry(RunFailedException.class, "run_failed"),
-                Map.entry(WorkFailed.class, "work"), Map.entry(RefusedException.class, "refused"),
-                Map.entry(InterruptedException.class, "cancelled"));
+                Map.entry(WorkFailed.class, "work"), Map.entry(JobException.class, "work"),
+                Map.entry(RefusedException.class, "refused"), Map.entry(InterruptedException.class, "cancelled"));
         return kinds.stream().filter(it -> it.getKey().isInstance(error)).map(Map.Entry::getValue).findFirst().orElse("usage");
     }
 
@@ -119,7 +119,7 @@ final class JudgeProgram {
         if (request.get("token_file") != null) {
             options.tokenFile(Path.of(Json.text(request, "token_file")));
         }
-        return options;
+        return options.headers(textsByName(request.get("headers"))).proxy(Json.text(request, "proxy"));
     }
 
     private static Map<String, Object> settings(Map<String, Object> request) {
@@ -165,8 +165,7 @@ final class JudgeProgram {
                 if (request.get("key") != null) {
                     options.key(Path.of(Json.text(request, "key")));
                 }
-                options.headers(textsByName(request.get("headers")));
-                options.proxy(Json.text(request, "proxy")).pathPrefix(Json.text(request, "path_prefix"));
+                options.pathPrefix(Json.text(request, "path_prefix"));
                 setCommonOptions(options, request);
                 client = new BuggyClient(options);
                 return Map.of("cannot_reset", true); // The JDK's HTTP client has no way to set SO_LINGER.
@@ -397,7 +396,8 @@ final class JudgeProgram {
                 held.close();
             }
             if (Boolean.TRUE.equals(request.get("fails"))) {
-                throw new WorkFailed(null);
+                String message = Json.text(request, "message");
+                throw message != null ? new JobException(message) : new WorkFailed(null);
             }
             if (Boolean.TRUE.equals(request.get("stops"))) {
                 Thread.currentThread().interrupt();

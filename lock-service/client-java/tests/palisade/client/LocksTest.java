@@ -21,6 +21,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
@@ -160,18 +161,18 @@ class LocksTest {
 
     @Test
     void a_reader_waits_for_itself_only_behind_a_writer() throws Exception {
-        Future<HeldLock> writer;
+        var writer = new FutureTask<>(() -> client.lock(name).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
         try (var other = THREADS.submit(() -> client.lock(name + "/other").acquire()).get()) {
-            writer = client.lock(name).shared().call(() -> {
+            client.lock(name).shared().call(() -> {
                 LockRequest both = client.lock(name).shared().and(other.name()).timeout(ofSeconds(3));
                 assertEquals("wait_timeout", assertThrows(LockHeldException.class, both::acquire).code());
                 eventually("nobody waits", () -> cluster.waiters(name) == 0);
 
-                Future<HeldLock> queued = THREADS.submit(() -> client.lock(name).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
+                THREADS.execute(writer);
                 eventually("the writer waits", () -> cluster.waiters(name) == 1);
                 LockRequest again = client.lock(name).shared().timeout(ofMillis(TEST_TIMEOUT));
                 assertEquals("already_held", assertThrows(LockHeldException.class, again::acquire).code());
-                return queued;
+                return null;
             });
         }
         writer.get().close();

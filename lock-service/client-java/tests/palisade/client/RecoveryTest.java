@@ -108,7 +108,8 @@ class RecoveryTest {
 
     @Test
     void a_lasting_failure_replaces_the_http_client_ever_more_rarely() throws Exception {
-        var own = new OwnClient(SSLContext.getDefault(), new OwnClient.Key(null, null), () -> TEST_TIMEOUT);
+        SSLContext tls = SSLContext.getDefault();
+        var own = new OwnClient(() -> tls, new Threads().http, new OwnClient.Key(null, null), () -> TEST_TIMEOUT);
         Set<HttpClient> seen = new HashSet<>();
         long began = now();
         eventually("it is replaced twice", () -> {

@@ -11,6 +11,7 @@ import static palisade.client.TestCluster.eventually;
 
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
@@ -103,7 +104,7 @@ class ReleasesTest {
         })) {
             var endedAt = new AtomicLong();
             LockRequest job = nodes.client().build().lock("a");
-            assertThrows(LockLostException.class, () -> job.once("run", lock -> endedAt.set(now())));
+            assertThrows(LockLostException.class, () -> job.once("run", lock -> { endedAt.set(now()); }));
             assertShorterThanAWait(endedAt.get());
             eventually("the revocation is sent", () -> !nodes.at(REVOKE).isEmpty());
         }
@@ -151,16 +152,64 @@ class ReleasesTest {
             }
             return LONG_GRANT;
         })) {
-            Process process = new ProcessBuilder(Path.of(System.getProperty("java.home"), "bin", "java").toString(),
-                    "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), Exiting.class.getName(),
-                    String.join(",", nodes.urls), where).redirectErrorStream(true).start();
-            try {
-                assertTrue(process.waitFor(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
-                assertEquals(0, process.exitValue(), new String(process.getInputStream().readAllBytes()));
-                eventually("the lease is revoked", () -> attempts.get() > 1);
-            } finally {
-                process.destroyForcibly();
+            run(Exiting.class, nodes, where);
+            eventually("the lease is revoked", () -> attempts.get() > 1);
+        }
+    }
+
+    /** Leaves so many releases to the background that they take twice as long as the wait for a single one. */
+    static final class Burst {
+        static final int LOCKS = 12 * Cluster.MAX_PARALLEL_REQUESTS;
+
+        public static void main(String[] arguments) throws Exception {
+            var client = PalisadeClient.builder(arguments[0]).timeout(ofMillis(TEST_TIMEOUT)).build();
+            List<Lease> leases = new ArrayList<>();
+            for (int number = 0; number < LOCKS; number++) {
+                leases.add(client.newLease(client.lock("a").ttl(HOUR)));
             }
+            client.lock("a").acquire().close();
+            leases.forEach(lease -> client.cluster.releaseLater(lease::free));
+            if (arguments[1].equals("close")) {
+                client.close();
+                Runtime.getRuntime().halt(0);
+            }
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"close", "exit"})
+    void a_burst_of_releases_is_finished_while_the_cluster_makes_progress(String end) throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> {
+            Thread.sleep(request.path().equals(REVOKE) ? Lease.MAX_RELEASE_WAIT / 6 : 0);
+            return LONG_GRANT;
+        })) {
+            assertEquals("", run(Burst.class, nodes, end));
+            assertEquals(Burst.LOCKS + 1, nodes.at(REVOKE).stream().map(request -> request.body().get("lease")).distinct().count());
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"close", "exit"})
+    void releases_that_are_given_up_in_an_outage_are_logged(String end) throws Exception {
+        try (var nodes = new ScriptedNodes(1,
+                request -> request.path().equals(REVOKE) ? Answer.problem(503, "no_leader", true) : LONG_GRANT)) {
+            String log = run(Burst.class, nodes, end);
+            assertTrue(log.contains("leases that were not released"), log);
+        }
+    }
+
+    /** Returns what the program has printed. */
+    private static String run(Class<?> program, ScriptedNodes nodes, String argument) throws Exception {
+        Process process = new ProcessBuilder(Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+                "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), program.getName(),
+                String.join(",", nodes.urls), argument).redirectErrorStream(true).start();
+        try {
+            assertTrue(process.waitFor(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
+            String printed = new String(process.getInputStream().readAllBytes());
+            assertEquals(0, process.exitValue(), printed);
+            return printed;
+        } finally {
+            process.destroyForcibly();
         }
     }
 

@@ -116,7 +116,7 @@ class TestingTest {
 
     private static void interruptedWork(World world, String name) throws Exception {
         LockRequest request = world.client.lock(name);
-        assertThrows(InterruptedException.class, () -> request.once("v1", lock -> Thread.currentThread().interrupt()));
+        assertThrows(InterruptedException.class, () -> request.once("v1", lock -> { Thread.currentThread().interrupt(); }));
         assertThrows(IllegalStateException.class, () -> request.once("v1", lock -> {
             throw new IllegalStateException(new InterruptedException());
         }));

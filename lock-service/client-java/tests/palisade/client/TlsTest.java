@@ -86,6 +86,10 @@ class TlsTest {
     }
 
     private static void openssl(String arguments) throws Exception {
+        openssl(folder, arguments);
+    }
+
+    static void openssl(Path folder, String arguments) throws Exception {
         Process process = new ProcessBuilder(("openssl " + arguments).split(" ")).directory(folder.toFile())
                 .redirectErrorStream(true).start();
         String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);

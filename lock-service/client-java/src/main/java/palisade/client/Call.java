@@ -281,7 +281,8 @@ class Call {
             turns.release();
             throw finalError();
         }
-        until += until == 0 ? 0 : now() - queued;
+        long countsFrom = isRelease ? Math.min(now(), cluster.failingSince.get()) : now();
+        until += until == 0 ? 0 : Math.max(countsFrom - queued, 0);
     }
 
     /** Records the start of a delivery, and returns how long the delivery may take. Throws if the call must give up. */

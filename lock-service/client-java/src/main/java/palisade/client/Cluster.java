@@ -7,15 +7,11 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
-import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadFactory;
-import java.util.concurrent.ThreadPoolExecutor;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.function.BooleanSupplier;
+import java.util.function.IntSupplier;
 
 /** Chooses the node for each request, and runs the client's background threads. */
 final class Cluster {
@@ -31,12 +27,9 @@ final class Cluster {
      * How many requests a client sends at the same time, each on its own connection. Further requests wait in the
      * client. Renewals and requests that wait for a lock do not count.
      */
-    private static final int MAX_PARALLEL_REQUESTS = 64;
+    static final int MAX_PARALLEL_REQUESTS = 64;
     /** How many rounds may follow a cut connection without a pause, in all calls together, until a node answers. */
     private static final int MAX_QUICK_RETRIES = 2 * MAX_PARALLEL_REQUESTS;
-    private static final int MAX_PARALLEL_RELEASES = 16;
-    /** While the program's logger hangs, warnings beyond this number are dropped. */
-    private static final int MAX_QUEUED_WARNINGS = 100_000;
 
     final List<Node> nodes;
     /** How long a call may take, in milliseconds. */
@@ -60,12 +53,11 @@ final class Cluster {
     /** Whether {@link #close} has stopped waiting for releases. From then on, a release asks each node only once. */
     volatile boolean hasEndedRetries;
     final RenewalLoop renewals = new RenewalLoop(this);
-    /** Gives each task a thread at once, so that no task waits for another. */
-    final ExecutorService background = Executors.newCachedThreadPool(daemon("palisade"));
+    final Threads threads = new Threads();
+    /** For tasks on which no held lock depends. */
+    final ExecutorService background = threads.onDemand;
 
-    private final ExecutorService releases = pool("palisade-release", MAX_PARALLEL_RELEASES, Integer.MAX_VALUE);
-    private final ExecutorService warnings = pool("palisade-log", 1, MAX_QUEUED_WARNINGS);
-    /** How many tasks of {@code releases} are queued or running. */
+    /** How many releases are queued or running in the background. */
     private final AtomicInteger releasing = new AtomicInteger();
     /** The locks that the background is freeing, and until when a new request for them should wait for that. */
     final Map<Object, Long> freeing = new ConcurrentHashMap<>();
@@ -77,23 +69,15 @@ final class Cluster {
     Cluster(PalisadeClient.Builder options) {
         Settings settings = Settings.of(options, System.getenv());
         nodes = settings.nodes();
-        names = new HostNames(nodes, background);
+        names = new HostNames(nodes, threads.lookups);
         timeout = options.timeout;
         credentials = new Credentials(settings.token(), settings.tokenFile());
-        transport = new Transport(options, settings, names, background);
+        transport = new Transport(options, settings, names, threads);
         leader = new LeaderSearch(this);
     }
 
     static ThreadFactory daemon(String name) {
         return Thread.ofPlatform().name(name).daemon().factory();
-    }
-
-    /** Creates a pool whose idle threads end, so that an unused client leaves no thread behind. */
-    private static ExecutorService pool(String name, int threads, int maxQueued) {
-        var pool = new ThreadPoolExecutor(threads, threads, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(maxQueued),
-                daemon(name), new ThreadPoolExecutor.DiscardPolicy());
-        pool.allowCoreThreadTimeOut(true);
-        return pool;
     }
 
     /**
@@ -138,7 +122,7 @@ final class Cluster {
     void warn(String message) {
         Runnable log = () -> LOG.log(System.Logger.Level.WARNING, message);
         try {
-            warnings.execute(log);
+            threads.warnings.execute(log);
         } catch (OutOfMemoryError noThread) {
             log.run();
         }
@@ -147,29 +131,34 @@ final class Cluster {
     // Leases.
 
     void forget(Lease lease) {
-        renewals.leases.remove(lease);
+        renewals.remove(lease);
     }
 
-    /** Runs a release in the background. When the process ends, a shutdown hook waits up to 3 s for such releases. */
+    /** Runs a release in the background. When the process ends, a shutdown hook waits for such releases. */
     void releaseLater(Runnable release) {
         synchronized (this) {
             if (!hasShutdownHook) {
                 hasShutdownHook = true;
                 try {
-                    Runtime.getRuntime().addShutdownHook(new Thread(() -> await(() -> releasing.get() == 0)));
+                    Runtime.getRuntime().addShutdownHook(new Thread(() -> awaitReleases(releasing::get)));
                 } catch (IllegalStateException processEnds) {
                     // The process is already ending. The releases continue for as long as it runs.
                 }
             }
         }
         releasing.incrementAndGet();
-        releases.execute(() -> {
-            try {
-                release.run();
-            } finally {
-                releasing.decrementAndGet();
-            }
-        });
+        try {
+            threads.releases.execute(() -> {
+                try {
+                    release.run();
+                } finally {
+                    releasing.decrementAndGet();
+                }
+            });
+        } catch (OutOfMemoryError noThread) { // The spare threads have ended, some time after the last lock was lost.
+            releasing.decrementAndGet();
+            warn("a lost lock could not be released, and becomes free after its TTL: " + noThread.getMessage());
+        }
     }
 
     /** Whether the JVM is running its shutdown hooks. */
@@ -182,32 +171,54 @@ final class Cluster {
         }
     }
 
-    /** Waits until {@code isDone} is true, for at most 3 s. An interrupt does not end the wait. */
-    private static void await(BooleanSupplier isDone) {
+    /**
+     * Waits until no lease is {@code pending}, or the cluster has ended none of them for 3 s. Logs how many are left. An
+     * interrupt does not end the wait.
+     */
+    private void awaitReleases(IntSupplier pending) {
         boolean wasInterrupted = false;
-        for (long until = now() + Lease.MAX_RELEASE_WAIT; !isDone.getAsBoolean() && now() < until; ) {
+        long progressAt = now();
+        int left = pending.getAsInt();
+        for (int fewest = left; left > 0 && now() < progressAt + Lease.MAX_RELEASE_WAIT; ) {
             try {
                 Thread.sleep(5);
             } catch (InterruptedException error) {
                 wasInterrupted = true;
             }
+            left = pending.getAsInt();
+            // Releases that give up lower the number too.
+            if (left < fewest && servedAt >= progressAt) {
+                fewest = left;
+                progressAt = now();
+            }
+        }
+        if (left > 0) {
+            warnBeforeExit("leases that were not released, and whose locks become free after their TTL: " + left);
         }
         if (wasInterrupted) {
             Thread.currentThread().interrupt();
         }
     }
 
+    private static void warnBeforeExit(String message) {
+        if (isJvmExiting()) {
+            System.err.println("palisade: " + message); // The logger's own shutdown hook may have closed it.
+        } else {
+            LOG.log(System.Logger.Level.WARNING, message);
+        }
+    }
+
     /**
-     * Ends all waits, and reports all held locks as lost. Then waits up to 3 s until their holders have closed them,
-     * and the releases in the background are done.
+     * Ends all waits, and reports all held locks as lost. Then waits until their holders have closed them, and the
+     * releases in the background are done.
      */
     void close() {
         isClosed = true;
         // The program may still use what a lock protects, so the lock only becomes free after its TTL.
         renewals.leases.forEach(lease -> lease.lose("the client was closed"));
-        await(() -> {
+        awaitReleases(() -> {
             nodes.forEach(Node::closeWaits);
-            return renewals.leases.isEmpty() && releasing.get() == 0;
+            return Math.max(renewals.leases.size(), releasing.get()); // Most leases that are being released count in both.
         });
         hasEndedRetries = true;
         renewals.leases.clear();

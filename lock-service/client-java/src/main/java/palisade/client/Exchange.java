@@ -9,6 +9,7 @@ import java.net.http.HttpClient;
 import java.net.http.HttpHeaders;
 import java.net.http.HttpRequest;
 import java.net.http.HttpRequest.BodyPublishers;
+import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandler;
 import java.net.http.HttpResponse.BodySubscribers;
 import java.net.http.HttpResponse.ResponseInfo;
@@ -99,16 +100,30 @@ final class Exchange {
     /** Sends the request in the background, because the HTTP client's lookup in DNS ignores timeouts and interrupts. */
     private Future<?> start(HttpClient client, HttpRequest request) {
         BodyHandler<Void> handler = head -> BodySubscribers.fromSubscriber(new Body(head));
-        // Not sendAsync, which reports errors through the JVM's common pool. That pool may be busy.
-        return threads.submit(() -> {
-            try {
-                int status = client.send(request, handler).statusCode();
-                // The subscriber has completed the reply, unless this is a proxy's demand for a password.
-                reply.complete(new Reply(status, Map.of(), false, null));
-            } catch (IOException | InterruptedException | RuntimeException error) {
-                reply.completeExceptionally(error);
-            }
-        });
+        try {
+            // Not sendAsync, which reports errors through the JVM's common pool. That pool may be busy.
+            return threads.submit(() -> {
+                try {
+                    end(client.send(request, handler), null);
+                } catch (IOException | InterruptedException | RuntimeException error) {
+                    end(null, error);
+                }
+            });
+        } catch (OutOfMemoryError noThread) {
+            // The reply does not need the common pool. At worst, an error is reported as a timeout.
+            CompletableFuture<HttpResponse<Void>> response = client.sendAsync(request, handler);
+            response.whenComplete(this::end);
+            return response;
+        }
+    }
+
+    private void end(HttpResponse<Void> response, Throwable error) {
+        if (error != null) {
+            reply.completeExceptionally(error);
+        } else {
+            // The subscriber has completed the reply, unless this is a proxy's demand for a password.
+            reply.complete(new Reply(response.statusCode(), Map.of(), false, null));
+        }
     }
 
     /** Makes {@link #send} fail, from another thread. */

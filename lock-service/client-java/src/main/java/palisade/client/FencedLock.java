@@ -17,6 +17,7 @@ import java.util.concurrent.locks.Lock;
  *
  * <p>The methods that lock throw {@link UnavailableException} if no node answers, {@link RefusedException} if the
  * cluster rejects the request, and {@link LockLostException} if the thread has lost the lock and not yet unlocked it.
+ * In the wait after a restore, {@code tryLock} throws {@code UnavailableException} too, because nobody holds the lock.
  * After an exception, the hold count is unchanged.
  *
  * <p>The first call that locks determines the options. In an outage, even a {@code tryLock} of 100 ms throws only after

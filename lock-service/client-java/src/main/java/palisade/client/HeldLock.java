@@ -3,8 +3,6 @@ package palisade.client;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
-import java.util.concurrent.CompletionStage;
-import java.util.concurrent.Future;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
@@ -125,26 +123,14 @@ public final class HeldLock implements AutoCloseable {
         lease.isBoundToThread = true;
         try (this) {
             T result = work.run();
-            // No exception, because the program may need the lock only to start the work.
-            if (isUnfinished(result)) {
-                lease.warn("the work has returned an unfinished Future, which continues without the lock; wait for it in the work");
-            }
+            ReturnedWork.requireFinished(result, this);
             return result;
-        }
-    }
-
-    private static boolean isUnfinished(Object result) {
-        try {
-            return result instanceof CompletionStage<?> stage ? !stage.toCompletableFuture().isDone()
-                    : result instanceof Future<?> future && !future.isDone();
-        } catch (UnsupportedOperationException cannotTell) {
-            return false;
         }
     }
 
     /**
      * Releases the lock. A second call does nothing. If no node responds within 3 s and before the local deadline, the
-     * release continues in the background.
+     * release continues in the background. The wait behind other releases does not count towards the 3 s.
      *
      * @throws LockLostException if the lock was already lost: somebody else may have held it since. The release then
      *     runs in the background, unless the JVM is exiting and the local deadline has not passed.

@@ -7,11 +7,26 @@ package palisade.client;
  */
 @FunctionalInterface
 public interface Job<E extends Exception> {
-    /**
-     * Does the work. It should call {@link HeldLock#check} often, and must not close the lock.
-     *
-     * <p>It must wait for each {@code Future} that it starts, with {@code get} or {@code join}. Java discards the value
-     * of a lambda such as {@code lock -> pool.submit(task)}, so the client cannot see it, and records a success.
-     */
+    /** Does the work. It should call {@link HeldLock#check} often, must wait for the tasks that it starts, and must not close the lock. */
     void run(HeldLock lock) throws E;
+
+    /**
+     * A job that has a value, such as {@code lock -> pool.submit(task).get()}. The client checks that the value is not
+     * unfinished or failed work, which it could not see in a plain {@code Job}.
+     *
+     * <p>Java chooses this type for every lambda without braces. So if you call a {@code void} method, write
+     * <code>lock -&gt; { work(); }</code>.
+     *
+     * @param <E> the checked exception of the work, if it has one
+     */
+    @FunctionalInterface
+    interface WithValue<E extends Exception> extends Job<E> {
+        /** Does the work, as {@link Job#run} does. */
+        Object call(HeldLock lock) throws E;
+
+        @Override
+        default void run(HeldLock lock) throws E {
+            call(lock);
+        }
+    }
 }

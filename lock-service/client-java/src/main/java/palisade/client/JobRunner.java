@@ -2,6 +2,7 @@ package palisade.client;
 
 import java.nio.ByteBuffer;
 import java.nio.CharBuffer;
+import java.nio.charset.CodingErrorAction;
 import java.nio.charset.StandardCharsets;
 import java.util.Map;
 import java.util.Objects;
@@ -19,7 +20,11 @@ final class JobRunner {
     static <E extends Exception> void run(HeldLock lock, Job<E> job) throws E, InterruptedException {
         lock.<Void, E>runAndClose(() -> {
             try {
-                job.run(lock);
+                if (job instanceof Job.WithValue<E> withValue) {
+                    ReturnedWork.requireFinished(withValue.call(lock), lock).forEach(ReturnedWork::requireSuccess);
+                } else {
+                    job.run(lock);
+                }
             } catch (Throwable error) {
                 if (lock.isHeld() && !wasInterrupted(error)) {
                     recordFailure(lock, error);
@@ -43,9 +48,11 @@ final class JobRunner {
     }
 
     private static void recordFailure(HeldLock lock, Throwable error) {
+        // Others can read the history, and the messages of other exceptions may contain secrets.
+        String message = withCauses(error).filter(JobException.class::isInstance).findFirst().map(Throwable::getMessage)
+                .orElse(error.getClass().getName());
         try {
-            // Others can read the history, so it does not get the exception's message, which may contain secrets.
-            lock.lease.finish(Map.of("result", "failed", "message", shortened(error.getClass().getName())));
+            lock.lease.finish(Map.of("result", "failed", "message", shortened(message)));
         } catch (PalisadeException notRecorded) {
             error.addSuppressed(notRecorded);
         } catch (InterruptedException notRecorded) {
@@ -55,8 +62,8 @@ final class JobRunner {
     }
 
     static String shortened(String text) {
-        CharBuffer characters = CharBuffer.wrap(text);
-        StandardCharsets.UTF_8.newEncoder().encode(characters, ByteBuffer.allocate(MAX_MESSAGE_BYTES), true);
-        return text.substring(0, characters.position());
+        ByteBuffer bytes = ByteBuffer.allocate(MAX_MESSAGE_BYTES);
+        StandardCharsets.UTF_8.newEncoder().onMalformedInput(CodingErrorAction.REPLACE).encode(CharBuffer.wrap(text), bytes, true);
+        return StandardCharsets.UTF_8.decode(bytes.flip()).toString();
     }
 }

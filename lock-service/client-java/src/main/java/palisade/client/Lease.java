@@ -16,6 +16,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
 
@@ -76,6 +77,8 @@ class Lease {
     private String loss;
     private boolean isReported;
     private boolean isReleased;
+    /** Whether the lease must expire instead of being revoked. */
+    private boolean isAbandoned;
     /** The object that the program got. If it is garbage-collected, nobody can release the lock any more. */
     private WeakReference<HeldLock> heldLock;
 
@@ -116,6 +119,10 @@ class Lease {
         } catch (NoSuchAlgorithmException everyJavaHasIt) {
             throw new IllegalStateException(everyJavaHasIt);
         }
+    }
+
+    boolean hasListener() {
+        return lost != null;
     }
 
     String names() {
@@ -239,6 +246,12 @@ class Lease {
         }
     }
 
+    /** Gives up the lock while its work may still run. The work then has the rest of the TTL to stop. */
+    synchronized void abandon() {
+        lose("the wait for its unfinished work was interrupted");
+        isAbandoned = true;
+    }
+
     /** Reports a loss, and ends a hold that has lasted too long. Does not block. Returns when to call it again. */
     synchronized long checkDeadlines(long now) {
         if (!isHeld || isReleased) {
@@ -287,9 +300,9 @@ class Lease {
         // The listener and the observer each get a thread, so that they may block and use the client.
         if (lost != null) {
             Runnable call = () -> Callbacks.callSafely("the onLost listener", lost, error);
-            lossListener = CompletableFuture.runAsync(call, cluster.background);
+            lossListener = CompletableFuture.runAsync(call, cluster.threads.listeners);
         }
-        cluster.background.execute(() -> reporter.reportLossAfter(lossListener, lostAt, error));
+        cluster.threads.observers.execute(() -> reporter.reportLossAfter(lossListener, lostAt, error));
         cluster.warn(error.getMessage());
     }
 
@@ -461,7 +474,7 @@ class Lease {
         LockLostException error = null;
         long waitUntil;
         synchronized (this) {
-            if (isReleased) {
+            if (isReleased || isAbandoned) {
                 return;
             }
             try {
@@ -554,9 +567,9 @@ class Lease {
             revoke(now() + ttl, FOREVER);
         } catch (PalisadeException | InterruptedException error) {
             if (error instanceof UnavailableException && isCampaigning != null && isCampaigning.get()) {
-                // Back off, because some errors come at once.
-                CompletableFuture.delayedExecutor(Call.MAX_PAUSE, TimeUnit.MILLISECONDS, cluster::releaseLater)
-                        .execute(this::retryRevocation);
+                // Back off, because some errors come at once. A timer would need a new thread.
+                LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(Call.MAX_PAUSE));
+                cluster.releaseLater(this::retryRevocation);
             } else {
                 warnNotReleased(error);
             }

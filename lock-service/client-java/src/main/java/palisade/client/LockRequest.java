@@ -237,7 +237,7 @@ public final class LockRequest {
         return this;
     }
 
-    /** Sets a listener that is called if the lock is lost. The listener runs in a thread of its own. */
+    /** Sets a listener that is called if the lock is lost. The listener runs in a background thread, and may block. */
     public LockRequest onLost(Consumer<LockLostException> listener) {
         lost = listener;
         return this;
@@ -283,7 +283,7 @@ public final class LockRequest {
      * logs a warning.
      *
      * @throws LockHeldException if the locks do not become free in time
-     * @throws UnavailableException if no node answers
+     * @throws UnavailableException if no node answers, or the timeout ends during the wait after a restore
      * @throws RefusedException if the cluster rejects the request
      * @throws InterruptedException if the thread is interrupted
      */
@@ -342,6 +342,7 @@ public final class LockRequest {
         long wait = 0;
         UnavailableException outage = null;
         Lease abandoned = null;
+        RefusedException restore = null;
         // Otherwise, a request that does not wait would find this client's previous lease.
         while (locks.stream().anyMatch(lock -> now() < client.cluster.freeing.getOrDefault(lock.get("name"), Long.MIN_VALUE))) {
             Thread.sleep(1);
@@ -371,13 +372,20 @@ public final class LockRequest {
                     abandoned = abandoned == null && latest.maybeApplied() ? lease : abandoned;
                     outage = outage != null && outage.maybeApplied() ? latest.withUnknownOutcome() : latest;
                 }
+                if (error instanceof RefusedException refused && !isLeaseEndedByItself(refused)) {
+                    restore = refused.isAfterRestore() ? refused : null;
+                }
                 if (!mayQueueAgain(error, wait, until, throughOutages || ownLeaseIds != null)) {
+                    if (error instanceof RefusedException && restore != null) {
+                        // Not LockHeldException, which tells the program that another process does the work.
+                        throw UnavailableException.because(names() + ": " + restore.getMessage(), error.maybeApplied());
+                    }
                     throw error instanceof RefusedException refused ? toClientError(refused) : outage;
                 }
                 if (wait == 0) {
                     checkNotHeldByThisThread(error instanceof RefusedException refused ? refused.problem : Map.of());
                 }
-            } catch (InterruptedException | RuntimeException error) {
+            } catch (InterruptedException | RuntimeException | Error error) {
                 lease.giveUp(Runnable::run);
                 throw error;
             }
@@ -386,6 +394,11 @@ public final class LockRequest {
             }
             wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
         }
+    }
+
+    /** Such an error does not say what blocks the lock, so the previous one still applies. */
+    private static boolean isLeaseEndedByItself(RefusedException error) {
+        return Lease.isLeaseGone(error) && !error.isRevoked();
     }
 
     /**
@@ -506,9 +519,12 @@ public final class LockRequest {
     /**
      * Acquires the lock, calls {@code work}, releases the lock, and returns the result of {@code work}.
      *
-     * <p>The lock does not cover a {@code Future} that {@code work} returns. If it is unfinished, this method logs a
-     * warning, as {@code lead} does.
+     * <p>The work must not return an unfinished {@code Future}, {@code CompletionStage}, {@code Thread} or
+     * {@code Process}, or a {@code Stream}, not even inside an array or one of the JDK's containers. If it does, this method
+     * keeps the lock until that work has ended, and then throws. If the lock is lost or the thread is interrupted meanwhile, it
+     * cancels, interrupts or terminates that work, and lets the lease expire. {@code once}, {@code record} and {@code lead} do the same.
      *
+     * @throws IllegalArgumentException if the work has returned unfinished work
      * @throws LockLostException after the work, if the lock was lost: somebody else may have held it since
      * @throws Exception any exception of {@code work} or of {@link #acquire}
      */
@@ -527,8 +543,7 @@ public final class LockRequest {
      * {@code InterruptedException}. A job that catches an interrupt must throw or restore the thread's interrupt flag,
      * or the client cannot detect the interrupt.
      *
-     * <p>The job history records the class of an exception, but not its message. The job must wait for each
-     * {@code Future} that it starts, because its success is recorded as soon as it returns.
+     * <p>The job history records only the class of an exception. To store a message, throw a {@link JobException}.
      *
      * @return true if this call has done the run, and false if the run had already succeeded
      * @throws RunFailedException if the run gets no further attempt
@@ -554,9 +569,24 @@ public final class LockRequest {
         return true;
     }
 
+    /**
+     * The same for a job that has a value. The attempt fails if the value is {@linkplain #call unfinished work}, a
+     * {@code Future} that has failed, or a {@code Process} whose exit status is not 0.
+     */
+    @SuppressWarnings("overloads") // It is the more specific one, so no call is ambiguous.
+    public <E extends Exception> boolean once(String run, Job.WithValue<E> job) throws E, InterruptedException {
+        return once(run, (Job<E>) job);
+    }
+
     /** Like {@link #once} without a run: every call runs {@code job}, and the cluster records the hold and its result. */
     public <E extends Exception> void record(Job<E> job) throws E, InterruptedException {
         JobRunner.run(asJob("record(...)", job).acquire(), job);
+    }
+
+    /** The same for a job that has a value, which is checked as in {@link #once(String, Job.WithValue)}. */
+    @SuppressWarnings("overloads")
+    public <E extends Exception> void record(Job.WithValue<E> job) throws E, InterruptedException {
+        record((Job<E>) job);
     }
 
     private LockRequest asJob(String method, Job<?> job) {
@@ -583,7 +613,8 @@ public final class LockRequest {
      * {@code leader} again. Returns when {@code leader} returns while the lock is still held.
      *
      * <p>An exception after a loss is only logged. The lease is revoked when {@code leader} and the {@link #onLost}
-     * listener have returned, so they must first wait for the tasks that they have started.
+     * listener have returned, so they must first wait for the tasks that they have started. {@link #call} says what
+     * happens if {@code leader} returns such a task.
      *
      * <p>The wait continues through outages. An interrupt or {@link PalisadeClient#close} ends it.
      *

@@ -5,9 +5,6 @@ import static palisade.client.BootClock.now;
 import java.io.IOException;
 import java.net.URI;
 import java.net.URISyntaxException;
-import java.util.Arrays;
-import java.util.List;
-import java.util.Locale;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -30,6 +27,8 @@ final class Node {
     final boolean isAddress;
     /** Whether the JDK's HTTP client accepts the host. It refuses {@code my_node}, and with TLS a dot at the end. */
     final boolean hasStandardName;
+    /** Whether a proxy must not be used, because it would see an access token that is meant to stay on this machine. */
+    final boolean isDirectOnly;
 
     /** The requests that wait for a lock at this node. */
     private final Set<Exchange> waits = ConcurrentHashMap.newKeySet();
@@ -40,7 +39,8 @@ final class Node {
     private long nextHealthCheck;
     private boolean isCheckingHealth;
 
-    private Node(String scheme, String host, int port) {
+    Node(String scheme, String host, int port, boolean isDirectOnly) {
+        this.isDirectOnly = isDirectOnly;
         this.isTls = scheme.equals("https");
         this.host = host;
         this.port = port;
@@ -57,38 +57,6 @@ final class Node {
         }
     }
 
-    /** Parses endpoints. One argument may contain several endpoints, separated by commas, semicolons or spaces. */
-    static List<Node> parseAll(String... endpoints) {
-        String all = String.join(",", endpoints);
-        // No message may show a password or an access token, and these can contain separators.
-        if (all.contains("@") || all.contains("?")) {
-            throw new IllegalArgumentException("an endpoint has a user or a query; expected http://HOST:PORT or https://HOST:PORT");
-        }
-        List<Node> nodes = Arrays.stream(all.split(TextFile.PADDING + "|[,;]"))
-                .filter(endpoint -> !endpoint.isEmpty())
-                .map(Node::of)
-                .toList();
-        if (nodes.isEmpty()) {
-            throw new IllegalArgumentException("no endpoints: name at least one node as http://HOST:PORT");
-        }
-        return nodes;
-    }
-
-    private static Node of(String endpoint) {
-        int mark = endpoint.indexOf("://");
-        String scheme = mark < 0 ? "http" : endpoint.substring(0, mark).toLowerCase(Locale.ROOT);
-        String authority = endpoint.substring(mark < 0 ? 0 : mark + 3).replaceAll("/+$", "");
-        boolean hasPort = authority.lastIndexOf(':') > authority.lastIndexOf(']');
-        String host = hasPort ? authority.substring(0, authority.lastIndexOf(':')) : authority;
-        String port = hasPort ? authority.substring(host.length() + 1) : scheme.equals("https") ? "443" : "7101";
-        if (!List.of("http", "https").contains(scheme) || !host.matches("[\\p{Alnum}._~-]+|\\[[\\p{XDigit}:.]+]")
-                || !port.matches("[0-9]{1,5}") || Integer.parseInt(port) < 1 || Integer.parseInt(port) > 65535) {
-            throw new IllegalArgumentException("'" + endpoint
-                    + "' is not the address of a node; expected http://HOST:PORT or https://HOST:PORT");
-        }
-        return new Node(scheme, host, Integer.parseInt(port));
-    }
-
     // Health.
 
     /**
@@ -98,8 +66,8 @@ final class Node {
     synchronized long avoidUntil(Cluster cluster) {
         boolean isDue = avoidUntil > 0 && now() > avoidUntil || hasWaits() && now() > nextHealthCheck;
         if (isDue && !isCheckingHealth) {
+            cluster.threads.healthChecks.execute(() -> checkHealth(cluster));
             isCheckingHealth = true;
-            cluster.background.execute(() -> checkHealth(cluster));
         }
         return avoidUntil;
     }

@@ -11,12 +11,15 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.Executor;
 import java.util.function.LongSupplier;
+import java.util.function.Supplier;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLParameters;
 
 /**
- * The JDK's HTTP client that one client of Palisade has built for itself. It is replaced if its connections may be dead.
+ * The JDK's HTTP client that one client of Palisade has built for itself. It is replaced if its connections may be dead,
+ * or were verified with CAs that have since been replaced.
  *
  * <p>Each request borrows it. It is closed only while nobody has borrowed it, so closing neither waits nor aborts a
  * request. A later request gets a new one. All times are in milliseconds.
@@ -45,11 +48,13 @@ final class OwnClient {
         }
     }
 
-    private final SSLContext tls;
+    private final Supplier<SSLContext> contexts;
+    private final Executor threads;
     private final Key key;
     private final LongSupplier maxIdleTime;
     /** Null until a request needs one. */
     private HttpClient current;
+    private SSLContext builtWith;
     private long builtAt;
     private long usedAt;
     /** The number of open loans of each HTTP client that has any. */
@@ -59,8 +64,9 @@ final class OwnClient {
     /** The times of the recent replacements. */
     private final List<Long> replacements = new ArrayList<>();
 
-    OwnClient(SSLContext tls, Key key, LongSupplier maxIdleTime) {
-        this.tls = tls;
+    OwnClient(Supplier<SSLContext> contexts, Executor threads, Key key, LongSupplier maxIdleTime) {
+        this.contexts = contexts;
+        this.threads = threads;
         this.key = key;
         this.maxIdleTime = maxIdleTime;
     }
@@ -68,6 +74,8 @@ final class OwnClient {
     synchronized Loan borrow() throws Exchange.NotConnected {
         if (current == null) {
             replace();
+        } else if (builtWith != contexts.get()) {
+            replaceIfPossible();
         }
         HttpClient client = current;
         loans.merge(client, 1, Integer::sum);
@@ -129,22 +137,30 @@ final class OwnClient {
         // If the server has never answered this HTTP client, it is probably just down.
         long minAge = lastAnswer == null ? MIN_AGE << Math.min(recent, 8)
                 : recent < MANY ? MIN_AGE : MIN_AGE_AFTER_MANY;
-        if (now() - builtAt >= minAge) {
-            try {
-                replace();
-                replacements.add(now());
-                closeIfUnneeded(used);
-            } catch (Exchange.NotConnected error) {
-                // The caller must still learn what became of its request.
-                LOG.log(System.Logger.Level.WARNING, "cannot replace the HTTP client", error);
-            }
+        if (now() - builtAt >= minAge && replaceIfPossible()) {
+            replacements.add(now());
         }
+    }
+
+    /** Keeps the current HTTP client if the process has no thread or file to spare, because renewals depend on it. */
+    private boolean replaceIfPossible() {
+        HttpClient old = current;
+        try {
+            replace();
+        } catch (Exchange.NotConnected error) {
+            LOG.log(System.Logger.Level.WARNING, "cannot replace the HTTP client: " + error.getMessage());
+            return false;
+        }
+        closeIfUnneeded(old);
+        return true;
     }
 
     private void replace() throws Exchange.NotConnected {
         try {
-            HttpClient client = build();
+            SSLContext tls = contexts.get();
+            HttpClient client = build(tls);
             Thread.ofVirtual().name("palisade-idle").start(() -> closeWhenIdle(client));
+            builtWith = tls;
             current = client;
             answeredAt.clear();
         } catch (UncheckedIOException | InternalError | OutOfMemoryError tooManyFilesOrThreads) {
@@ -155,11 +171,12 @@ final class OwnClient {
         }
     }
 
-    private HttpClient build() {
+    private HttpClient build(SSLContext tls) {
         // Without this, a system property that is meant for other HTTP clients can turn off the check of the name.
         SSLParameters parameters = tls.getDefaultSSLParameters();
         parameters.setEndpointIdentificationAlgorithm("HTTPS");
         HttpClient.Builder builder = HttpClient.newBuilder()
+                .executor(threads)
                 .connectTimeout(CONNECT_TIMEOUT)
                 .proxy(key.proxy() == null ? HttpClient.Builder.NO_PROXY : ProxySelector.of(key.proxy()))
                 .sslContext(tls)

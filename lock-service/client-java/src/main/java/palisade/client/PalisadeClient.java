@@ -28,12 +28,15 @@ import javax.net.ssl.SSLContext;
  * }</pre>
  *
  * <p>Each client has its own {@code HttpClient}, with connections and daemon threads. It closes the {@code HttpClient}
- * in {@link #close}, or after 30 s without a request, and creates another one when needed. If a node stops answering,
+ * in {@link #close}, or after 30 s without a request or lock, and creates another one when needed. If a node stops answering,
  * the client replaces the {@code HttpClient}, because its idle connections may be dead. It does so at most once a
  * second, and less often in a long outage.
  *
  * <p>When DNS fails, the {@code Host} header has the name's last address, so a gateway cannot route by it. That also
  * happens if a name's first address is unreachable, or the name has an underscore. A proxy's address is not remembered.
+ *
+ * <p>While it has locks, the client keeps about ten threads, and one for each {@code onLost} listener, up to 16. So it renews its
+ * locks and reports losses even if the process can start no more threads.
  *
  * <p>Each request in flight uses a platform thread, even if the caller is a virtual thread. The {@code System.Logger}
  * named {@code palisade.client} logs warnings about lost locks and background errors.
@@ -65,6 +68,9 @@ public class PalisadeClient implements AutoCloseable {
      * <p>Give the addresses of the nodes, such as {@code http://n1:7101}, as separate arguments or separated by commas.
      * Every node can answer every request. Without arguments, the client uses the cluster that the environment
      * variables name, or else the cluster of {@code palisade login}, with its access token and CA.
+     *
+     * <p>An address without a scheme uses {@code https} if there is a CA or an {@code sslContext}. Otherwise it uses
+     * {@code http}, but is rejected if that would send an access token to another machine.
      */
     public static PalisadeClient of(String... endpoints) {
         return builder(endpoints).build();
@@ -131,9 +137,9 @@ public class PalisadeClient implements AutoCloseable {
     }
 
     /**
-     * Ends all waits for locks, and reports all held locks as lost. Then waits up to 3 s until their holders have
-     * closed them. Locks that are not closed by then become free after their TTL. The client's connections close
-     * as soon as no request is in flight.
+     * Ends all waits for locks, and reports all held locks as lost. Then waits until their holders have closed them and the
+     * releases are done. If no lock is released for 3 s, it logs how many are left, and these become free after their TTL.
+     * The client's connections close as soon as no request is in flight.
      *
      * <p>Waits and elections throw {@code IllegalStateException}. Close each {@code Watch} yourself, or it continues
      * until its connection breaks.
@@ -257,6 +263,7 @@ public class PalisadeClient implements AutoCloseable {
          * Sends all requests with your HTTP client, which decides about TLS, proxies and DNS. It must not follow
          * redirects. {@link PalisadeClient#close} does not close it. The client cannot replace it if its idle
          * connections are dead, so set {@code -Djdk.httpclient.keepalive.timeout} below your firewall's idle timeout.
+         * Give it an executor whose threads are already started, or renewals fail when the process is at its limit of threads.
          */
         public Builder httpClient(HttpClient client) {
             httpClient = client;
@@ -265,7 +272,7 @@ public class PalisadeClient implements AutoCloseable {
 
         /**
          * Sets a listener that is told of every wait, grant, release and loss, for example for metrics. It runs in the
-         * thread that acquires or releases the lock, and for a loss in a thread of its own. Its exceptions are logged.
+         * thread that acquires or releases the lock, and for a loss in a background thread. Its exceptions are logged.
          */
         public Builder observer(Consumer<Observation> listener) {
             observer = Objects.requireNonNull(listener, "observer");

@@ -26,6 +26,11 @@ public class RefusedException extends PalisadeException {
         return code;
     }
 
+    /** Whether the cluster grants no lock, because it is in the wait after a restore. */
+    boolean isAfterRestore() {
+        return code.equals("held_back") || "restored".equals(problem.get("reason"));
+    }
+
     /** Whether an administrator has ended the lease. */
     boolean isRevoked() {
         return "lease_revoked_by_id".equals(problem.get("lease_end"));

@@ -1,6 +1,7 @@
 package palisade.client;
 
 import java.io.IOException;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
@@ -8,30 +9,54 @@ import java.security.cert.Certificate;
 import java.security.cert.CertificateException;
 import java.security.cert.X509Certificate;
 import java.util.List;
-import javax.net.ssl.X509TrustManager;
+import javax.net.ssl.KeyManager;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.SSLEngine;
+import javax.net.ssl.TrustManager;
+import javax.net.ssl.X509ExtendedTrustManager;
 
 /**
- * Trusts the CAs in a file, and reads the file again if they reject a certificate. The JDK itself checks the host name,
- * because this is not an {@code X509ExtendedTrustManager}.
+ * Trusts the CAs in a file, and reads the file again if they reject a certificate.
+ *
+ * <p>Checking the host name is the job of the provider's trust manager, which finds the name in the {@link SSLEngine}.
+ * So every check passes the engine on.
  */
-final class ReloadingTrust implements X509TrustManager {
+final class ReloadingTrust extends X509ExtendedTrustManager {
     private static final System.Logger LOG = System.getLogger("palisade.client");
 
     private final Path file;
-    private volatile X509TrustManager current;
+    private final KeyManager[] keys;
+    private List<Certificate> authorities;
+    private volatile X509ExtendedTrustManager current;
+    private volatile SSLContext context;
 
-    ReloadingTrust(Path file, List<Certificate> authorities) throws GeneralSecurityException, IOException {
+    ReloadingTrust(Path file, List<Certificate> authorities, KeyManager[] keys) throws GeneralSecurityException, IOException {
         this.file = file;
-        current = (X509TrustManager) Trust.managers(authorities)[0];
+        this.keys = keys;
+        trust(authorities);
+    }
+
+    /** The context for new requests. It changes with the CAs, because a resumed TLS session skips all checks. */
+    SSLContext context() {
+        return context;
+    }
+
+    private void trust(List<Certificate> certificates) throws GeneralSecurityException, IOException {
+        TrustManager[] managers = Trust.managers(certificates);
+        SSLContext next = SSLContext.getInstance("TLS");
+        next.init(keys, new TrustManager[] {this}, null);
+        current = (X509ExtendedTrustManager) managers[0];
+        context = next;
+        authorities = certificates;
     }
 
     @Override
-    public void checkServerTrusted(X509Certificate[] chain, String type) throws CertificateException {
+    public void checkServerTrusted(X509Certificate[] chain, String type, SSLEngine engine) throws CertificateException {
         try {
-            current.checkServerTrusted(chain, type);
+            current.checkServerTrusted(chain, type, engine);
         } catch (CertificateException rejected) {
             reload();
-            current.checkServerTrusted(chain, type);
+            current.checkServerTrusted(chain, type, engine);
         }
     }
 
@@ -39,7 +64,10 @@ final class ReloadingTrust implements X509TrustManager {
     private synchronized void reload() {
         try {
             if (Files.isRegularFile(file) || Files.notExists(file)) {
-                current = (X509TrustManager) Trust.managers(Trust.read("ca", file, null))[0];
+                List<Certificate> found = Trust.read("ca", file, null);
+                if (!found.equals(authorities)) {
+                    trust(found);
+                }
             }
         } catch (IOException | GeneralSecurityException | RuntimeException error) {
             LOG.log(System.Logger.Level.WARNING, "the CA file cannot be read again: " + error.getMessage());
@@ -47,12 +75,38 @@ final class ReloadingTrust implements X509TrustManager {
     }
 
     @Override
-    public void checkClientTrusted(X509Certificate[] chain, String type) throws CertificateException {
-        current.checkClientTrusted(chain, type);
+    public X509Certificate[] getAcceptedIssuers() {
+        return current.getAcceptedIssuers();
+    }
+
+    // The HTTP client uses only engines, and is no server.
+
+    @Override
+    public void checkServerTrusted(X509Certificate[] chain, String type) throws CertificateException {
+        throw unsupported();
     }
 
     @Override
-    public X509Certificate[] getAcceptedIssuers() {
-        return current.getAcceptedIssuers();
+    public void checkServerTrusted(X509Certificate[] chain, String type, Socket socket) throws CertificateException {
+        throw unsupported();
+    }
+
+    @Override
+    public void checkClientTrusted(X509Certificate[] chain, String type) throws CertificateException {
+        throw unsupported();
+    }
+
+    @Override
+    public void checkClientTrusted(X509Certificate[] chain, String type, Socket socket) throws CertificateException {
+        throw unsupported();
+    }
+
+    @Override
+    public void checkClientTrusted(X509Certificate[] chain, String type, SSLEngine engine) throws CertificateException {
+        throw unsupported();
+    }
+
+    private static CertificateException unsupported() {
+        return new CertificateException("the security provider does not allow checking the host name");
     }
 }

@@ -2,6 +2,7 @@ package palisade.client;
 
 import static palisade.client.BootClock.now;
 
+import java.io.IOException;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
@@ -17,11 +18,13 @@ final class RenewalLoop {
     /** Each round looks at all leases. The longest pause limits how late a new lease or a suspension is noticed. */
     private static final long MIN_PAUSE = 10;
     private static final long MAX_PAUSE = 250;
-    /** How long the thread stays without leases, so that a series of short holds does not start one thread each. */
+    /** How long this thread and the spare ones stay without leases, so that a series of short holds starts them only once. */
     private static final long MAX_IDLE_TIME = 10_000;
 
     /** The leases that have not ended. */
     final Set<Lease> leases = ConcurrentHashMap.newKeySet();
+    /** Those of them that have a listener for their loss. */
+    private final Set<Lease> listening = ConcurrentHashMap.newKeySet();
     private final Cluster cluster;
     private final Semaphore endedRenewals = new Semaphore(0);
     private boolean isRunning;
@@ -31,19 +34,48 @@ final class RenewalLoop {
         this.cluster = cluster;
     }
 
+    /** Throws unless everything exists that is needed to renew the lease and to report its loss. */
     synchronized void add(Lease lease) {
-        if (!isRunning) {
-            Cluster.daemon("palisade-leases").newThread(this::run).start();
-            isRunning = true;
+        try {
+            if (!isRunning) {
+                cluster.threads.reserve();
+                cluster.transport.reserve(cluster.nodes);
+                Cluster.daemon("palisade-leases").newThread(this::run).start();
+                isRunning = true;
+            }
+            if (lease.hasListener()) {
+                cluster.threads.reserveListeners(listening.size() + 1);
+                listening.add(lease);
+            }
+        } catch (OutOfMemoryError | IOException error) {
+            if (!isRunning) {
+                endReserve();
+            }
+            throw UnavailableException.because(
+                    lease.names() + ": cannot start the threads that a held lock needs (" + error.getMessage() + ")", false);
         }
         leases.add(lease);
         neededAt = now();
     }
 
+    void remove(Lease lease) {
+        leases.remove(lease);
+        listening.remove(lease);
+    }
+
     private synchronized boolean isNeeded() {
-        neededAt = leases.isEmpty() ? neededAt : now();
-        isRunning = !leases.isEmpty() || now() < neededAt + MAX_IDLE_TIME;
+        boolean isBusy = !leases.isEmpty() || !cluster.threads.haveAllListenersStarted();
+        neededAt = isBusy ? now() : neededAt;
+        isRunning = isBusy || !cluster.isClosed && now() < neededAt + MAX_IDLE_TIME;
+        if (!isRunning) {
+            endReserve();
+        }
         return isRunning;
+    }
+
+    private void endReserve() {
+        cluster.threads.endReserve();
+        cluster.transport.endReserve();
     }
 
     private void run() {
@@ -51,10 +83,11 @@ final class RenewalLoop {
             long next = now() + MAX_PAUSE;
             try {
                 next = Math.min(next, lookAfterLeases());
+                cluster.threads.startWaitingListeners();
                 // This starts the health checks that are due, for example of nodes at which requests wait.
                 cluster.nodes.forEach(node -> node.avoidUntil(cluster));
             } catch (RuntimeException | OutOfMemoryError error) {
-                // For example, there are too many threads. All locks depend on this thread, so it must continue.
+                // All locks depend on this thread, so it must continue.
                 cluster.warn("cannot renew the locks: " + error);
             }
             try {
@@ -85,7 +118,7 @@ final class RenewalLoop {
 
     private void start(Renewal renewal) {
         try {
-            cluster.background.execute(() -> {
+            cluster.threads.renewals.execute(() -> {
                 try {
                     renewal.send();
                 } catch (InterruptedException | IllegalStateException clientIsClosed) {
@@ -94,8 +127,8 @@ final class RenewalLoop {
                     endedRenewals.release();
                 }
             });
-        } catch (OutOfMemoryError noThread) {
-            renewal.fail(noThread.toString());
+        } catch (OutOfMemoryError error) {
+            renewal.fail(error.toString());
         }
     }
 

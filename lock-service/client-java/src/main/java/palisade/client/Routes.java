@@ -46,7 +46,7 @@ final class Routes {
                 throw new IllegalArgumentException("Java's HTTP client does not accept the host name " + node.host
                         + ", so it cannot be used with the options proxy and httpClient");
             }
-            if (!isFixed && !options.isDirect && node.hasStandardName) {
+            if (!isFixed && !options.isDirect && !node.isDirectOnly && node.hasStandardName) {
                 jvmProxies.put(node, new JvmProxy(node, names, threads, health));
             }
         }

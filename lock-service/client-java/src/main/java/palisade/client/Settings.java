@@ -1,8 +1,10 @@
 package palisade.client;
 
+import java.net.http.HttpClient;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
+import palisade.client.StoredClusters.Cluster;
 
 /**
  * The settings for reaching a cluster. All fields except {@code nodes} may be null.
@@ -18,19 +20,21 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
      */
     static Settings of(PalisadeClient.Builder options, Map<String, String> environment) {
         if (options.endpoints.length > 0) {
-            return new Settings(Node.parseAll(options.endpoints), options.token, options.tokenFile, options.ca, null);
+            boolean hasToken = options.token != null || options.tokenFile != null;
+            List<Node> nodes = nodes(Endpoint.parseAll(options.endpoints), options, options.ca != null, hasToken, Cluster.NONE);
+            return new Settings(nodes, options.token, options.tokenFile, options.ca, null);
         }
-        String endpoints = variable(environment, "ENDPOINTS");
-        List<Node> nodes = endpoints == null ? null : Node.parseAll(endpoints);
+        String listed = variable(environment, "ENDPOINTS");
+        List<Endpoint> endpoints = listed == null ? null : Endpoint.parseAll(listed);
         StoredClusters stored = StoredClusters.read(environment);
-        String name = variable(environment, "CLUSTER") == null && nodes == null ? stored.current() : variable(environment, "CLUSTER");
-        if (name == null && nodes == null) {
+        String name = variable(environment, "CLUSTER") == null && endpoints == null ? stored.current() : variable(environment, "CLUSTER");
+        if (name == null && endpoints == null) {
             throw new IllegalArgumentException(
                     "no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`");
         }
         // A stored access token only goes to the cluster for which it was stored.
-        StoredClusters.Cluster cluster = name == null ? stored.containing(nodes) : stored.named(name);
-        if (nodes != null && name != null && !cluster.has(nodes)) {
+        Cluster cluster = name == null ? stored.containing(endpoints) : stored.named(name);
+        if (endpoints != null && name != null && !cluster.has(endpoints)) {
             throw new IllegalArgumentException(
                     "PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them");
         }
@@ -41,8 +45,28 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
         }
         Path ca = options.ca != null ? options.ca : path(environment, "CA");
         boolean isStored = ca == null && cluster.pem() != null;
-        return new Settings(nodes != null ? nodes : cluster.nodes(), token, tokenFile,
-                isStored ? stored.file() : ca, isStored ? cluster.pem() : null);
+        List<Node> nodes = nodes(endpoints != null ? endpoints : cluster.endpoints(), options, ca != null || isStored,
+                token != null || tokenFile != null, cluster);
+        return new Settings(nodes, token, tokenFile, isStored ? stored.file() : ca, isStored ? cluster.pem() : null);
+    }
+
+    /** Chooses the missing schemes, so that a secret reaches another machine unencrypted only if the user wrote {@code http://}. */
+    private static List<Node> nodes(List<Endpoint> endpoints, PalisadeClient.Builder options, boolean hasCa, boolean hasToken,
+            Cluster login) {
+        boolean hasSecret = hasToken || options.headers.keySet().stream().anyMatch("authorization"::equalsIgnoreCase);
+        boolean hasProxy = options.proxy != null || options.httpClient != null && options.httpClient.proxy()
+                .filter(selector -> selector != HttpClient.Builder.NO_PROXY).isPresent();
+        return endpoints.stream().map(endpoint -> {
+            String scheme = endpoint.scheme() != null ? endpoint.scheme()
+                    : hasCa || options.sslContext != null ? "https" : login.schemeOf(endpoint);
+            boolean mustStayLocal = scheme == null && hasSecret;
+            if (mustStayLocal && (hasProxy || !endpoint.isLoopback())) {
+                throw new IllegalArgumentException(
+                        "endpoint `%1$s` has no scheme: write https://%1$s, or http://%1$s to send the access token unencrypted"
+                                .formatted(endpoint.host() + ":" + endpoint.port()));
+            }
+            return new Node(scheme != null ? scheme : "http", endpoint.host(), endpoint.port(), mustStayLocal);
+        }).toList();
     }
 
     private static String variable(Map<String, String> environment, String name) {

@@ -10,9 +10,16 @@ import java.util.TreeMap;
 /** The clusters that {@code palisade login} stored for this user. {@code current} may be null. */
 record StoredClusters(Path file, Map<String, Cluster> clusters, String current) {
     /** A stored cluster. Its access token and the CAs to trust may be null. */
-    record Cluster(List<Node> nodes, String token, byte[] pem) {
-        boolean has(List<Node> some) {
-            return some.stream().allMatch(node -> nodes.stream().anyMatch(known -> known.url.equals(node.url)));
+    record Cluster(List<Endpoint> endpoints, String token, byte[] pem) {
+        static final Cluster NONE = new Cluster(List.of(), null, null);
+
+        boolean has(List<Endpoint> some) {
+            return some.stream().allMatch(endpoint -> endpoints.stream().anyMatch(endpoint::matches));
+        }
+
+        /** The scheme that is stored for this endpoint, or null. */
+        String schemeOf(Endpoint endpoint) {
+            return endpoints.stream().filter(endpoint::matches).findFirst().map(Endpoint::scheme).orElse(null);
         }
     }
 
@@ -49,7 +56,7 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         String[] endpoints = cluster.get("endpoints") instanceof List<?> list
                 ? list.stream().map(String::valueOf).toArray(String[]::new) : new String[0];
         String ca = Json.text(cluster, "ca");
-        return new Cluster(Node.parseAll(endpoints), Json.text(cluster, "token"),
+        return new Cluster(Endpoint.parseAll(endpoints), Json.text(cluster, "token"),
                 ca == null ? null : ca.getBytes(StandardCharsets.UTF_8));
     }
 
@@ -61,12 +68,8 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         return clusters.get(name);
     }
 
-    /**
-     * Returns the stored cluster that has all these nodes. If there is none, returns a cluster without access token and
-     * CAs.
-     */
-    Cluster containing(List<Node> nodes) {
-        return clusters.values().stream().filter(cluster -> cluster.has(nodes)).findFirst()
-                .orElse(new Cluster(nodes, null, null));
+    /** Returns the stored cluster that has all these endpoints, or else {@link Cluster#NONE}. */
+    Cluster containing(List<Endpoint> endpoints) {
+        return clusters.values().stream().filter(cluster -> cluster.has(endpoints)).findFirst().orElse(Cluster.NONE);
     }
 }

@@ -6,35 +6,36 @@ import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.cert.Certificate;
 import java.util.List;
+import java.util.function.Supplier;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.TrustManager;
 
 /** Turns the TLS options of a client into an {@link SSLContext}. */
 final class Tls {
     private Tls() {}
 
-    static SSLContext context(PalisadeClient.Builder options, Settings settings) {
+    /** Returns the source of the current context, which changes when the CA file does. */
+    static Supplier<SSLContext> contexts(PalisadeClient.Builder options, Settings settings) {
         if (options.key != null && options.certificate == null) {
             throw new IllegalArgumentException("key(...) needs certificate(...)");
         }
         try {
             if (options.sslContext != null || settings.ca() == null && options.certificate == null) {
-                return options.sslContext != null ? options.sslContext : SSLContext.getDefault();
+                SSLContext context = options.sslContext != null ? options.sslContext : SSLContext.getDefault();
+                return () -> context;
             }
             List<Certificate> authorities = settings.ca() == null
                     ? List.of() : Trust.read("ca", settings.ca(), settings.pem());
             List<Certificate> chain =
                     options.certificate == null ? List.of() : Trust.read("certificate", options.certificate, null);
             Path key = options.key != null ? options.key : options.certificate;
-            SSLContext context = SSLContext.getInstance("TLS");
             KeyManager[] own = chain.isEmpty() ? null : ClientKey.managers(chain, key);
             if (settings.ca() != null && settings.pem() == null) {
-                context.init(own, new TrustManager[] {new ReloadingTrust(settings.ca(), authorities)}, null);
-            } else {
-                context.init(own, authorities.isEmpty() ? null : Trust.managers(authorities), null);
+                return new ReloadingTrust(settings.ca(), authorities, own)::context;
             }
-            return context;
+            SSLContext context = SSLContext.getInstance("TLS");
+            context.init(own, authorities.isEmpty() ? null : Trust.managers(authorities), null);
+            return () -> context;
         } catch (IOException error) {
             throw new UncheckedIOException("cannot set up TLS", error);
         } catch (GeneralSecurityException error) {

@@ -9,10 +9,11 @@ import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.nio.channels.UnresolvedAddressException;
 import java.util.Iterator;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutorService;
 import java.util.function.Predicate;
+import java.util.function.Supplier;
 import javax.net.ssl.SSLContext;
 import palisade.client.OwnClient.Loan;
 import palisade.client.Routes.Route;
@@ -35,25 +36,45 @@ final class Transport {
     final Routes routes;
     /** After how many milliseconds an unused HTTP client is closed. By then, the JDK has closed its connections. */
     volatile long maxIdleTime = 30_000;
-    private final ExecutorService threads;
+    /** Whether unused HTTP clients stay open. */
+    private volatile boolean isReserved;
+    private final Threads threads;
     private final HttpOptions options;
     /** The program's own HTTP client, or null. */
     private final HttpClient givenClient;
-    private final SSLContext tls;
+    private final Supplier<SSLContext> tls;
     private final Map<OwnClient.Key, OwnClient> clients = new ConcurrentHashMap<>();
 
-    Transport(PalisadeClient.Builder builder, Settings settings, HostNames names, ExecutorService threads) {
+    Transport(PalisadeClient.Builder builder, Settings settings, HostNames names, Threads threads) {
         this.threads = threads;
         options = HttpOptions.of(builder, settings.token() != null || settings.tokenFile() != null);
-        routes = new Routes(builder, options.proxy(), settings.nodes(), names, threads, this::passesHealthCheck);
+        routes = new Routes(builder, options.proxy(), settings.nodes(), names, threads.healthChecks, this::passesHealthCheck);
         givenClient = builder.httpClient;
-        tls = givenClient == null ? Tls.context(builder, settings) : null;
+        tls = givenClient == null ? Tls.contexts(builder, settings) : null;
         // A new JVM needs long for its first HTTP client. That time must not count against a request.
         try {
             borrow(new Route(settings.nodes().get(0), options.proxy(), null)).close();
         } catch (IOException error) {
             throw new UncheckedIOException("cannot create an HTTP client", error);
         }
+    }
+
+    /** Opens the HTTP clients for these nodes, and keeps them until {@link #endReserve}, because each needs a thread. */
+    void reserve(List<Node> nodes) throws IOException {
+        isReserved = true;
+        if (givenClient != null) {
+            return;
+        }
+        own(new OwnClient.Key(options.proxy(), null)).borrow().close();
+        for (Node node : nodes) {
+            if (options.proxy() == null && node.isTls && !node.isAddress) {
+                own(new OwnClient.Key(null, node.host)).borrow().close(); // For the time when DNS fails.
+            }
+        }
+    }
+
+    void endReserve() {
+        isReserved = false;
     }
 
     /** Sends the request, and waits up to {@code limit} milliseconds for the reply. */
@@ -64,7 +85,7 @@ final class Transport {
         long until = now() + limit;
         for (Iterator<Route> remaining = routes.to(node, limit).iterator(); ; ) {
             Route route = remaining.next();
-            Exchange exchange = new Exchange(request, threads);
+            Exchange exchange = new Exchange(request, threads.onDemand);
             Loan loan = borrow(route);
             HttpClient client = loan.client();
             try (loan) {
@@ -105,7 +126,7 @@ final class Transport {
         for (Route route : routes.to(node, limit)) {
             try (Loan loan = borrow(route)) {
                 HttpRequest.Builder check = prepare(route, HEALTH_CHECK.path(), Map.of());
-                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads).send(loan.client(), check, until - now());
+                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads.onDemand).send(loan.client(), check, until - now());
                 recordAnswer(route, loan.client());
                 return reply.leader();
             } catch (Exchange.NotConnected error) {
@@ -116,7 +137,7 @@ final class Transport {
     }
 
     private boolean passesHealthCheck(Route route) throws InterruptedException {
-        Exchange exchange = new Exchange(HEALTH_CHECK, threads);
+        Exchange exchange = new Exchange(HEALTH_CHECK, threads.onDemand);
         HttpClient client = null;
         try (Loan loan = borrow(route)) {
             client = loan.client();
@@ -129,7 +150,7 @@ final class Transport {
 
     /** Sends a GET whose response is a stream. The caller must call {@link #recordFirstRead}. */
     EventStream open(Route route, String path, Map<String, String> headers) {
-        return new EventStream(() -> borrow(route), prepare(route, path, headers).build(), threads);
+        return new EventStream(() -> borrow(route), prepare(route, path, headers).build(), threads.onDemand);
     }
 
     void recordFirstRead(Route route, EventStream stream, boolean isFromNode) {
@@ -167,12 +188,16 @@ final class Transport {
 
     private OwnClient own(Route route) {
         String tlsName = route.address() != null && route.node().isTls ? route.node().host : null;
-        return clients.computeIfAbsent(new OwnClient.Key(route.proxy(), tlsName),
-                key -> new OwnClient(tls, key, () -> maxIdleTime));
+        return own(new OwnClient.Key(route.proxy(), tlsName));
+    }
+
+    private OwnClient own(OwnClient.Key key) {
+        return clients.computeIfAbsent(key, _ -> new OwnClient(tls, threads.http, key, () -> isReserved ? Long.MAX_VALUE : maxIdleTime));
     }
 
     /** Closes each own HTTP client as soon as its requests have ended. Does not wait. A late release still gets one. */
     void close() {
+        endReserve();
         maxIdleTime = 0;
         clients.values().forEach(OwnClient::closeIfIdle);
     }

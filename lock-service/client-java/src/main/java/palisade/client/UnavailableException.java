@@ -1,6 +1,9 @@
 package palisade.client;
 
-/** No node could serve the request in time. The message gives the reason for each node. */
+/**
+ * No node could serve the request in time, the cluster grants no locks yet after a restore, or the process cannot start
+ * the threads that a held lock needs. The message says which.
+ */
 public final class UnavailableException extends PalisadeException {
     private static final long serialVersionUID = 1;
 
@@ -14,10 +17,18 @@ public final class UnavailableException extends PalisadeException {
     }
 
     UnavailableException(String reason, boolean maybeApplied, boolean isUntrusted) {
-        super("no node could serve the request in time (" + reason + ")"
-                + (maybeApplied ? "; the request may have been applied" : ""), maybeApplied);
+        this("no node could serve the request in time (" + reason + ")", reason, maybeApplied, isUntrusted);
+    }
+
+    private UnavailableException(String message, String reason, boolean maybeApplied, boolean isUntrusted) {
+        super(message + (maybeApplied ? "; the request may have been applied" : ""), maybeApplied);
         this.isUntrusted = isUntrusted;
         this.reason = reason;
+    }
+
+    /** Returns an error whose cause is not an outage. */
+    static UnavailableException because(String message, boolean maybeApplied) {
+        return new UnavailableException(message, message, maybeApplied, false);
     }
 
     /** Returns this error for a wait in which an earlier request may have had its effect. */

@@ -78,7 +78,8 @@ public final class PalisadeLockProvider implements LockProvider {
     /**
      * Tries once to acquire the lock. The result is empty only if the cluster has responded that the lock is not free.
      *
-     * @throws LockException if the cluster is unavailable or rejects the request, or if the thread is interrupted
+     * @throws LockException if the cluster is unavailable, is in the wait after a restore, or rejects the request, or if the
+     *     thread is interrupted
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration job) {

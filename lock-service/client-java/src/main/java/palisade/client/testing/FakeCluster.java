@@ -27,7 +27,7 @@ public final class FakeCluster implements AutoCloseable {
 
     /** Returns a new client with options, such as {@code builder -> builder.observer(seen::add)}. */
     public PalisadeClient client(Consumer<PalisadeClient.Builder> options) {
-        PalisadeClient.Builder builder = PalisadeClient.builder("fake.invalid").httpClient(new FakeHttpClient(locks));
+        PalisadeClient.Builder builder = PalisadeClient.builder("http://fake.invalid").httpClient(new FakeHttpClient(locks));
         options.accept(builder);
         PalisadeClient client = builder.build();
         clients.add(client);

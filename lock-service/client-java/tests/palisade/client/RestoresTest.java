@@ -1,0 +1,27 @@
+package palisade.client;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.ScriptedNodes.LEASE;
+
+import org.junit.jupiter.api.Test;
+import palisade.client.ScriptedNodes.Answer;
+
+/** Tests the wait after a restore. tests/clients/protocol has the rules for {@code acquire} and {@code once}. */
+class RestoresTest {
+    @Test
+    void tryLock_throws_because_nobody_holds_the_lock() throws Exception {
+        // The wait's lease expires, so its error does not mention the restore.
+        try (var nodes = new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.of(200, LEASE)
+                : Json.number(request.body(), "wait_ms") == 0 ? Answer.problem(503, "held_back", true)
+                : Answer.problem(409, "lease_ended", false)); var client = nodes.client().build()) {
+            FencedLock lock = client.lock("a").throughOutages().asLock();
+            var error = assertThrows(UnavailableException.class, lock::tryLock);
+            assertTrue(error.getMessage().contains("scripted (held_back)"), error.getMessage());
+            assertFalse(error.maybeApplied());
+            assertThrows(UnavailableException.class, () -> lock.tryLock(900, MILLISECONDS));
+        }
+    }
+}
