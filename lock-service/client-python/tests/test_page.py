@@ -15,7 +15,6 @@ from celery import Celery
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connection, models, transaction
-from fastapi import FastAPI
 
 from palisade.testing import TestNode
 
@@ -46,7 +45,6 @@ class Page(unittest.TestCase):
         work = iter([True, True, False])
         names: dict[str, Any] = {
             "Report": Report,
-            "app": FastAPI(),
             "transaction": transaction,
             "compute_report": lambda: "new",
             "render": done.append,

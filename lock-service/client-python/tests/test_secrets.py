@@ -187,7 +187,7 @@ class Secrets(unittest.TestCase):
         while count < len(seen):
             count = len(seen)
             self.assert_clean(crash_report(use), "")
-        self.assertLessEqual({"putheader", "record_grant", "_end_steps"}, {code.co_name for code in seen})
+        self.assertLessEqual({"putheader", "record_grant", "_end_requests"}, {code.co_name for code in seen})
 
     def test_reports_of_wrong_settings(self) -> None:
         for create in (

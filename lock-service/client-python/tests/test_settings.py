@@ -111,6 +111,15 @@ class Certificates(unittest.TestCase):
         with palisade.Client(f"https://localhost:{self.serve('good')}", ca=good).lock("a"):
             pass
 
+    def test_connection_is_not_reused_after_its_ca_is_removed(self) -> None:
+        ca = self.folder / "replaced.crt"
+        ca.write_bytes((self.folder / "good.crt").read_bytes())
+        client = palisade.Client(f"https://localhost:{self.serve('good')}", ca=ca, timeout=3600)
+        client.lock("a").acquire().release()
+        ca.write_bytes((self.folder / "other.crt").read_bytes())
+        client._cluster.nodes.route.tls.reload()  # As after another node's certificate was not accepted.
+        self.assertRaisesRegex(palisade.Unavailable, "not issued by a CA", client.lock("a").acquire)
+
     def test_https_without_a_port_means_443_or_else_the_port_of_a_node(self) -> None:
         ports = (free_ports(1)[0], self.serve("good"))
         with mock.patch.object(_settings, "HTTPS_PORTS", ports):

@@ -24,11 +24,9 @@ import pytest
 import palisade
 from django.db import models, transaction
 from django.http import HttpRequest, HttpResponse
-from fastapi import FastAPI
 from palisade.testing import FakeCluster
 class Report(models.Model):
     objects: ClassVar[models.Manager["Report"]]
-app, async_client = FastAPI(), palisade.AsyncClient()
 def add_credit(customer: str, token: int) -> None: pass
 def receipt(customer: str) -> HttpResponse: return HttpResponse()
 def make_report(token: int) -> None: pass

@@ -497,10 +497,10 @@ class Lease:
         patience, deadline = min(LONGEST_RELEASE, self._call_timeout), self.deadline if self.tokens else math.inf
         self._caller_ends_until = min(now() + patience, deadline) + LONGEST_OVERTIME
         try:
-            self._caller_sends = [
-                Request(path, body, patience=patience, deadline=deadline, traceparent=self.options.traceparent)
-                for path, body in self._end_steps(self.secret)
-            ]
+            request = functools.partial(
+                Request, patience=patience, deadline=deadline, traceparent=self.options.traceparent
+            )
+            self._caller_sends = self._end_requests(self.secret, request)
             yield self._caller_sends
             self.forget_secret()
         except Unavailable:
@@ -526,8 +526,8 @@ class Lease:
             return
 
         def requests() -> list[Request]:
-            until = now() + self.options.ttl
-            return [Request(path, body, since=self.since, until=until) for path, body in self._end_steps(secret)]
+            request = functools.partial(Request, since=self.since, until=now() + self.options.ttl)
+            return self._end_requests(secret, request)
 
         def retry() -> list[Request]:
             return requests() if self.is_campaigning() else []
@@ -535,7 +535,7 @@ class Lease:
         self._keeper.end_later(requests(), retry if self.tokens else None, self.tokens)
         self.forget_secret()
 
-    def _end_steps(self, secret: str) -> list[tuple[str, Json]]:
+    def _end_requests(self, secret: str, request: Callable[[str, Json], Request]) -> list[Request]:
         steps: list[tuple[str, Json]] = []
         if (undecided := self.undecided) is not None:
             # That request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
@@ -543,7 +543,7 @@ class Lease:
         if (result := self._result) is not None:
             steps.append(("/v1/finish", result))
         steps.append(("/v1/leases/revoke", {"lease": secret}))
-        return steps
+        return [request(path, body) for path, body in steps]
 
     def _stop_renewals(self) -> None:
         self._keeper.remove(self.secret or "")
