@@ -415,7 +415,7 @@ func (o *order) explain(err error) error {
 	switch {
 	case isAfterRestore(e):
 		// Nobody holds the lock. A program that skips its work on ErrHeld would skip it on every machine.
-		return &Error{kind: ErrUnavailable, Code: e.Code, detail: e.detail, problem: e.problem}
+		return &Error{kind: ErrUnavailable, Code: e.Code, detail: reason, problem: e.problem}
 	case hasCode(e, "lock_held"):
 		return &Error{kind: ErrHeld, Code: e.Code, detail: reason}
 	case isWaitOver(e):

@@ -217,12 +217,12 @@ function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOpt
  */
 function toClientError(error: RefusedError, wanted: AcquireOptions): PalisadeError {
   const { problem, code } = error;
+  let reason = problem.detail?.split(";")[0] ?? code;
   // Nobody holds the lock. A program that skips its work on `LockHeldError` would skip it on every machine.
   if (code === "held_back" || problem["reason"] === "restored") {
-    return new UnavailableError(error.message, false, "the cluster grants no locks yet");
+    return new UnavailableError(reason, false, "no lock is available yet");
   }
   if (code === "run_failed") return new RunFailedError(problem);
-  let reason = problem.detail?.split(";")[0] ?? code;
   if (WAIT_ENDED_CODES.includes(code)) {
     const why = "reason" in problem || "lease_end" in problem ? reason.split(": ").slice(1).join(": ") : "";
     const { names, isOneOf } = wanted;
