@@ -112,7 +112,14 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
         Connection::new(&arguments.connection, has_given_endpoints()).map_err(Failure::usage)?;
     let client = connection.client().map_err(Failure::usage)?;
     match arguments.command {
-        Command::Lock(arguments) => Box::pin(lock::run(client, *arguments)).await,
+        Command::Lock(arguments) => {
+            Box::pin(lock::run(
+                client,
+                &connection.endpoints_to_pass_on,
+                *arguments,
+            ))
+            .await
+        }
         Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
         Command::Acquire(arguments) => {
             Box::pin(pipeline::acquire(&client, &arguments, output)).await

@@ -26,7 +26,7 @@ pub struct StoredClusters {
 /// How to reach a cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCluster {
-    /// Its nodes, as `https://HOST:PORT`.
+    /// Its nodes, as `https://HOST:PORT`. A login over plain HTTP has no scheme if the user wrote none.
     pub endpoints: Vec<String>,
     /// The CAs to trust, as PEM text. With `None`, the client trusts the machine's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]

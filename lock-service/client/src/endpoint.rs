@@ -30,10 +30,9 @@ impl Endpoint {
 
     /// Whether this address means the node at `url`.
     pub(crate) fn matches(&self, url: &str) -> bool {
-        url == self.0
-            || url
-                .split_once("://")
-                .is_some_and(|(_, rest)| rest == self.0)
+        let adds_scheme =
+            |url: &str, to: &str| url.split_once("://").is_some_and(|(_, rest)| rest == to);
+        url == self.0 || adds_scheme(url, &self.0) || adds_scheme(&self.0, url)
     }
 
     /// Adds a scheme if there is none. Unless there is a CA, that is the scheme in the saved `login`.

@@ -98,6 +98,9 @@ impl GatewayArguments {
 pub(crate) struct Connection {
     /// These have schemes once [`Self::choose_schemes`] has run.
     pub(crate) endpoints: Vec<Endpoint>,
+    /// The endpoints for a saved login and for child processes. These may add an access token, so an endpoint for which
+    /// that would be an error keeps having no scheme.
+    pub(crate) endpoints_to_pass_on: Vec<Endpoint>,
     /// Whether the user has written `http://`, which allows an unencrypted access token.
     allows_plain_http: bool,
     pub(crate) token: Option<String>,
@@ -162,7 +165,14 @@ impl Connection {
                 || headers.any(|(name, _)| name.eq_ignore_ascii_case("authorization")),
             has_proxy: self.gateway.proxy.is_some(),
         };
+        let with_token = SchemeSettings {
+            has_token: true,
+            ..settings
+        };
         for endpoint in &mut self.endpoints {
+            let safe = endpoint.with_scheme(with_token, login);
+            self.endpoints_to_pass_on
+                .push(safe.unwrap_or_else(|_| endpoint.clone()));
             *endpoint = endpoint.with_scheme(settings, login)?;
         }
         Ok(())
@@ -182,6 +192,7 @@ impl Connection {
         };
         Ok(Self {
             endpoints,
+            endpoints_to_pass_on: Vec::new(),
             allows_plain_http: false,
             token,
             token_file: arguments.token_file.clone(),

@@ -71,7 +71,7 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
         }
     }
     check_one_cluster(&connection).await?;
-    let (endpoints, ca) = (connection.endpoints, connection.authorities);
+    let (endpoints, ca) = (connection.endpoints_to_pass_on, connection.authorities);
     // Store only the certificates, as plain PEM. The file may be binary, or have comments and keys.
     let ca = ca
         .as_deref()

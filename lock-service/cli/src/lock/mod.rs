@@ -25,7 +25,8 @@ pub(crate) mod watchdog;
 use std::time::Duration;
 
 use anyhow::bail;
-use lock_client::{Client, fits, smallest_ttl};
+use itertools::Itertools;
+use lock_client::{Client, Endpoint, fits, smallest_ttl};
 
 use self::arguments::LockArguments;
 use crate::duration;
@@ -54,7 +55,11 @@ const MAX_DEFAULT_GRACE: Duration = Duration::from_secs(2);
 /// The smallest TTL that a cluster allows by default. Only used in advice, because a cluster can allow shorter TTLs.
 const DEFAULT_MIN_TTL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome {
+pub(crate) async fn run(
+    client: Client,
+    endpoints: &[Endpoint],
+    mut arguments: LockArguments,
+) -> Outcome {
     let grace = grace(arguments.request.ttl, arguments.grace).map_err(Failure::usage)?;
     if arguments.on_lost.is_some() {
         shell_hook::require_shell("--on-lost")?;
@@ -85,8 +90,9 @@ pub(crate) async fn run(client: Client, mut arguments: LockArguments) -> Outcome
     .await
     {
         Ok(held) => match job::begin_attempt(&client, &held, run.as_ref(), &arguments).await {
-            Ok(attempt) => {
-                supervisor::run(&client, held, attempt, value, &arguments, grace, signals).await
+            Ok(mut variables) => {
+                variables.push(("PALISADE_ENDPOINTS", endpoints.iter().join(",")));
+                supervisor::run(&client, held, variables, value, &arguments, grace, signals).await
             }
             Err(failure) => {
                 job::cancel(held).await;

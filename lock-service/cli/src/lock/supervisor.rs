@@ -8,7 +8,6 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use itertools::Itertools;
 use lock_api::ErrorCode;
 use lock_client::{
     BootTime, BootTimer, Client, Error, HoldState, JobResult, LockGuard, LockValue, Loss,
@@ -38,7 +37,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
 pub(super) async fn run(
     client: &Client,
     held: LockGuard,
-    attempt: Vec<(&'static str, String)>,
+    variables: Vec<(&'static str, String)>,
     value: Option<LockValue>,
     arguments: &LockArguments,
     grace: Duration,
@@ -49,8 +48,7 @@ pub(super) async fn run(
         // On a terminal, these signals stop and continue the whole job, including this process.
         signals.add(&[libc::SIGTSTP, libc::SIGCONT])?;
     }
-    let error = match Supervisor::start(client, &held, attempt, arguments, grace, signals, terminal)
-        .await
+    let error = match Supervisor::start(&held, variables, arguments, grace, signals, terminal).await
     {
         Ok(Some(mut supervisor)) => {
             let follow_value = async {
@@ -146,9 +144,8 @@ struct Supervisor {
 impl Supervisor {
     /// Starts the watchdog and the command. Returns `None` if the lock has already been lost.
     async fn start(
-        client: &Client,
         held: &LockGuard,
-        attempt: Vec<(&'static str, String)>,
+        variables: Vec<(&'static str, String)>,
         arguments: &LockArguments,
         grace: Duration,
         signals: Signals,
@@ -158,9 +155,8 @@ impl Supervisor {
             ("PALISADE_LOCK", held.name().to_owned()),
             ("PALISADE_FENCING_TOKEN", held.token_unchecked().to_string()),
             ("PALISADE_LOCKS", serde_json::to_string(held.holds())?),
-            ("PALISADE_ENDPOINTS", client.endpoints().iter().join(",")),
         ];
-        environment.extend(attempt);
+        environment.extend(variables);
         let timer = BootTimer::new()?;
         // If the watchdog is killed, the work becomes ours.
         work::become_root()?;

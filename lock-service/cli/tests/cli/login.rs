@@ -3,11 +3,13 @@
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use serde_json::json;
 
-use crate::fake_server::{FakeServer, answer, cancelled, granted, problem, released, renewed};
+use crate::fake_server::{
+    FakeServer, answer, cancelled, granted, healthy, problem, released, renewed,
+};
 use crate::inputs::CA_FILES;
 use crate::shared_inputs::rows;
 use crate::support::{assert_ends, cluster_of, palisade_of};
@@ -172,4 +174,30 @@ fn other_machines_get_no_access_token_because_a_local_node_names_them() {
     palisade.env("PALISADE_TOKEN", "good");
     let output = palisade.args(["members", "finish-upgrade"]).output();
     assert_ends(&output.unwrap(), 69, &["write http:// in your endpoints"]);
+}
+
+#[test]
+fn default_scheme_is_not_passed_on_as_if_the_user_had_written_it() {
+    let (home, server) = (tempfile::tempdir().unwrap(), healthy());
+    // This address reaches the server, but does not count as this machine.
+    let address = server.endpoint.replace("http://127.0.0.1", "0.0.0.0");
+    let mut command = crate::support::palisade(&address);
+    command.args(["lock", "a", "--", "printenv", "PALISADE_ENDPOINTS"]);
+    assert_eq!(
+        command.output().unwrap().stdout.trim_ascii(),
+        address.as_bytes()
+    );
+
+    let server = FakeServer::start(|_| answer(cluster_of(&["a"])));
+    let address = server.endpoint.replace("http://127.0.0.1", "0.0.0.0");
+    let run = |line: &str, token| {
+        let mut palisade = palisade_of(home.path());
+        palisade.env("PALISADE_TOKEN", token).stdin(Stdio::null());
+        palisade.args(line.split(' ')).output().unwrap()
+    };
+    assert_ends(&run(&format!("login {address} --name a"), ""), 0, &[]);
+    assert_ends(&run("members", "good"), 2, &["has no scheme"]);
+    assert_ends(&run("members", ""), 0, &[]);
+    let line = format!("members --cluster a --endpoints http://{address}");
+    assert_ends(&run(&line, "good"), 0, &[]);
 }
