@@ -123,7 +123,7 @@ public final class HeldLock implements AutoCloseable {
         lease.isBoundToThread = true;
         try (this) {
             T result = work.run();
-            ReturnedWork.requireFinished(result, this);
+            ResultCheck.requireFinished(result, this);
             return result;
         }
     }

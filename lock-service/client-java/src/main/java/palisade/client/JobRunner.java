@@ -21,7 +21,7 @@ final class JobRunner {
         lock.<Void, E>runAndClose(() -> {
             try {
                 if (job instanceof Job.WithValue<E> withValue) {
-                    ReturnedWork.requireFinished(withValue.call(lock), lock).forEach(ReturnedWork::requireSuccess);
+                    ResultCheck.requireFinished(withValue.call(lock), lock).forEach(ReturnedWork::requireSuccess);
                 } else {
                     job.run(lock);
                 }
