@@ -121,6 +121,19 @@ class ReturnedWorkTest {
     }
 
     @Test
+    void work_that_a_future_returns_during_the_check_is_waited_for_too() throws Exception {
+        var outer = new CompletableFuture<Object>() {
+            @Override
+            public State state() {
+                State before = super.state();
+                complete(end);
+                return before;
+            }
+        };
+        assertFailsAfter(() -> end.complete(null), () -> request.call(() -> outer));
+    }
+
+    @Test
     void work_that_has_not_started_is_cancelled() {
         for (Future<?> task : List.of(pool.schedule(() -> 1, 1, HOURS), pool.scheduleAtFixedRate(() -> {}, 0, 1, HOURS))) {
             assertThrows(IllegalArgumentException.class, () -> request.call(() -> task));

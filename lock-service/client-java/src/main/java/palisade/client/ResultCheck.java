@@ -22,17 +22,13 @@ final class ResultCheck {
      * @throws LockLostException if the lock is lost during the wait
      */
     static List<ReturnedWork> requireFinished(Object result, HeldLock lock) throws InterruptedException {
-        List<ReturnedWork> parts = findIn(result);
-        ReturnedWork unfinished = parts.stream().filter(part -> !part.isFinished()).findFirst().orElse(null);
-        if (unfinished == null) {
-            return parts;
-        }
-        String mistake = "the work has returned " + unfinished.advice();
-        lock.lease.warn(mistake + ". The lock stays held until it has ended"); // It may never end.
+        List<ReturnedWork> parts = List.of();
+        ReturnedWork unfinished = null;
         try {
-            // A future's result can be further work.
-            for (int known = 0; parts.size() > known; parts = findIn(result)) {
-                known = parts.size();
+            // A future can finish after the search, and its result can be further work.
+            for (List<ReturnedWork> found = findIn(result); found.size() > parts.size(); found = findIn(result)) {
+                parts = found;
+                unfinished = unfinished != null ? unfinished : warnOfUnfinished(parts, lock);
                 awaitAll(parts, lock);
             }
         } catch (InterruptedException | LockLostException error) {
@@ -40,13 +36,25 @@ final class ResultCheck {
             findIn(result).forEach(ReturnedWork::stop);
             throw error;
         }
-        throw new IllegalArgumentException(lock.lease.names() + ": " + mistake);
+        if (unfinished == null) {
+            return parts;
+        }
+        throw new IllegalArgumentException(lock.lease.names() + ": the work has returned " + unfinished.advice());
+    }
+
+    /** Returns the first unfinished part, or null. Warns at once, because the part may never end. */
+    private static ReturnedWork warnOfUnfinished(List<ReturnedWork> parts, HeldLock lock) {
+        ReturnedWork unfinished = parts.stream().filter(part -> !part.isFinished()).findFirst().orElse(null);
+        if (unfinished != null) {
+            lock.lease.warn("the work has returned " + unfinished.advice() + ". The lock stays held until it has ended");
+        }
+        return unfinished;
     }
 
     private static void awaitAll(List<ReturnedWork> parts, HeldLock lock) throws InterruptedException {
         parts.forEach(ReturnedWork::cancelIfIdle);
         for (ReturnedWork part : parts) {
-            while (!part.awaitEnd()) {
+            while (!part.isFinished() && !part.awaitEnd()) {
                 lock.check();
                 part.cancelIfIdle();
             }
