@@ -198,7 +198,7 @@ class BaseClient[L: BaseLock]:
         owner: a text that shows people who holds the lock, instead of the client's `owner`.
         metadata: further texts by name, which everybody can read in the lock's lease. They cost one more request.
         stop_time: how long your work needs to stop after the lock is lost. If renewals fail, the lock counts as lost
-            earlier by this time.
+            earlier by this time. If a loss cancels the work, the client frees the lock only after this time.
         through_outages: keep trying until `timeout` if no node answers, instead of raising `Unavailable`.
         lost: a function that is called with the `LockLost` error if the lock is lost. `Client` calls it in another
             thread, and `AsyncClient` calls it in the asyncio loop.
@@ -517,7 +517,8 @@ class AsyncClient(BaseClient[AsyncLock]):
     clean-up. A job that was cancelled is unfinished, even if its work then returns.
 
     asyncio cannot cancel a thread. So after any other cancellation, a worker thread of anyio or FastAPI keeps running
-    without the lock. A thread of `asyncio.to_thread` does so after every cancellation.
+    without the lock. A thread of `asyncio.to_thread` does so after every cancellation. If the lock's own loss has
+    cancelled the work, such a thread has `stop_time` to stop before the client frees the lock. `close` waits for that.
     """
 
     _lock_type = AsyncLock

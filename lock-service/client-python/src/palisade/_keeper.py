@@ -231,9 +231,9 @@ def _is_any_needed() -> bool:
     return not pause.is_on and any(keeper.leases for keeper in _keepers.copy())
 
 
-def _count_releases() -> int:
+def _unwanted_leases() -> list[Lease]:
     leases = (lease for keeper in _keepers.copy() for lease in list(keeper.leases.values()))
-    return len(_ending) + sum(not lease.is_wanted or lease.is_abandoned for lease in leases)
+    return [lease for lease in leases if not lease.is_wanted or lease.is_abandoned]
 
 
 def pauses_until_finished() -> Iterator[float]:
@@ -242,9 +242,10 @@ def pauses_until_finished() -> Iterator[float]:
     Only a new minimum of pending releases extends the wait. Otherwise, a busy client could extend it for ever.
     """
     fewest, until = math.inf, 0.0
-    while (pending := _count_releases()) or unfinished:
+    # Count in this order, because a lease moves from its keeper to `_ending`.
+    while (pending := len(leases := _unwanted_leases()) + len(_ending)) or unfinished:
         if pending < fewest:
-            fewest, until = pending, now() + LONGEST_END
+            fewest, until = pending, max([now(), *(lease.stopped_at for lease in leases)]) + LONGEST_END
         elif now() >= until:
             if pending:
                 log.warning("%s releases are not confirmed, so their locks may stay held for their TTL", pending)

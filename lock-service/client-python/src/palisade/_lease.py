@@ -135,6 +135,9 @@ class Lease:
         self.work: set[asyncio.Future[Any]] = set()
         self.has_cancelled_work = False
         self.block: Block | None = None
+        # Whether the loss has made the client cancel the work, or stop waiting for it. A thread or process of the work
+        # may then still run after the release.
+        self.needs_stop_time = False
         # A weak reference, which returns None after the lock object has been deleted. A finalizer is not used, because
         # it would swallow the exceptions of signal handlers. Such an exception can also keep Python from calling
         # `__exit__`.
@@ -164,6 +167,8 @@ class Lease:
         self._value_position: Position = ()
         # Set when a renewal shows that the grant has ended. Says how.
         self._grant_end: str | None = None
+        # Whether the whole lease has ended with it, so that a revocation frees nothing.
+        self._is_gone = False
         # Until when the lease lives while it waits. This says nothing about a grant.
         self.waits_until = 0.0
         self._hold_until = math.inf
@@ -230,6 +235,19 @@ class Lease:
         if self.is_lost:
             self.check()
 
+    def check_while_work_runs(self) -> None:
+        """Like `check_not_lost`, for a caller that then stops waiting for the work."""
+        if self.is_lost:
+            self.needs_stop_time = True
+            self.check()
+
+    @property
+    def stopped_at(self) -> float:
+        """From when on the lease may be revoked, once the program has released it."""
+        if self._is_gone or not self.needs_stop_time:
+            return 0.0
+        return (self._reported_at or min(self._unwanted_since, now())) + self.options.stop_time
+
     @property
     def is_abandoned(self) -> bool:
         return self.ends_with_object and self.lock_ref() is None
@@ -242,9 +260,9 @@ class Lease:
             error = None if self._loss in (None, RELEASED) else self.loss_error(self._loss or "")
         self.reporter.end(error, self._reported_at)
 
-    def end_grant(self, reason: str) -> None:
+    def end_grant(self, reason: str, is_lease_gone: bool = False) -> None:
         """Records that the cluster has taken the locks away."""
-        self._grant_end = reason
+        self._is_gone, self._grant_end = is_lease_gone, reason
         self._keeper.check_by(0)
 
     # The steps of `Acquisition`.
@@ -257,7 +275,7 @@ class Lease:
     def choose_secret(self) -> None:
         """Stores the secret before anything is sent, so that the lease can be ended after an interruption."""
         self.renew_at = self.may_renew_at = math.inf
-        self._granted, self._position, self._grant_end = None, (), None
+        self._granted, self._position, self._grant_end, self._is_gone = None, (), None, False
         self.secret, self.undecided = Secret(os.urandom(16).hex()), None
         self.on_secret(self.secret)
         self._keeper.add(self.secret, self)
@@ -311,14 +329,14 @@ class Lease:
             try:
                 self.check()
             except LockLost as loss:
-                return self._report_loss(loss)
+                return self._report_loss(loss, time)
         return ends_at
 
     def _end_unwanted(self, time: float) -> float:
         # Wait a moment, because the caller may be about to end the lease itself.
         self._unwanted_since = min(self._unwanted_since, time)
         busy_until = (request.busy_until + LONGEST_OVERTIME for request in self._caller_sends)
-        end_at = max(self._unwanted_since + CHECK_INTERVAL, self._caller_ends_until, *busy_until)
+        end_at = max(self._unwanted_since + CHECK_INTERVAL, self._caller_ends_until, self.stopped_at, *busy_until)
         if time < end_at:
             return end_at
         if self.reporter.is_open:
@@ -327,7 +345,7 @@ class Lease:
         self.end_later()
         return math.inf
 
-    def _report_loss(self, loss: LockLost) -> float:
+    def _report_loss(self, loss: LockLost, time: float) -> float:
         """Reports a loss once. After the maximum hold, it gives the program time to stop, and then frees the lock."""
         if not self.is_wanted:
             return 0.0  # The caller has just released it.
@@ -337,11 +355,14 @@ class Lease:
             self.on_loss(self, loss)
         # Count from the report, which is late if the process was paused.
         free_at = self._reported_at + self.options.stop_time
+        # Until then, `ending` may leave the lease to the keeper. So `time` must be older than the look at `is_wanted`.
+        if time < free_at and not self._is_gone:
+            return free_at
         if self._reported_at < self._hold_until:
             self._stop_renewals()
-        elif now() >= free_at:
+        else:
             self.end_later()
-        return free_at
+        return math.inf
 
     # The steps of `Renewal`.
 
@@ -376,7 +397,7 @@ class Lease:
         """Records an error that is about this lease alone."""
         self.record_failure(ticket, error, retry_at)
         if self._is_current(ticket) and ticket.granted is not None and error.code in LEASE_IS_GONE:
-            self.end_grant(f"its lease expired or was revoked ({error})")
+            self.end_grant(f"its lease expired or was revoked ({error})", is_lease_gone=True)
 
     def record_failure(self, ticket: Ticket, error: Exception | str, retry_at: float) -> None:
         if self._is_current(ticket):
@@ -488,9 +509,13 @@ class Lease:
         may stop its work only after the release returns, so the caller never waits past a loss or the deadline.
         """
         is_own = self._process == os.getpid()
-        if is_own and self.tokens and self._loss not in (None, RELEASED):
-            self.end_later()
-        if self.secret is None or not is_own:
+        is_lost = bool(self.tokens) and self._loss not in (None, RELEASED)
+        if is_own and is_lost:
+            if now() < self.stopped_at:
+                self._keeper.check_by(0)  # The keeper ends it at that time.
+            else:
+                self.end_later()
+        if self.secret is None or is_lost or not is_own:
             yield []
             return
         self._loss = self._loss or RELEASED

@@ -261,7 +261,7 @@ class Lock(BaseLock):
 
     def _ended[T](self, result: T) -> T:
         """Returns the result of the program's work, unless it shows that the work has not ended."""
-        check_ended(result, self._lease.check_not_lost)
+        check_ended(result, self._lease.check_while_work_runs)
         return result
 
     def _do_job[T](self, work: Callable[[Lock], T]) -> T:
@@ -424,7 +424,7 @@ class AsyncLock(BaseLock):
                 lease.work.discard(running.task)
             try:
                 if not running.task.cancelled() and running.task.exception() is None:
-                    await check_ended_in_loop(running.task.result(), lease.check_not_lost)
+                    await check_ended_in_loop(running.task.result(), lease.check_while_work_runs)
             except TypeError:
                 lease.check_not_lost()
                 raise
@@ -438,7 +438,7 @@ class AsyncLock(BaseLock):
         """Like `run`, but a decorated function stays in its caller's task, with its context variables."""
         try:
             result = await work
-            await check_ended_in_loop(result, self._lease.check_not_lost)
+            await check_ended_in_loop(result, self._lease.check_while_work_runs)
         except Exception:
             self._lease.check_not_lost()
             raise
@@ -570,6 +570,8 @@ def _report_loss(loop: asyncio.AbstractEventLoop, lost: Lost | None, lease: Leas
 
     def stop() -> None:
         lease.has_cancelled_work = True
+        if lease.work or lease.block:
+            lease.needs_stop_time = True
         for task in lease.work:
             task.cancel()
         if lease.block:

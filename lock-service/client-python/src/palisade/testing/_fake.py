@@ -108,7 +108,7 @@ class FakeCluster:
             # A real client learns it from its next renewal.
             for client in self._clients:
                 if lease := client.local.keeper.leases.get(secret):
-                    lease.end_grant("its lease expired or was revoked (FakeCluster.lose)")
+                    lease.end_grant("its lease expired or was revoked (FakeCluster.lose)", is_lease_gone=True)
             self._end(secret, "lease_forced")
 
     def is_held(self, name: str) -> bool:
