@@ -25,9 +25,6 @@ const forgotten = new FinalizationRegistry((lease: Lease) => {
   lease.reportForgotten();
 });
 
-/** The signals that the program has tested since it last read `Lock.signal`. */
-const tested = new WeakSet<AbortSignal>();
-
 /**
  * One or several locks that this process holds. The client renews their lease in the background until you release them.
  *
@@ -101,7 +98,7 @@ export class Lock {
 
   /**
    * A signal that is aborted when the lock is lost, with the `LockLostError` as its reason. A release does not abort
-   * it.
+   * it. Unlike other signals, it also calls a listener that you add after it was aborted.
    */
   get signal(): AbortSignal {
     if (!this.aborting) {
@@ -114,14 +111,11 @@ export class Lock {
       lease.onLoss = (loss) => {
         aborting.abort(loss);
       };
-      checkDeadlineOnUse(aborting.signal, () => {
-        tested.add(aborting.signal);
-        lease.remainingMs();
-      });
+      checkDeadlineOnUse(aborting.signal, () => lease.remainingMs());
+      callLateListeners(aborting.signal);
     }
-    // `AbortSignal.any` needs this check, because it bypasses `aborted`. But the read after a test must not abort the
-    // signal: in `if (!lock.signal.aborted) lock.signal.addEventListener(...)`, the listener would never be called.
-    if (!tested.delete(this.aborting.signal)) this.lease().remainingMs();
+    // `AbortSignal.any` needs this check, because it bypasses `aborted`.
+    this.lease().remainingMs();
     return this.aborting.signal;
   }
 
@@ -272,4 +266,21 @@ function checkDeadlineOnUse(signal: AbortSignal, checkDeadline: () => void): voi
       },
     },
   });
+}
+
+/**
+ * Reading `Lock.signal` can abort the signal. Without this, `lock.signal.addEventListener(...)` would then miss the loss
+ * for good, even directly after a test of `aborted`.
+ */
+function callLateListeners(signal: AbortSignal): void {
+  const value = (...listener: Parameters<EventTarget["addEventListener"]>): void => {
+    if (signal.aborted) {
+      const late = new AbortController();
+      late.signal.addEventListener(...listener);
+      void Promise.resolve(signal.reason).then(late.abort.bind(late));
+    } else {
+      AbortSignal.prototype.addEventListener.call(signal, ...listener);
+    }
+  };
+  Object.defineProperty(signal, "addEventListener", { value, writable: true, configurable: true });
 }

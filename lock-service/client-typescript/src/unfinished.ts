@@ -77,8 +77,7 @@ async function waitWhileHeld(lock: Lock, problem: string, ending: Promise<void>)
   const onLoss = (): void => {
     pending.push(inBackground(lock.stopTime, resolve.bind(undefined, undefined)));
   };
-  if (lock.signal.aborted) onLoss();
-  else lock.signal.addEventListener("abort", onLoss);
+  lock.signal.addEventListener("abort", onLoss);
   await Promise.race([ending, timeIsUp]);
   lock.signal.removeEventListener("abort", onLoss);
   for (const timer of pending) timers().clearTimeout(timer);

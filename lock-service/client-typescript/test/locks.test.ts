@@ -149,6 +149,23 @@ void test("a listener is called if the lock is lost just after a test of `aborte
   assert.ok(isTold);
 });
 
+void test("a listener is called even if the lock was lost before it was added", async () => {
+  let reason: unknown;
+  const lock = await client.lock("late listener", { maximumHold: 1 });
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+  lock.signal.addEventListener("abort", ({ target }) => (reason = (target as AbortSignal).reason as unknown));
+  await assert.rejects(lock.release(), LockLostError);
+  assert.ok(reason instanceof LockLostError);
+});
+
+void test("an earlier test of `aborted` does not hide a loss from `AbortSignal.any`", async () => {
+  const lock = await client.lock("tested", { maximumHold: 200 });
+  assert.equal(typeof lock.signal.aborted, "boolean");
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 250);
+  assert.ok(AbortSignal.any([lock.signal]).aborted);
+  await assert.rejects(lock.release(), LockLostError);
+});
+
 void test("a program that forgets a lock, or loses one, ends by itself and quietly", () => {
   const program = `
     import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};
