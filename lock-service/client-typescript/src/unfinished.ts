@@ -27,7 +27,7 @@ const lockCalls = new WeakMap<object, unknown>();
 
 /**
  * Runs a call that acquires these locks. The work under one of them may return its promise, because the call does not
- * rely on that hold. Waiting for it would be a deadlock.
+ * rely on that hold. Waiting for it would be a deadlock. But a job has not succeeded while the call is pending.
  */
 export function asLockCall<T>(names: unknown, call: () => Promise<T>): Promise<T> {
   const promise = call();
@@ -55,7 +55,7 @@ interface Unfinished {
 export async function checkFinished<T>(result: T, lock: Lock, isJob: boolean): Promise<T> {
   // Work that has released the lock itself does not rely on it.
   if (typeof result !== "object" || !(lock.held || lock.isLost)) return result;
-  const parts = new Parts(lock);
+  const parts = new Parts(lock, isJob);
   const unfinished = await parts.findUnfinished(result);
   if (unfinished[0]) {
     const problem = `${lock.name}: the work has returned ${unfinished[0].advice}`;
@@ -91,14 +91,14 @@ class Parts {
   /** Collections may contain themselves, and promises may resolve to them. */
   private readonly seen = new Set<object>();
 
-  constructor(private readonly lock: Lock) {}
+  constructor(private readonly lock: Lock, private readonly isJob: boolean) {}
 
   /** Also searches the values of promises that have been fulfilled. */
   async findUnfinished(value: unknown): Promise<Unfinished[]> {
     const found: object[] = [];
     this.collect(value, MAX_DEPTH, false, found);
     this.hasFailedChild ||= found.some((each) => each instanceof ChildProcess && each.exitCode !== 0);
-    const promises = found.filter(types.isPromise).filter((each) => !isCallFor(this.lock, each));
+    const promises = found.filter(types.isPromise).filter((each) => this.isJob || !isCallFor(this.lock, each));
     const inPromises = await Promise.all(promises.map((each) => this.searchPromise(each)));
     return [...found.flatMap((each) => describe(each) ?? []), ...inPromises.flat()];
   }
@@ -121,6 +121,7 @@ class Parts {
       // In a race, a promise that has settled wins against a later entry.
       const value = await Promise.race([promise, Promise.resolve(pending)]);
       if (value !== pending) return await this.findUnfinished(value);
+      if (isCallFor(this.lock, promise)) return [{ advice: "a call for its own lock: make it later", end: () => false }];
       return [{ advice: "a pending promise: await it, for example with `await Promise.all(...)`", end: () => promise }];
     } catch (error) {
       this.failure ??= { error };

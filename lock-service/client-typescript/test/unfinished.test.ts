@@ -1,6 +1,7 @@
 /** Tests work that returns before its parts have ended. */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import http from "node:http";
@@ -141,4 +142,13 @@ void test("the error of a part is the cause of the TypeError", async () => {
   const cause = new RangeError("a part has failed");
   const work = (): unknown => [sleep(20).then(() => Promise.reject(cause))];
   await assert.rejects(new FakeCluster().client(PATIENT).withLock("a", work), { name: "TypeError", cause });
+});
+
+void test("a job that returns a pending call for its own lock is no success", PATIENT, async () => {
+  const client = new FakeCluster().client(PATIENT);
+  const outside = AsyncLocalStorage.snapshot();
+  let next: Promise<unknown> | undefined;
+  const work = (): unknown => [(next = outside(() => client.withLock("a", () => "done")))];
+  await assert.rejects(client.once("a", "v1", work), UNFINISHED);
+  assert.equal(await next, "done");
 });
