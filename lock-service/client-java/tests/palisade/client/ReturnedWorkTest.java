@@ -164,6 +164,14 @@ class ReturnedWorkTest {
     }
 
     @Test
+    void an_error_during_the_wait_does_not_free_the_lock_under_the_work() {
+        Stream<Integer> broken = Stream.of(1).onClose(() -> { throw new ArithmeticException(); });
+        assertThrows(ArithmeticException.class, () -> request.call(() -> List.of(end, broken)));
+        assertTrue(fake.isHeld("a"));
+        assertTrue(end.isCancelled());
+    }
+
+    @Test
     void a_job_whose_finished_work_has_failed_is_no_success() throws Exception {
         var cancelled = new CompletableFuture<>();
         cancelled.cancel(false);

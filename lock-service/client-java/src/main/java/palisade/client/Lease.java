@@ -248,7 +248,7 @@ class Lease {
 
     /** Gives up the lock while its work may still run. The work then has the rest of the TTL to stop. */
     synchronized void abandon() {
-        lose("the wait for its unfinished work was interrupted");
+        lose("the wait for its unfinished work was aborted");
         isAbandoned = true;
     }
 

@@ -17,6 +17,7 @@ final class ResultCheck {
 
     /**
      * Returns the work in {@code result} if all of it has finished. Otherwise waits until nothing runs any more, and throws.
+     * If the wait fails, asks the work to stop, and lets the lease expire.
      *
      * @throws IllegalArgumentException if some of the work was unfinished
      * @throws LockLostException if the lock is lost during the wait
@@ -31,7 +32,7 @@ final class ResultCheck {
                 unfinished = unfinished != null ? unfinished : warnOfUnfinished(parts, lock);
                 awaitAll(parts, lock);
             }
-        } catch (InterruptedException | LockLostException error) {
+        } catch (InterruptedException | RuntimeException | Error error) { // The program's streams and futures can throw anything.
             lock.lease.abandon();
             findIn(result).forEach(ReturnedWork::stop);
             throw error;
