@@ -142,9 +142,9 @@ class Lease:
         # it would swallow the exceptions of signal handlers. Such an exception can also keep Python from calling
         # `__exit__`.
         self.lock_ref: Callable[[], object] = lambda: True
-        # Whether the lock is freed if its object is deleted: its `with` block has then ended, or has failed to begin.
-        self.ends_with_object = False
-        # The `with` statement that holds the lock.
+        # Whether a wrong `await` or `with` on the result of `acquire` has raised an error.
+        self.is_misused = False
+        # The `with` statement that holds the lock. If the lock object is deleted, that block has ended.
         self.statement: Statement | None = None
         self.tokens: dict[str, int] = {}
         # What the grant says about the run.
@@ -250,7 +250,7 @@ class Lease:
 
     @property
     def is_abandoned(self) -> bool:
-        return self.ends_with_object and self.lock_ref() is None
+        return (self.statement is not None or self.is_misused) and self.lock_ref() is None
 
     def report_end(self, error: BaseException | None = None) -> None:
         """Tells the observer, once, how the wait or the hold has ended. `error` is why a wait has failed."""
@@ -313,7 +313,11 @@ class Lease:
     def poll(self, time: float) -> float:
         """Ends an unwanted lease, or reports a lost lock. Returns the time at which it must be called again."""
         if self.lock_ref() is None and self.is_wanted:
-            if self.ends_with_object:
+            if self.statement is not None:
+                self.is_wanted = False
+            elif self.is_misused:
+                message = "the lock %s is released, because its object was dropped after a wrong `await` or `with`"
+                warn(message, self.options.names)
                 self.is_wanted = False
             else:
                 # The program may want to hold the lock for as long as it runs.

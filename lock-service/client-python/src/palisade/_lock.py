@@ -32,7 +32,7 @@ Lost = Callable[[LockLost], object]
 
 SINGLE_USE = (
     "a lock object is single-use, and locks are not reentrant: call client.lock(...) for each use; "
-    "to release a lock at the end of a block, write `with lock.acquire():` in the thread or task that acquires it"
+    "to release a lock at the end of a block, write `with lock.acquire():`"
 )
 RELEASED_BY_WITH = (
     "locks are not reentrant: a `with` on the result of acquire() has already released this lock; "
@@ -69,7 +69,6 @@ class BaseLock:
         self._owner: object = None
         # The `with` statement that is about to call `__enter__`.
         self._statement: Statement | None = None
-        self._has_entered = False
         # The threads or tasks whose `acquire` failed because this object had already been used.
         self._rejected_callers: list[object] = []
 
@@ -139,10 +138,9 @@ class BaseLock:
         self._mark_entered()
 
     def _mark_entered(self) -> None:
-        self._has_entered = True
         # `ExitStack` binds `__exit__` first too, but in a function that has returned by now.
         if self._statement and self._statement.is_on_stack():
-            self._lease.statement, self._lease.ends_with_object = self._statement, True
+            self._lease.statement = self._statement
 
     def _check_value(self, value: object) -> None:
         if value is not None and not isinstance(value, str):
@@ -182,7 +180,7 @@ class Lock(BaseLock):
     def acquire(self) -> Lock:
         """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`.
 
-        Returns a handle, which has the methods of the lock. The thread can also use it in one `with` statement, whose
+        Returns a handle, which has the methods of the lock. Any thread can also use it in one `with` statement, whose
         end releases the lock, as in `with lock.acquire():`. After that, the handle's `release` raises `RuntimeError`.
         """
         self._begin_acquire(threading.current_thread())
@@ -497,17 +495,14 @@ class AsyncLock(BaseLock):
 class _Handle(BaseLock):
     """What `acquire` returns: the same lock, except that `with` takes it over instead of acquiring it."""
 
-    __slots__ = ("_lock", "_is_released_by_with")
+    __slots__ = ("_lock", "_entered", "_is_released_by_with")
 
     def __init__(self, lock: Any) -> None:
         self.__dict__, self._lock, self._is_released_by_with = lock.__dict__, lock, False
+        self._entered = threading.Lock()  # The first `with` locks it, and nothing unlocks it.
 
     def _enter(self, caller: object) -> None:
-        if self._has_entered or not self._lease.is_wanted:
-            raise RuntimeError(SINGLE_USE)
-        # `gather` and `shield` acquire the lock in a task of its own.
-        if caller is not self._owner and not (isinstance(self._owner, asyncio.Task) and self._owner.done()):
-            self._lease.ends_with_object = True  # The statement may have the only reference.
+        if not (self._lease.is_wanted and self._entered.acquire(blocking=False)):
             raise RuntimeError(SINGLE_USE)
         self._owner = self._lease.caller = caller
         self._mark_entered()
@@ -527,7 +522,7 @@ class _LockHandle(_Handle, Lock, RejectsAsync):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        ends_hold = self._has_entered and self._lease.is_wanted
+        ends_hold = self._entered.locked() and self._lease.is_wanted
         Lock.__exit__(self, kind, error, trace)
         self._is_released_by_with = ends_hold and error is None
 
@@ -543,7 +538,7 @@ class _AsyncLockHandle(_Handle, AsyncLock, RejectsWith):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        ends_hold = self._has_entered and self._lease.is_wanted
+        ends_hold = self._entered.locked() and self._lease.is_wanted
         await AsyncLock.__aexit__(self, kind, error, trace)
         self._is_released_by_with = ends_hold and error is None
 

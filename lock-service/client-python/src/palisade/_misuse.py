@@ -28,7 +28,7 @@ class RejectsAsync(metaclass=_Unlisted):
     _lease: Lease
 
     def __await__(self) -> NoReturn:
-        self._lease.ends_with_object = True
+        self._lease.is_misused = True
         del self
         raise TypeError(NOT_ASYNC)
 
@@ -39,7 +39,7 @@ class RejectsWith(metaclass=_Unlisted):
     _lease: Lease
 
     def __enter__(self) -> NoReturn:
-        self._lease.ends_with_object = True
+        self._lease.is_misused = True
         del self
         raise TypeError(NOT_BLOCKING)
 
