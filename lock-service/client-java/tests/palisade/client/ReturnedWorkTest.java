@@ -23,11 +23,14 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Delayed;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.ScheduledFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Function;
 import java.util.stream.Stream;
@@ -169,6 +172,23 @@ class ReturnedWorkTest {
         assertThrows(ArithmeticException.class, () -> request.call(() -> List.of(end, broken)));
         assertTrue(fake.isHeld("a"));
         assertTrue(end.isCancelled());
+    }
+
+    @Test
+    void a_scheduled_task_that_starts_just_before_it_is_cancelled_does_not_run_without_the_lock() {
+        class Due extends CompletableFuture<Void> implements ScheduledFuture<Void> {
+            @Override
+            public long getDelay(TimeUnit unit) {
+                return isCancelled() ? 0 : 1;
+            }
+
+            @Override
+            public int compareTo(Delayed other) {
+                return 0;
+            }
+        }
+        assertThrows(IllegalArgumentException.class, () -> request.call(Due::new));
+        assertTrue(fake.isHeld("a"));
     }
 
     @Test

@@ -24,7 +24,7 @@ sealed interface ReturnedWork {
     /** Waits for at most {@link #CHECK_INTERVAL}, and returns whether nothing runs any more. */
     boolean awaitEnd() throws InterruptedException;
 
-    /** Cancels the work if it has certainly not started. */
+    /** Cancels the work if it has certainly not started. Throws if it may have started meanwhile, because its end is then hidden. */
     default void cancelIfIdle() {}
 
     /** Asks running work to stop. Afterwards, its end may no longer be observable. */
@@ -83,10 +83,15 @@ sealed interface ReturnedWork {
 
         @Override
         public void cancelIfIdle() {
-            // A periodic task gets its next delay only after a run.
-            if (future instanceof ScheduledFuture<?> scheduled && scheduled.getDelay(TimeUnit.MILLISECONDS) > 0) {
-                future.cancel(false);
+            // The task can become due just before it is cancelled.
+            if (isIdle() && future.cancel(true) && !isIdle()) {
+                throw new IllegalArgumentException("the work has returned " + advice());
             }
+        }
+
+        /** A periodic task gets its next delay only after a run. */
+        private boolean isIdle() {
+            return future instanceof ScheduledFuture<?> scheduled && scheduled.getDelay(TimeUnit.NANOSECONDS) > 0;
         }
 
         @Override
