@@ -56,6 +56,30 @@ class ThreadLimit(unittest.TestCase):
                 eventually("it is reported", lambda count=count: len(reports) == count)
             eventually("all are logged", lambda: str(logs.output).count("FakeCluster.lose") == 3)
 
+    def test_acquire_does_not_count_on_the_thread_of_a_running_callback(self) -> None:
+        def lost(_: object) -> None:
+            has_begun.set()
+            has_ended.wait(2 * PATIENCE)
+
+        def acquire_with_callback() -> palisade.Lock | None:
+            with contextlib.suppress(RuntimeError):
+                return self.client.lock("b", lost=print).acquire()
+            return None
+
+        has_begun, has_ended = threading.Event(), threading.Event()
+        self.addCleanup(has_ended.set)
+        with self.client.lock("other", ttl=600):
+            first = self.client.lock("a", lost=lost, ttl=600).acquire()
+            with no_more_threads():
+                self.cluster.lose("a")
+                eventually("the callback runs", has_begun.is_set)
+                self.assertRaises(palisade.LockLost, first.release)
+                self.assertIsNone(acquire_with_callback())
+                self.assertFalse(self.cluster.is_held("b"))
+                self.client.lock("without a callback").acquire().release()
+                has_ended.set()
+                eventually("the thread is free again", acquire_with_callback).release()
+
     def test_renewal_that_hangs_hides_no_loss(self) -> None:
         def hang(*_: object) -> None:
             hangs.set()

@@ -15,7 +15,7 @@ import math
 import os
 import sys
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Protocol
 
 from ._background import (
@@ -88,8 +88,10 @@ class Keeper:
         self.freeing: dict[str, float] = {}
         # The secrets of the leases whose `lost` callback needs a thread.
         self._with_callback: set[str] = set()
+        # Those whose callback runs or is queued in the reserve. It may outlast its lease.
+        self._calling_back: set[str] = set()
         self._thread = Resident(self._run, self._is_needed)
-        self._renewals, self.callbacks = Reserve(), Reserve(PARALLEL_CALLBACKS)
+        self._renewals, self._callbacks = Reserve(), Reserve(PARALLEL_CALLBACKS)
         # Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
         self._bell = _thread.allocate_lock()
         self._next_check = self._next_probe = 0.0
@@ -119,12 +121,24 @@ class Keeper:
         self.freeing.update(dict.fromkeys(held, now() + LONGEST_END))
         self._releases.submit(functools.partial(self._end, requests, retry, held))
 
+    def call_back_in_reserve(self, secret: str, callback: Callable[[], object]) -> None:
+        """Runs the `lost` callback of a lease in the thread that was started for it in advance."""
+
+        def call() -> None:
+            try:
+                callback()
+            finally:
+                self._calling_back.discard(secret)
+
+        self._calling_back.add(secret)
+        self._callbacks.submit(call)
+
     def resume(self) -> bool:
         """Starts the threads if they are needed. Returns False if that is impossible."""
         return not self.leases or (
             self._thread.ensure()
             and self._renewals.fill(self._is_needed)
-            and self.callbacks.fill(self._is_needed, len(self._with_callback))
+            and self._callbacks.fill(self._is_needed, self._count_callbacks())
             and chores.fill(_is_any_needed)
         )
 
@@ -142,6 +156,9 @@ class Keeper:
             with contextlib.suppress(RuntimeError):  # It is already released.
                 self._bell.release()
 
+    def _count_callbacks(self) -> int:
+        return len(self._with_callback) + len(self._calling_back - self._with_callback)
+
     def _is_needed(self) -> bool:
         return bool(self.leases) and not pause.is_on
 
@@ -152,7 +169,7 @@ class Keeper:
             _keepers.discard(self)
         if self.leases:
             _keepers.add(self)
-        for reserve in (self._renewals, self.callbacks, chores):
+        for reserve in (self._renewals, self._callbacks, chores):
             reserve.wake()
 
     def _loop(self) -> None:

@@ -555,7 +555,8 @@ def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
 def _report_loss_in_thread(keeper: Keeper, lost: Lost | None, lease: Lease, loss: LockLost) -> None:
     """Calls `lost` in another thread, so that it may block and use the client."""
     if lost is not None:
-        call_in_thread("palisade-lost", functools.partial(_tell_loss, lost, lease, loss), keeper.callbacks.submit)
+        in_reserve = functools.partial(keeper.call_back_in_reserve, lease.secret or "")
+        call_in_thread("palisade-lost", functools.partial(_tell_loss, lost, lease, loss), in_reserve)
     elif lease.reporter.is_open:
         call_in_thread("palisade-observer", lease.report_end)
 
