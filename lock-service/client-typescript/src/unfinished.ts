@@ -91,7 +91,10 @@ class Parts {
   /** Collections may contain themselves, and promises may resolve to them. */
   private readonly seen = new Set<object>();
 
-  constructor(private readonly lock: Lock, private readonly isJob: boolean) {}
+  constructor(
+    private readonly lock: Lock,
+    private readonly isJob: boolean,
+  ) {}
 
   /** Also searches the values of promises that have been fulfilled. */
   async findUnfinished(value: unknown): Promise<Unfinished[]> {
@@ -121,7 +124,8 @@ class Parts {
       // In a race, a promise that has settled wins against a later entry.
       const value = await Promise.race([promise, Promise.resolve(pending)]);
       if (value !== pending) return await this.findUnfinished(value);
-      if (isCallFor(this.lock, promise)) return [{ advice: "a call for its own lock: make it later", end: () => false }];
+      if (isCallFor(this.lock, promise))
+        return [{ advice: "a call for its own lock: make it later", end: () => false }];
       return [{ advice: "a pending promise: await it, for example with `await Promise.all(...)`", end: () => promise }];
     } catch (error) {
       this.failure ??= { error };
