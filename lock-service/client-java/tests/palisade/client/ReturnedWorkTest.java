@@ -137,6 +137,14 @@ class ReturnedWorkTest {
     }
 
     @Test
+    void the_error_includes_a_failure_of_the_work() throws Exception {
+        var failure = new ArithmeticException();
+        Future<?> calling = startHolding(() -> request.once("v1", _ -> List.of(end, pool.schedule(() -> 1, 1, HOURS))));
+        end.completeExceptionally(failure);
+        assertSame(failure, assertThrows(ExecutionException.class, calling::get).getCause().getCause());
+    }
+
+    @Test
     void work_that_has_not_started_is_cancelled() {
         for (Future<?> task : List.of(pool.schedule(() -> 1, 1, HOURS), pool.scheduleAtFixedRate(() -> {}, 0, 1, HOURS))) {
             assertThrows(IllegalArgumentException.class, () -> request.call(() -> task));

@@ -8,6 +8,7 @@ import java.util.Deque;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 
@@ -40,7 +41,9 @@ final class ResultCheck {
         if (unfinished == null) {
             return parts;
         }
-        throw new IllegalArgumentException(lock.lease.names() + ": the work has returned " + unfinished.advice());
+        // The caller never gets the futures, so it could not learn of their errors.
+        Throwable failure = parts.stream().map(ReturnedWork::failure).filter(Objects::nonNull).findFirst().orElse(null);
+        throw new IllegalArgumentException(lock.lease.names() + ": the work has returned " + unfinished.advice(), failure);
     }
 
     /** Returns the first unfinished part, or null. Warns at once, because the part may never end. */

@@ -30,6 +30,11 @@ sealed interface ReturnedWork {
     /** Asks running work to stop. Afterwards, its end may no longer be observable. */
     default void stop() {}
 
+    /** The exception with which the work has ended, or null. */
+    default Throwable failure() {
+        return null;
+    }
+
     /** Throws if finished work has failed. */
     default void requireSuccess() {}
 
@@ -100,12 +105,17 @@ sealed interface ReturnedWork {
         }
 
         @Override
+        public Throwable failure() {
+            return future.state() == Future.State.FAILED ? future.exceptionNow() : null;
+        }
+
+        @Override
         public void requireSuccess() {
             if (future.isCancelled()) {
                 throw new CancellationException("the job has returned a cancelled Future");
             }
-            if (future.state() == Future.State.FAILED) {
-                Throwable cause = future.exceptionNow();
+            Throwable cause = failure();
+            if (cause != null) {
                 throw cause instanceof RuntimeException unchecked ? unchecked : new CompletionException(cause);
             }
         }
