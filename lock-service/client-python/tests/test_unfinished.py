@@ -9,12 +9,12 @@ import sys
 import threading
 import unittest
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
 import palisade
-from cluster import PATIENCE
+from cluster import PATIENCE, eventually
 from palisade import _results
 from palisade.testing import FakeCluster
 
@@ -97,6 +97,65 @@ class Unfinished(unittest.TestCase):
 
         tasks: list[asyncio.Future[None]] = []
         asyncio.run(main())
+
+    def test_items_of_an_executors_map_are_cancelled_or_awaited(self) -> None:
+        def item(_: object) -> None:
+            has_begun.set()
+            may_end.wait(PATIENCE)
+            was_held.append(self.cluster.is_held("a"))
+
+        def start() -> object:
+            results = pool.map(item, range(3))
+            eventually("the first item runs", has_begun.is_set)
+            return results
+
+        has_begun, may_end, was_held = threading.Event(), threading.Event(), list[bool]()
+        self.on_wait.side_effect = lambda *_: threading.Timer(0.02, may_end.set).start()
+        for call in self.calls(start):
+            has_begun.clear()
+            may_end.clear()
+            with ThreadPoolExecutor(1) as pool:
+                self.assertRaisesRegex(TypeError, "list", call)
+                may_end.set()
+            self.assertEqual(was_held, [True])
+            was_held.clear()
+
+    def test_items_of_a_process_pools_map_are_cancelled(self) -> None:
+        futures = [Future[None](), Future[None]()]
+        with ProcessPoolExecutor(1) as pool, mock.patch.object(pool, "submit", side_effect=futures):
+            self.assertRaises(TypeError, self.client.with_lock("a")(lambda: pool.map(print, "ab")))
+        self.assertTrue(all(it.cancelled() for it in futures))
+
+    def test_futures_that_the_programs_own_generator_knows_are_left_alone(self) -> None:
+        unrelated = Future[None]()
+        self.assertRaises(TypeError, self.client.with_lock("a")(lambda: (unrelated for _ in "a")))
+        self.assertFalse(unrelated.cancelled())
+
+    def test_each_child_of_gather_cleans_up_under_the_lock(self) -> None:
+        async def child(clean_up: float) -> None:
+            try:
+                await asyncio.sleep(PATIENCE)
+            finally:
+                await asyncio.sleep(clean_up)
+                was_held.append(self.cluster.is_held("a"))
+
+        async def fail() -> None:
+            raise KeyError
+
+        @self.async_client.with_lock("a")
+        async def work(*children: Any) -> object:
+            gathered = asyncio.gather(*children)
+            await asyncio.sleep(0.01)
+            return gathered
+
+        async def main() -> None:
+            for first in (child(0), fail()):
+                with self.assertRaisesRegex(TypeError, "`await` it"):
+                    await work(first, asyncio.gather(child(0), child(0.1)))
+
+        was_held: list[bool] = []
+        asyncio.run(main())
+        self.assertEqual(was_held, [True] * 5)
 
     def test_loss_ends_the_wait(self) -> None:
         (endless := Future[None]()).set_running_or_notify_cancel()

@@ -106,7 +106,24 @@ def _can_end_while_blocked(part: object) -> bool:
 
 
 def _unfinished_parts(result: object) -> list[object]:
-    return [part for part in _parts_of(result) if _is_running(part) or _is_lazy(part)]
+    unfinished = []
+    for part in _parts_of(result):
+        if _is_running(part) or _is_lazy(part):
+            unfinished.append(part)
+        if children := _children_of(part):
+            unfinished += _unfinished_parts(children)
+    return unfinished
+
+
+def _children_of(part: Any) -> list[object]:
+    """What `gather` or an executor's `map` has started. Neither has a way to cancel all of it and then wait for it."""
+    if isinstance(part, asyncio.Future) and type(part).__name__ == "_GatheringFuture":
+        return list(getattr(part, "_children", ()))  # It is done as soon as one child has failed or is cancelled.
+    # The variables of any other generator may refer to futures that are no part of the work.
+    if inspect.isgenerator(part) and _is_lazy(part) and part.gi_frame:
+        if part.gi_frame.f_globals.get("__package__") == "concurrent.futures":
+            return list(inspect.getgeneratorlocals(part).values())
+    return []
 
 
 def _parts_of(result: Any, depth: int = MAX_DEPTH) -> list[object]:
