@@ -71,7 +71,7 @@ class Blocks(unittest.IsolatedAsyncioTestCase):
     async def test_outermost_lost_lock_ends_nested_blocks(self) -> None:
         async with self.assert_lost("a"), self.client.lock("a"), self.client.lock("b"):
             await self.lose("a")
-        self.assertFalse(self.cluster.is_held("b"))
+        await asyncio.to_thread(eventually, "the inner lock is freed", lambda: not self.cluster.is_held("b"))
         async with self.client.lock("a"), self.assert_lost("b"), self.client.lock("b"):
             await self.lose("b")
         async with self.assert_lost("a"), self.client.lock("a") as outer, self.client.lock("b") as inner:

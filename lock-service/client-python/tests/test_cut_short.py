@@ -72,6 +72,26 @@ class CutShort(unittest.IsolatedAsyncioTestCase):
                     await form()
                 self.assert_freed_after_the_stop_time()
 
+    async def test_inner_lock_gets_the_stop_time_if_an_outer_one_is_lost(self) -> None:
+        async def work(outer: palisade.AsyncLock) -> None:
+            async with self.async_client.lock(self.name, **OPTIONS) as inner:
+                self.lose(outer)
+                self.lease, self.token = inner._lease, inner.token
+                await asyncio.Event().wait()
+
+        for run in (work, lambda outer: outer.run(work(outer))):
+            with self.assertRaises(palisade.LockLost):
+                async with self.async_client.lock(f"{self.name}/outer", stop_time=0) as outer:
+                    await run(outer)
+            self.assert_freed_after_the_stop_time()
+
+    async def test_other_cancellation_frees_the_lock_at_once(self) -> None:
+        with self.assertRaises(TimeoutError):
+            async with asyncio.timeout(None) as timeout, self.async_client.lock(self.name, **OPTIONS):
+                timeout.reschedule(0)
+                await asyncio.Event().wait()
+        self.assertEqual(self.client.holders(self.name), [])
+
     async def test_next_term_of_a_leader_begins_after_the_stop_time(self) -> None:
         async def lead(lock: palisade.AsyncLock) -> None:
             began.append(now())

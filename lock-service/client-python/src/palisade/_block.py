@@ -9,6 +9,14 @@ from collections.abc import Iterator
 from ._errors import LockLost
 
 
+class LossMessage(str):
+    """Marks a cancellation that a loss has caused, so that the locks inside the cancelled work can tell."""
+
+
+def is_caused_by_loss(error: BaseException | None) -> bool:
+    return isinstance(error, asyncio.CancelledError) and any(isinstance(it, LossMessage) for it in error.args)
+
+
 class Block:
     """Belongs to the task that creates it. Only that task's loop may call the methods."""
 
@@ -21,7 +29,7 @@ class Block:
     def cancel(self, loss: LockLost) -> None:
         self._loss = loss
         if self._task and not (self._is_spared or self._is_in_run or self.has_cancelled):
-            self.has_cancelled = self._task.cancel(str(loss))
+            self.has_cancelled = self._task.cancel(LossMessage(loss))
 
     def spare(self) -> None:
         """The lock is released, so the report of a loss that is still on its way must cancel nothing."""

@@ -517,8 +517,8 @@ class AsyncClient(BaseClient[AsyncLock]):
     clean-up. A job that was cancelled is unfinished, even if its work then returns.
 
     asyncio cannot cancel a thread. So after any other cancellation, a worker thread of anyio or FastAPI keeps running
-    without the lock. A thread of `asyncio.to_thread` does so after every cancellation. If the lock's own loss has
-    cancelled the work, such a thread has `stop_time` to stop before the client frees the lock. `close` waits for that.
+    without the lock. A thread of `asyncio.to_thread` does so after every cancellation. If a loss has cancelled
+    the work, such a thread has `stop_time` to stop before the client frees the lock. `close` waits for that.
     """
 
     _lock_type = AsyncLock

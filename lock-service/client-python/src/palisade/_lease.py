@@ -135,7 +135,7 @@ class Lease:
         self.work: set[asyncio.Future[Any]] = set()
         self.has_cancelled_work = False
         self.block: Block | None = None
-        # Whether the loss has made the client cancel the work, or stop waiting for it. A thread or process of the work
+        # Whether a loss has made the client cancel the work, or stop waiting for it. A thread or process of the work
         # may then still run after the release.
         self.needs_stop_time = False
         # A weak reference, which returns None after the lock object has been deleted. A finalizer is not used, because
@@ -513,13 +513,12 @@ class Lease:
         may stop its work only after the release returns, so the caller never waits past a loss or the deadline.
         """
         is_own = self._process == os.getpid()
-        is_lost = bool(self.tokens) and self._loss not in (None, RELEASED)
-        if is_own and is_lost:
-            if now() < self.stopped_at:
-                self._keeper.check_by(0)  # The keeper ends it at that time.
-            else:
-                self.end_later()
-        if self.secret is None or is_lost or not is_own:
+        if is_stopping := now() < self.stopped_at:
+            self._loss = self._loss or RELEASED
+            self._keeper.check_by(0)  # The keeper ends the lease at that time.
+        elif is_own and self.tokens and self._loss not in (None, RELEASED):
+            self.end_later()
+        if self.secret is None or is_stopping or not is_own:
             yield []
             return
         self._loss = self._loss or RELEASED

@@ -18,7 +18,7 @@ from typing import Any, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, call_safely, is_background, warn
-from ._block import Block
+from ._block import Block, LossMessage, is_caused_by_loss
 from ._cluster import Cluster
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._keeper import Keeper
@@ -389,6 +389,8 @@ class AsyncLock(BaseLock):
     ) -> None:
         block = self._lease.block
         loss = block.end(error) if block else None
+        if is_caused_by_loss(error):  # The lost lock may be an outer one.
+            self._lease.needs_stop_time = True
         try:
             await cancel_and_wait(self._lease.work, is_cancelled=self._lease.has_cancelled_work)
         finally:
@@ -569,7 +571,7 @@ def _report_loss(loop: asyncio.AbstractEventLoop, lost: Lost | None, lease: Leas
         if lease.work or lease.block:
             lease.needs_stop_time = True
         for task in lease.work:
-            task.cancel()
+            task.cancel(LossMessage(loss))
         if lease.block:
             lease.block.cancel(loss)
         _tell_loss(lost, lease, loss)
