@@ -147,13 +147,19 @@ class Servers(unittest.TestCase):
     def test_lock_works_in_fastapi_with_uvloop(self):
         self.check_holds(ask_web_server, {"fastapi": UVICORN}, queries=())
 
-    def test_fastapi_reports_a_loss_inside_the_route_and_in_a_dependency(self):
+    def test_fastapi_reports_a_loss_unless_the_route_blocks_and_the_lock_is_in_a_dependency(self):
+        statuses = {
+            "invoices": 500,
+            "invoices-with-a-dependency": 500,
+            "blocking": 500,
+            "blocking-with-a-dependency": 200,
+        }
         with web_server(UVICORN) as url, ThreadPoolExecutor() as pool:
-            for route in ("invoices", "invoices-with-a-dependency"):
+            for route, status in statuses.items():
                 response = pool.submit(httpx.post, f"{url}/{route}", timeout=PATIENCE, trust_env=False)
                 [holder] = eventually("the route has the lock", lambda: node.client().holders("invoices"))
                 revoke(node, holder["lease_id"])
-                self.assertEqual(response.result().status_code, 500, route)
+                self.assertEqual(response.result().status_code, status, route)
 
     def test_atomic_requests_loses_an_update_unless_the_view_commits_before_the_release(self):
         with postgresql() as database, web_server(f"{GUNICORN} bank --threads 2", DATABASE=database.info.host) as url:

@@ -44,6 +44,23 @@ async def send_invoices_with_a_dependency(lock: Annotated[palisade.AsyncLock, De
     return "sent"
 
 
+def block_until_lost(lock):
+    while lock.held:
+        time.sleep(0.02)
+    return "sent"
+
+
+@app.post("/blocking")
+async def blocking() -> str:
+    async with async_client.lock("invoices", timeout=30) as lock:
+        return block_until_lost(lock)
+
+
+@app.post("/blocking-with-a-dependency")
+async def blocking_with_a_dependency(lock: Annotated[palisade.AsyncLock, Depends(locked)]) -> str:
+    return block_until_lost(lock)
+
+
 @app.get("/{name}")
 async def hold(name: str):
     async with async_client.lock(name, ttl=TTL, stop_time=0) as lock:
