@@ -193,7 +193,8 @@ export class Client {
    * `work` must await everything that it starts. If it returns a pending promise in a collection or a plain object, a
    * generator, a lazy iterator, an open stream, or a running worker or child process, the client cancels what it can,
    * keeps the lock until the rest has ended or the lock is lost, and throws `TypeError`. Plain objects are searched only
-   * for promises. The types of libraries, such as an array of Drizzle's lazy queries, are not detected.
+   * for promises. A socket, an HTTP message or the standard output counts only while the work streams data through it.
+   * The types of libraries, such as an array of Drizzle's lazy queries, are not detected.
    *
    * Locks are not reentrant. Requesting the same lock from inside `work` throws `LockHeldError` with the code
    * `already_held`, even in a function that you start without `await`. To let such a function wait for the lock, create

@@ -5,7 +5,8 @@
 
 import { ChildProcess } from "node:child_process";
 import type { EventEmitter } from "node:events";
-import { OutgoingMessage } from "node:http";
+import { IncomingMessage, OutgoingMessage } from "node:http";
+import { Socket } from "node:net";
 import { finished, isReadable, isWritable, Readable, Writable } from "node:stream";
 import { types } from "node:util";
 import { Worker } from "node:worker_threads";
@@ -193,9 +194,17 @@ function waitForChild(child: ChildProcess): Promise<void> | undefined {
 
 type Stream = Readable | Writable | OutgoingMessage | ReadableStream | WritableStream;
 
+/** These outlive the work, and a handler often returns one by accident, as in `() => response.end()`. */
+function isConnection(part: object): part is Socket | OutgoingMessage {
+  return (
+    part instanceof Socket || part instanceof OutgoingMessage || part === process.stdout || part === process.stderr
+  );
+}
+
 function isOpenStream(part: object): part is Stream {
-  // A handler often returns the result of `response.end()`, whose data is complete.
-  if (part instanceof OutgoingMessage) return !part.writableEnded && isPipedInto(part);
+  if (isConnection(part)) return !part.writableEnded && !part.destroyed && isPipedInto(part);
+  // Like the `Response` of `fetch`, it is a result even if its body has not been read.
+  if (part instanceof IncomingMessage && !part.readableFlowing) return false;
   if (part instanceof ReadableStream) return isReadable(part as never) === true;
   if (part instanceof WritableStream) return isWritable(part as never) === true;
   if (!(part instanceof Readable || part instanceof Writable) || part.destroyed || part.errored) return false;
@@ -208,14 +217,18 @@ async function endStream(stream: Stream): Promise<void> {
     if (!stream.locked) return stream instanceof ReadableStream ? stream.cancel() : stream.abort();
     return new Promise((resolve) => finished(stream as never, resolve as () => void));
   }
-  if (!(stream instanceof Readable) && (stream.writableEnded || isPipedInto(stream))) {
-    // `pipe` does not end its destination if that is the standard output, or with `end: false`.
-    while (!stream.writableEnded && !stream.destroyed && isPipedInto(stream)) await firstOf(stream, "unpipe", "close");
-    if (!stream.writableEnded) return;
-  } else {
-    stream.destroy();
-  }
-  await new Promise((resolve) => finished(stream, resolve));
+  if (isConnection(stream) || (!(stream instanceof Readable) && isBeingWritten(stream))) return waitForWrites(stream);
+  await new Promise((resolve) => finished(stream.destroy(), resolve));
+}
+
+function isBeingWritten(stream: Writable): boolean {
+  return stream.writableEnded || isPipedInto(stream);
+}
+
+async function waitForWrites(stream: Writable | OutgoingMessage): Promise<void> {
+  // `pipe` does not end its destination if that is the standard output, or with `end: false`.
+  while (!stream.writableEnded && !stream.destroyed && isPipedInto(stream)) await firstOf(stream, "unpipe", "close");
+  if (stream.writableEnded) await new Promise((resolve) => finished(stream, { readable: false }, resolve));
 }
 
 /** `pipe` listens to this event for as long as it writes to the stream. */

@@ -5,7 +5,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import http from "node:http";
-import { Socket } from "node:net";
+import { connect, Socket, type AddressInfo } from "node:net";
 import { PassThrough, pipeline, Readable, Writable } from "node:stream";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -82,15 +82,13 @@ for (const [kind, start] of Object.entries(running)) {
   });
 }
 
-void test("lazy work never begins, and the standard output is not waited for", PATIENT, async () => {
+void test("lazy work never begins", PATIENT, async () => {
   const client = new FakeCluster().client(PATIENT);
   const lazy = [1].values().map(() => assert.fail("it has begun"));
-  for (const result of [lazy, process.stdout]) {
-    await assert.rejects(
-      client.withLock("a", () => result),
-      UNFINISHED,
-    );
-  }
+  await assert.rejects(
+    client.withLock("a", () => lazy),
+    UNFINISHED,
+  );
   assert.deepEqual([...lazy], []);
 });
 
@@ -151,4 +149,27 @@ void test("a job that returns a pending call for its own lock is no success", PA
   const work = (): unknown => [(next = outside(() => client.withLock("a", () => "done")))];
   await assert.rejects(client.once("a", "v1", work), UNFINISHED);
   assert.equal(await next, "done");
+});
+
+void test("a connection is work only while something is piped into it, and is never destroyed", PATIENT, async (t) => {
+  const server = http.createServer((_, response) => response.end("a")).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const address = { host: "127.0.0.1", port: (server.address() as AddressInfo).port };
+  const socket = connect(address);
+  const [response] = (await once(http.get(address), "response")) as [http.IncomingMessage];
+  t.after(() => {
+    socket.destroy();
+    server.close().closeAllConnections();
+  });
+  const client = new FakeCluster().client(PATIENT);
+  for (const result of [socket, response, process.stderr]) assert.equal(await client.record("a", () => result), result);
+  for (const end of [false, true]) {
+    const source = Readable.from([sleep(20, "\r\n")]);
+    await assert.rejects(
+      client.withLock("a", () => source.pipe(socket, { end })),
+      UNFINISHED,
+    );
+    assert.deepEqual([source.readableEnded, socket.writableFinished, socket.destroyed], [true, end, false]);
+  }
+  assert.deepEqual((await response.toArray()).map(String), ["a"]);
 });
