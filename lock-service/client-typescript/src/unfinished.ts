@@ -4,7 +4,7 @@
  */
 
 import { ChildProcess } from "node:child_process";
-import type { EventEmitter } from "node:events";
+import { EventEmitter } from "node:events";
 import { IncomingMessage, OutgoingMessage } from "node:http";
 import { Socket } from "node:net";
 import { finished, isReadable, isWritable, Readable, Writable } from "node:stream";
@@ -19,6 +19,8 @@ import { warn } from "./log.js";
 
 /** Deeper collections are not searched, because a result may refer to all of a program's state. */
 const MAX_DEPTH = 3;
+/** A collection with up to this many entries, such as a row, is cheaper to search again than to remember. */
+const SMALL = 32;
 /** Work that never ends keeps the lock, so a wait of this many milliseconds is reported. */
 const WARN_AFTER = 5000;
 const ITERATOR_HELPER: unknown = Object.getPrototypeOf([].values().drop(0));
@@ -100,7 +102,7 @@ class Parts {
   /** Also searches the values of promises that have been fulfilled. */
   async findUnfinished(value: unknown): Promise<Unfinished[]> {
     const found: object[] = [];
-    this.collect(value, MAX_DEPTH, false, found);
+    if (typeof value === "object" && value !== null) this.collect(value, MAX_DEPTH, false, found);
     this.hasFailedChild ||= found.some((each) => each instanceof ChildProcess && each.exitCode !== 0);
     const promises = found.filter(types.isPromise).filter((each) => this.isJob || !isCallFor(this.lock, each));
     const inPromises = await Promise.all(promises.map((each) => this.searchPromise(each)));
@@ -135,17 +137,17 @@ class Parts {
   }
 
   /** In a plain object, only promises count: a finished response often has a stream as its body. */
-  private collect(value: unknown, depth: number, isField: boolean, found: object[]): void {
-    if (typeof value !== "object" || value === null || this.seen.has(value)) return;
-    const isCollection = Array.isArray(value) || types.isSet(value) || types.isMap(value);
-    if (!isCollection && !isPlainObject(value)) {
-      if (isField && !types.isPromise(value)) return;
+  private collect(value: object, depth: number, isField: boolean, found: object[]): void {
+    if (types.isProxy(value) || this.seen.has(value)) return;
+    const isPlain = isPlainObject(value);
+    if (isPlain || Array.isArray(value) || types.isSet(value) || types.isMap(value)) {
+      if (depth === 0) return;
+      const { size, objects } = contentsOf(value, isPlain);
+      if (size > SMALL) this.seen.add(value);
+      for (const each of objects) this.collect(each, depth - 1, isField || isPlain, found);
+    } else if (types.isPromise(value) || (!isField && mayBeWork(value))) {
       this.seen.add(value);
       found.push(value);
-    } else if (depth > 0) {
-      this.seen.add(value);
-      const entries = isCollection ? entriesOf(value) : fieldsOf(value);
-      for (const each of entries) this.collect(each, depth - 1, isField || !isCollection, found);
     }
   }
 }
@@ -155,18 +157,46 @@ function isPlainObject(value: object): boolean {
   return prototype === Object.prototype || prototype === null;
 }
 
-function entriesOf(collection: unknown[] | ReadonlySet<unknown> | ReadonlyMap<unknown, unknown>): Iterable<unknown> {
-  return types.isMap(collection) ? [...collection.keys(), ...collection.values()] : collection;
+/** Calls no getters or overridden methods, because they could start work. */
+function contentsOf(container: object, isPlain: boolean): { size: number; objects: object[] } {
+  const contents = { size: 0, objects: [] as object[] };
+  const add = (value: unknown): void => {
+    contents.size += 1;
+    if (typeof value === "object" && value !== null) contents.objects.push(value);
+  };
+  if (isPlain) {
+    for (const key in container) add(dataAt(container, key));
+  } else if (Array.isArray(container)) {
+    for (let index = 0; index < container.length; index += 1) add(dataAt(container, index));
+  } else if (types.isSet(container)) {
+    Set.prototype.forEach.call(container, add);
+  } else {
+    for (const entry of Map.prototype.entries.call(container)) entry.forEach(add);
+  }
+  return contents;
 }
 
-/** Getters are not called, because they could start work. */
-function fieldsOf(object: object): unknown[] {
-  return Object.keys(object).map((key): unknown => Object.getOwnPropertyDescriptor(object, key)?.value);
+/** `__lookupGetter__` is several times faster than `Object.getOwnPropertyDescriptor`, but TypeScript does not declare it. */
+const findGetter = Reflect.get(Object.prototype, "__lookupGetter__") as (key: PropertyKey) => unknown;
+
+function dataAt(object: object, key: PropertyKey): unknown {
+  return findGetter.call(object, key) ? undefined : (object as Record<PropertyKey, unknown>)[key];
+}
+
+/** Rules out most objects cheaply, and before `instanceof Writable` reads one of their fields. */
+function mayBeWork(part: object): boolean {
+  return (
+    part instanceof EventEmitter || part instanceof ReadableStream || part instanceof WritableStream || isLazy(part)
+  );
+}
+
+function isLazy(part: object): boolean {
+  return types.isGeneratorObject(part) || Object.getPrototypeOf(part) === ITERATOR_HELPER;
 }
 
 /** Returns nothing if the part is no work, or has finished. */
 function describe(part: object): Unfinished | undefined {
-  if (types.isGeneratorObject(part) || Object.getPrototypeOf(part) === ITERATOR_HELPER) {
+  if (isLazy(part)) {
     const advice = "a generator or a lazy iterator: consume it, for example with `await Array.fromAsync(...)`";
     return { advice, end: () => (part as Generator).return(undefined) };
   }

@@ -173,3 +173,34 @@ void test("a connection is work only while something is piped into it, and is ne
   }
   assert.deepEqual((await response.toArray()).map(String), ["a"]);
 });
+
+void test("the search of a result runs none of the program's code", PATIENT, async () => {
+  const fail = (): never => assert.fail("the program's code was called");
+  const { proxy: revoked, revoke } = Proxy.revocable([], {});
+  revoke();
+  const parts = [
+    revoked,
+    { revoked },
+    Object.defineProperty([], 0, { enumerable: true, get: fail }),
+    Object.assign([1], { [Symbol.iterator]: fail }),
+    Object.assign(new Set([1]), { [Symbol.iterator]: fail, values: fail, forEach: fail }),
+    Object.assign(new Map([[1, 2]]), { keys: fail, values: fail, forEach: fail }),
+    Object.defineProperty(new Date(), "_writableState", { get: fail }),
+  ];
+  assert.equal(await new FakeCluster().client(PATIENT).record("a", () => parts), parts);
+});
+
+void test("large results may be deep, and refer to themselves", PATIENT, async () => {
+  const rows: object[] = [];
+  let deep: unknown[] = [];
+  for (let count = 0; count < 100_000; count += 1) {
+    deep = [deep];
+    rows.push({ rows, deep });
+  }
+  const client = new FakeCluster().client(PATIENT);
+  assert.equal(await client.withLock("a", () => rows), rows);
+  await assert.rejects(
+    client.withLock("a", () => Object.assign(rows, [{ sent: new Promise(setImmediate) }])),
+    UNFINISHED,
+  );
+});
