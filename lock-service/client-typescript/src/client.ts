@@ -191,10 +191,10 @@ export class Client {
    * `work` failed for another reason, `withLock` throws the error of `work` instead.
    *
    * `work` must await everything that it starts. If it returns a pending promise in a collection or a plain object, a
-   * generator, a lazy iterator, an open stream, or a running worker or child process, the client cancels what it can,
-   * keeps the lock until the rest has ended or the lock is lost, and throws `TypeError`. Plain objects are searched only
-   * for promises. A socket, an HTTP message or the standard output counts only while the work streams data through it.
-   * The types of libraries, such as an array of Drizzle's lazy queries, are not detected.
+   * generator, a lazy iterator, a timer, an open stream, or a running worker or child process, the client cancels what it
+   * can, keeps the lock until the rest has ended or the lock is lost, and throws `TypeError`. Plain objects are searched
+   * only for promises. A socket or the standard output counts only while data is piped into it. Proxies and the types of
+   * libraries, such as an array of Drizzle's lazy queries, are not searched.
    *
    * Locks are not reentrant. Requesting the same lock from inside `work` throws `LockHeldError` with the code
    * `already_held`, even in a function that you start without `await`. To let such a function wait for the lock, create

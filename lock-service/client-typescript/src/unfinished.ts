@@ -24,6 +24,13 @@ const SMALL = 32;
 /** Work that never ends keeps the lock, so a wait of this many milliseconds is reported. */
 const WARN_AFTER = 5000;
 const ITERATOR_HELPER: unknown = Object.getPrototypeOf([].values().drop(0));
+const TIMER: unknown = Object.getPrototypeOf(createClearedTimer());
+
+function createClearedTimer(): NodeJS.Timeout {
+  const timer = timers().setTimeout(() => undefined);
+  timers().clearTimeout(timer);
+  return timer;
+}
 
 /** The promises of the client's own calls, each with its unchecked argument `names`. */
 const lockCalls = new WeakMap<object, unknown>();
@@ -185,9 +192,13 @@ function dataAt(object: object, key: PropertyKey): unknown {
 
 /** Rules out most objects cheaply, and before `instanceof Writable` reads one of their fields. */
 function mayBeWork(part: object): boolean {
-  return (
-    part instanceof EventEmitter || part instanceof ReadableStream || part instanceof WritableStream || isLazy(part)
-  );
+  const isWebStream = part instanceof ReadableStream || part instanceof WritableStream;
+  return part instanceof EventEmitter || isWebStream || isLazy(part) || isPendingTimer(part);
+}
+
+/** Node.js has no public way to tell whether a timer has fired. */
+function isPendingTimer(part: object): part is NodeJS.Timeout {
+  return Object.getPrototypeOf(part) === TIMER && !(part as { _destroyed?: boolean })._destroyed;
 }
 
 function isLazy(part: object): boolean {
@@ -199,6 +210,9 @@ function describe(part: object): Unfinished | undefined {
   if (isLazy(part)) {
     const advice = "a generator or a lazy iterator: consume it, for example with `await Array.fromAsync(...)`";
     return { advice, end: () => (part as Generator).return(undefined) };
+  }
+  if (isPendingTimer(part)) {
+    return { advice: "a timer: await `setTimeout` of node:timers/promises", end: () => part.close() };
   }
   if (part instanceof ChildProcess && part.exitCode === null && part.signalCode === null) {
     return { advice: 'a running child process: write `await once(child, "exit")`', end: () => waitForChild(part) };

@@ -204,3 +204,15 @@ void test("large results may be deep, and refer to themselves", PATIENT, async (
     UNFINISHED,
   );
 });
+
+void test("a timer that has not fired is cancelled, unless it belongs to an object", PATIENT, async () => {
+  const client = new FakeCluster().client(PATIENT);
+  for (const start of [setTimeout, setInterval]) {
+    const work = (): unknown => start(() => assert.fail("it has fired"), 1);
+    await assert.rejects(client.lead("a", work), UNFINISHED);
+  }
+  const fired = setTimeout(ignore, 1);
+  await sleep(5);
+  const session = { expiry: setTimeout(ignore, TEST_TIMEOUT).unref() };
+  for (const result of [fired, session]) assert.equal(await client.record("a", () => result), result);
+});
