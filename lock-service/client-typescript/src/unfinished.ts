@@ -19,8 +19,8 @@ import { warn } from "./log.js";
 
 /** Deeper collections are not searched, because a result may refer to all of a program's state. */
 const MAX_DEPTH = 3;
-/** A collection with up to this many entries, such as a row, is cheaper to search again than to remember. */
-const SMALL = 32;
+/** A collection with fewer entries, such as a row, is cheaper to search again than to remember. */
+const LARGE = 32;
 /** Work that never ends keeps the lock, so a wait of this many milliseconds is reported. */
 const WARN_AFTER = 5000;
 const ITERATOR_HELPER: unknown = Object.getPrototypeOf([].values().drop(0));
@@ -100,6 +100,8 @@ class Parts {
   hasFailedChild = false;
   /** Collections may contain themselves, and promises may resolve to them. */
   private readonly seen = new Set<object>();
+  /** The prototypes of objects that cannot be work, such as dates or the rows of an ORM. */
+  private readonly dataTypes = new Set<unknown>();
 
   constructor(
     private readonly lock: Lock,
@@ -109,7 +111,7 @@ class Parts {
   /** Also searches the values of promises that have been fulfilled. */
   async findUnfinished(value: unknown): Promise<Unfinished[]> {
     const found: object[] = [];
-    if (typeof value === "object" && value !== null) this.collect(value, MAX_DEPTH, false, found);
+    this.collect(value, MAX_DEPTH, false, found);
     this.hasFailedChild ||= found.some((each) => each instanceof ChildProcess && each.exitCode !== 0);
     const promises = found.filter(types.isPromise).filter((each) => this.isJob || !isCallFor(this.lock, each));
     const inPromises = await Promise.all(promises.map((each) => this.searchPromise(each)));
@@ -144,61 +146,55 @@ class Parts {
   }
 
   /** In a plain object, only promises count: a finished response often has a stream as its body. */
-  private collect(value: object, depth: number, isField: boolean, found: object[]): void {
-    if (types.isProxy(value) || this.seen.has(value)) return;
-    const isPlain = isPlainObject(value);
-    if (isPlain || Array.isArray(value) || types.isSet(value) || types.isMap(value)) {
+  private collect(value: unknown, depth: number, isField: boolean, found: object[]): void {
+    if (typeof value !== "object" || value === null || types.isProxy(value)) return;
+    const prototype: unknown = Object.getPrototypeOf(value);
+    if (this.dataTypes.has(prototype) || this.seen.has(value)) return;
+    if (prototype === Object.prototype || prototype === null) {
       if (depth === 0) return;
-      const { size, objects } = contentsOf(value, isPlain);
-      if (size > SMALL) this.seen.add(value);
-      for (const each of objects) this.collect(each, depth - 1, isField || isPlain, found);
-    } else if (types.isPromise(value) || (!isField && mayBeWork(value))) {
+      let count = 0;
+      for (const key in value) {
+        if (++count === LARGE) this.seen.add(value);
+        this.collect(dataAt(value, key), depth - 1, true, found);
+      }
+    } else if (Array.isArray(value) || types.isSet(value) || types.isMap(value)) {
+      if (depth === 0) return;
+      const entries = entriesOf(value);
+      const { length } = entries;
+      if (length >= LARGE) this.seen.add(value);
+      for (let index = 0; index < length; index += 1) this.collect(dataAt(entries, index), depth - 1, isField, found);
+    } else if (!mayBeWork(value)) {
+      this.dataTypes.add(prototype);
+    } else if (!isField || types.isPromise(value)) {
       this.seen.add(value);
       found.push(value);
     }
   }
 }
 
-function isPlainObject(value: object): boolean {
-  const prototype: unknown = Object.getPrototypeOf(value);
-  return prototype === Object.prototype || prototype === null;
+/** Calls no overridden methods, because they could start work. */
+function entriesOf(collection: unknown[] | ReadonlySet<unknown> | ReadonlyMap<unknown, unknown>): unknown[] {
+  if (Array.isArray(collection)) return collection;
+  if (types.isSet(collection)) return [...(Set.prototype.values.call(collection) as Iterable<unknown>)];
+  return [...Map.prototype.entries.call(collection)].flat();
 }
 
-/** Calls no getters or overridden methods, because they could start work. */
-function contentsOf(container: object, isPlain: boolean): { size: number; objects: object[] } {
-  const contents = { size: 0, objects: [] as object[] };
-  const add = (value: unknown): void => {
-    contents.size += 1;
-    if (typeof value === "object" && value !== null) contents.objects.push(value);
-  };
-  if (isPlain) {
-    for (const key in container) add(dataAt(container, key));
-  } else if (Array.isArray(container)) {
-    for (let index = 0; index < container.length; index += 1) add(dataAt(container, index));
-  } else if (types.isSet(container)) {
-    Set.prototype.forEach.call(container, add);
-  } else {
-    for (const entry of Map.prototype.entries.call(container)) entry.forEach(add);
-  }
-  return contents;
-}
-
-/** `__lookupGetter__` is several times faster than `Object.getOwnPropertyDescriptor`, but TypeScript does not declare it. */
+/** `__lookupGetter__` is faster than `Object.getOwnPropertyDescriptor`, but TypeScript does not declare it. */
 const findGetter = Reflect.get(Object.prototype, "__lookupGetter__") as (key: PropertyKey) => unknown;
 
+/** Getters are not called, because they could start work. */
 function dataAt(object: object, key: PropertyKey): unknown {
   return findGetter.call(object, key) ? undefined : (object as Record<PropertyKey, unknown>)[key];
 }
 
-/** Rules out most objects cheaply, and before `instanceof Writable` reads one of their fields. */
+/** Depends only on the type. It rules out most objects before `instanceof Writable` reads one of their fields. */
 function mayBeWork(part: object): boolean {
-  const isWebStream = part instanceof ReadableStream || part instanceof WritableStream;
-  return part instanceof EventEmitter || isWebStream || isLazy(part) || isPendingTimer(part);
+  if (part instanceof EventEmitter || part instanceof ReadableStream || part instanceof WritableStream) return true;
+  return types.isPromise(part) || isLazy(part) || isTimer(part);
 }
 
-/** Node.js has no public way to tell whether a timer has fired. */
-function isPendingTimer(part: object): part is NodeJS.Timeout {
-  return Object.getPrototypeOf(part) === TIMER && !(part as { _destroyed?: boolean })._destroyed;
+function isTimer(part: object): part is NodeJS.Timeout & { readonly _destroyed?: boolean } {
+  return Object.getPrototypeOf(part) === TIMER;
 }
 
 function isLazy(part: object): boolean {
@@ -211,7 +207,8 @@ function describe(part: object): Unfinished | undefined {
     const advice = "a generator or a lazy iterator: consume it, for example with `await Array.fromAsync(...)`";
     return { advice, end: () => (part as Generator).return(undefined) };
   }
-  if (isPendingTimer(part)) {
+  // Node.js has no public way to tell whether a timer has fired.
+  if (isTimer(part) && !part._destroyed) {
     return { advice: "a timer: await `setTimeout` of node:timers/promises", end: () => part.close() };
   }
   if (part instanceof ChildProcess && part.exitCode === null && part.signalCode === null) {
@@ -262,7 +259,8 @@ async function endStream(stream: Stream): Promise<void> {
     return new Promise((resolve) => finished(stream as never, resolve as () => void));
   }
   if (isConnection(stream) || (!(stream instanceof Readable) && isBeingWritten(stream))) return waitForWrites(stream);
-  await new Promise((resolve) => finished(stream.destroy(), resolve));
+  stream.destroy();
+  await new Promise((resolve) => finished(stream, resolve));
 }
 
 function isBeingWritten(stream: Writable): boolean {
