@@ -50,6 +50,7 @@ class ThreadLimitTest {
                 case "renews" -> renews(client);
                 case "loses" -> loses(client, 3);
                 case "loses many" -> loses(client, 20);
+                case "loses again" -> losesAgain(client);
                 default -> acquires(client);
             }
         }
@@ -79,6 +80,22 @@ class ThreadLimitTest {
             locks.forEach(lock -> assertThrows(LockLostException.class, lock::close));
             setLimit(limit);
             eventually("the other listeners run", () -> told.get() == count);
+        }
+
+        private static void losesAgain(PalisadeClient client) throws Throwable {
+            var told = new AtomicInteger();
+            LockRequest request = client.lock("a").onLost(_ -> {
+                told.incrementAndGet();
+                NEVER.join();
+            });
+            for (int losses = 1; losses <= 2; losses++) {
+                HeldLock lock = request.acquire();
+                long limit = exhaustThreads(client);
+                lock.lease.lose("for a test");
+                int expected = losses;
+                eventually("the listener runs", () -> told.get() == expected);
+                setLimit(limit);
+            }
         }
 
         private static void acquires(PalisadeClient client) throws Throwable {
@@ -157,7 +174,7 @@ class ThreadLimitTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"loses", "loses many"})
+    @ValueSource(strings = {"loses", "loses many", "loses again"})
     void each_loss_is_reported_although_the_listeners_block(String scenario) throws Exception {
         try (var nodes = new ScriptedNodes(1, _ -> GRANT)) {
             run(scenario, nodes.urls.getFirst());

@@ -299,8 +299,7 @@ class Lease {
         }
         // The listener and the observer each get a thread, so that they may block and use the client.
         if (lost != null) {
-            Runnable call = () -> Callbacks.callSafely("the onLost listener", lost, error);
-            lossListener = CompletableFuture.runAsync(call, cluster.threads.listeners);
+            lossListener = cluster.threads.startListener(() -> Callbacks.callSafely("the onLost listener", lost, error));
         }
         cluster.threads.observers.execute(() -> reporter.reportLossAfter(lossListener, lostAt, error));
         cluster.warn(error.getMessage());

@@ -2,12 +2,14 @@ package palisade.client;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 
 /**
  * The background threads of one client.
@@ -30,6 +32,7 @@ final class Threads {
 
     private final List<ThreadPoolExecutor> spares = new ArrayList<>();
     private final ThreadPoolExecutor spareListeners = pool("palisade-spare-listener", 1, ALL);
+    private final AtomicInteger unfinishedListeners = new AtomicInteger();
     private final ThreadPoolExecutor log = spare("palisade-log", 1, MAX_QUEUED_WARNINGS);
 
     final Executor renewals = either(onDemand, spare("palisade-spare-renewal", 1, ALL));
@@ -39,7 +42,7 @@ final class Threads {
     final Executor healthChecks = either(onDemand, spare("palisade-spare-health", 1, ALL));
     final Executor releases =
             either(pool("palisade-release", Cluster.MAX_PARALLEL_REQUESTS, ALL), spare("palisade-spare-release", 1, ALL));
-    final Executor listeners = either(onDemand, spareListeners);
+    private final Executor listeners = either(onDemand, spareListeners);
     final Executor observers = either(onDemand, log);
     final Executor warnings = task -> log.execute(guarded(task));
 
@@ -82,11 +85,11 @@ final class Threads {
         spares.forEach(Threads::keepStarted);
     }
 
-    /** The same for this number of listeners, each of which may block. */
+    /** The same for this number of listeners, each of which may block, besides those that have not returned yet. */
     void reserveListeners(int count) {
         int before = spareListeners.getCorePoolSize();
         try {
-            resizeListeners(Math.clamp(count, before, MAX_SPARE_LISTENERS));
+            resizeListeners(Math.clamp(count + unfinishedListeners.get(), before, MAX_SPARE_LISTENERS));
             keepStarted(spareListeners);
         } catch (OutOfMemoryError noThread) {
             resizeListeners(before); // A pool with a missing thread tries to start it, instead of using the others.
@@ -113,6 +116,11 @@ final class Threads {
         spares.forEach(pool -> pool.allowCoreThreadTimeOut(true));
         spareListeners.allowCoreThreadTimeOut(true);
         resizeListeners(1);
+    }
+
+    CompletableFuture<Void> startListener(Runnable listener) {
+        unfinishedListeners.incrementAndGet();
+        return CompletableFuture.runAsync(listener, listeners).whenComplete((_, _) -> unfinishedListeners.decrementAndGet());
     }
 
     /** Gives each listener that waits behind blocked ones a new thread, if that has become possible. */
