@@ -164,6 +164,17 @@ class GatewaysTest {
     }
 
     @Test
+    void the_jvms_proxy_counts_for_an_own_http_client_without_one() throws Exception {
+        try (var plain = HttpClient.newHttpClient()) {
+            client("localhost").token("sesame").httpClient(plain).build().close(); // By default, the JVM exempts this machine.
+        }
+        ProxySelector.setDefault(ProxySelector.of(InetSocketAddress.createUnresolved("p", 1)));
+        try (var proxied = HttpClient.newHttpClient()) {
+            assertThrows(IllegalArgumentException.class, () -> client("localhost").token("sesame").httpClient(proxied).build());
+        }
+    }
+
+    @Test
     void the_jvms_proxy_is_used_if_no_direct_connection_can_be_made() throws Exception {
         List<SocketChannel> queued = new ArrayList<>();
         try (var full = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {

@@ -1,6 +1,8 @@
 package palisade.client;
 
-import java.net.http.HttpClient;
+import java.net.Proxy;
+import java.net.ProxySelector;
+import java.net.URI;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
@@ -54,19 +56,26 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
     private static List<Node> nodes(List<Endpoint> endpoints, PalisadeClient.Builder options, boolean hasCa, boolean hasToken,
             Cluster login) {
         boolean hasSecret = hasToken || options.headers.keySet().stream().anyMatch("authorization"::equalsIgnoreCase);
-        boolean hasProxy = options.proxy != null || options.httpClient != null && options.httpClient.proxy()
-                .filter(selector -> selector != HttpClient.Builder.NO_PROXY).isPresent();
         return endpoints.stream().map(endpoint -> {
             String scheme = endpoint.scheme() != null ? endpoint.scheme()
                     : hasCa || options.sslContext != null ? "https" : login.schemeOf(endpoint);
             boolean mustStayLocal = scheme == null && hasSecret;
-            if (mustStayLocal && (hasProxy || !endpoint.isLoopback())) {
+            if (mustStayLocal && (!endpoint.isLoopback() || hasProxy(options, endpoint))) {
                 throw new IllegalArgumentException(
                         "endpoint `%1$s` has no scheme: write https://%1$s, or http://%1$s to send the access token unencrypted"
                                 .formatted(endpoint.host() + ":" + endpoint.port()));
             }
             return new Node(scheme != null ? scheme : "http", endpoint.host(), endpoint.port(), mustStayLocal);
         }).toList();
+    }
+
+    private static boolean hasProxy(PalisadeClient.Builder options, Endpoint endpoint) {
+        if (options.httpClient == null) {
+            return options.proxy != null;
+        }
+        ProxySelector selector = options.httpClient.proxy().orElseGet(ProxySelector::getDefault);
+        URI url = URI.create("http://" + endpoint.host() + ":" + endpoint.port());
+        return selector != null && selector.select(url).stream().anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT);
     }
 
     private static String variable(Map<String, String> environment, String name) {
