@@ -13,7 +13,7 @@ import java.util.concurrent.locks.Lock;
  *
  * <p>The holder is a thread. All objects that one client has made for one name are the same lock: a thread can lock one
  * and unlock another. Other threads wait in the cluster's queue, as other processes do, and like those they can get the
- * lock after its holder has lost it.
+ * lock after its holder has lost it. After a loss, {@link #token} and each {@link #unlock} throw {@link LockLostException}.
  *
  * <p>The methods that lock throw {@link UnavailableException} if no node answers, {@link RefusedException} if the
  * cluster rejects the request, and {@link LockLostException} if the thread has lost the lock and not yet unlocked it.

@@ -14,8 +14,9 @@ public interface Job<E extends Exception> {
      * A job that has a value, such as {@code lock -> pool.submit(task).get()}. The client checks that the value is not
      * unfinished or failed work, which it could not see in a plain {@code Job}.
      *
-     * <p>Java chooses this type for every lambda without braces. So if you call a {@code void} method, write
-     * <code>lock -&gt; { work(); }</code>.
+     * <p>Java chooses this type for every lambda without braces. So for a {@code void} method, javac reports "void cannot be
+     * converted to Object": write <code>lock -&gt; { work(); }</code>. A variable of type {@code Job} drops the value of its
+     * lambda, so declare it with this type.
      *
      * @param <E> the checked exception of the work, if it has one
      */

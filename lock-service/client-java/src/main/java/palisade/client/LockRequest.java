@@ -283,7 +283,8 @@ public final class LockRequest {
      * logs a warning.
      *
      * @throws LockHeldException if the locks do not become free in time
-     * @throws UnavailableException if no node answers, or the timeout ends during the wait after a restore
+     * @throws UnavailableException if no node answers, the timeout ends during the wait after a restore, or the process cannot
+     *     start the threads that renew the lock and report its loss
      * @throws RefusedException if the cluster rejects the request
      * @throws InterruptedException if the thread is interrupted
      */
@@ -521,8 +522,12 @@ public final class LockRequest {
      *
      * <p>The work must not return an unfinished {@code Future}, {@code CompletionStage}, {@code Thread} or
      * {@code Process}, or a {@code Stream}, not even inside an array or one of the JDK's containers. If it does, this method
-     * keeps the lock until that work has ended, and then throws. If the lock is lost or the thread is interrupted meanwhile, it
-     * cancels, interrupts or terminates that work, and lets the lease expire. {@code once}, {@code record} and {@code lead} do the same.
+     * closes streams, cancels scheduled tasks that are not due, keeps the lock until the other work has ended, and then throws.
+     * It cannot see a task that the work starts but does not return. {@code once}, {@code record} and {@code lead} do the same.
+     *
+     * <p>If the lock is lost or the thread is interrupted during that wait, the client reports a loss, cancels, interrupts or
+     * terminates the returned work, and lets the lease expire. Java cannot interrupt the task of a {@code CompletableFuture}, so
+     * stop it from {@link #onLost}.
      *
      * @throws IllegalArgumentException if the work has returned unfinished work
      * @throws LockLostException after the work, if the lock was lost: somebody else may have held it since
@@ -544,6 +549,8 @@ public final class LockRequest {
      * or the client cannot detect the interrupt.
      *
      * <p>The job history records only the class of an exception. To store a message, throw a {@link JobException}.
+     *
+     * <p>If javac reports "void cannot be converted to Object", add braces: <code>lock -&gt; { work(); }</code>.
      *
      * @return true if this call has done the run, and false if the run had already succeeded
      * @throws RunFailedException if the run gets no further attempt
@@ -572,6 +579,8 @@ public final class LockRequest {
     /**
      * The same for a job that has a value. The attempt fails if the value is {@linkplain #call unfinished work}, a
      * {@code Future} that has failed, or a {@code Process} whose exit status is not 0.
+     *
+     * <p>If javac reports "void cannot be converted to Object", add braces: <code>lock -&gt; { work(); }</code>.
      */
     @SuppressWarnings("overloads") // It is the more specific one, so no call is ambiguous.
     public <E extends Exception> boolean once(String run, Job.WithValue<E> job) throws E, InterruptedException {
@@ -583,7 +592,11 @@ public final class LockRequest {
         JobRunner.run(asJob("record(...)", job).acquire(), job);
     }
 
-    /** The same for a job that has a value, which is checked as in {@link #once(String, Job.WithValue)}. */
+    /**
+     * The same for a job that has a value, which is checked as in {@link #once(String, Job.WithValue)}.
+     *
+     * <p>If javac reports "void cannot be converted to Object", add braces: <code>lock -&gt; { work(); }</code>.
+     */
     @SuppressWarnings("overloads")
     public <E extends Exception> void record(Job.WithValue<E> job) throws E, InterruptedException {
         record((Job<E>) job);

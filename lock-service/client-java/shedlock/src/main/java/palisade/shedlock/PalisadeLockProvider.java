@@ -30,6 +30,9 @@ import palisade.client.PalisadeException;
  * exception. Log errors inside the job. A second {@code unlock} does nothing, whereas ShedLock's contract asks for
  * {@code IllegalStateException}.
  *
+ * <p>A cluster outage between two runs extends {@code lockAtLeastFor}, so every instance may skip the next run.
+ * {@code palisade force-release NAME --now} frees the lock.
+ *
  * <p>With a {@code lockAtLeastFor} above 1 h, every invocation throws {@code LockException}, unless you increase the
  * nodes' {@code lock_delay_max_ms}. {@code LockExtender} and {@code KeepAliveLockProvider} are not supported. The
  * client renews the lock, so choose a long {@code lockAtMostFor} instead.
