@@ -127,7 +127,7 @@ class Ends(unittest.TestCase):
         clock, counts = [0.0], iter([5, 4, 4, 3, 9, 3, 2])
         with (
             mock.patch.object(_keeper, "now", lambda: clock[0]),
-            mock.patch.object(_keeper, "_count_releases", lambda: next(counts)),
+            mock.patch.object(_keeper, "_unwanted_leases", lambda: [mock.Mock(stopped_at=0.0)] * next(counts)),
             self.assertLogs("palisade") as logs,
         ):
             for _ in _keeper.pauses_until_finished():
