@@ -152,7 +152,7 @@ func New(config Config) (*Client, error) {
 	}
 	nodes, err := newNodes(config.Endpoints, schemeRule{
 		hasCA: config.CA != "", hasProxy: config.Proxy != "", saved: saved.endpoints,
-		hasCredentials: bearer.current() != "" || headers.Get("Authorization") != "",
+		hasCredentials: bearer.current() != "" || len(headers.Values("Authorization")) > 0,
 	})
 	if err != nil {
 		return nil, err

@@ -243,3 +243,11 @@ func TestCloseEndsTheSearchForTheLeader(t *testing.T) {
 		t.Error("the health check still runs")
 	}
 }
+
+func TestEachValueOfAnAuthorizationHeaderNeedsAScheme(t *testing.T) {
+	headers := http.Header{"authorization": {"", "Bearer sesame"}}
+	_, err := palisade.New(palisade.Config{Endpoints: []string{"node.invalid:7101"}, Headers: headers})
+	if err == nil || !strings.Contains(err.Error(), "has no scheme") {
+		t.Fatal(err)
+	}
+}
