@@ -175,9 +175,13 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             with await self.async_lock().acquire():
                 pass
 
-        for mistake in (awaits, enters_async, enters_blocking):
+        async def enters_in_another_thread() -> None:
+            with await asyncio.to_thread(self.lock().acquire):
+                pass
+
+        for mistake in (awaits, enters_async, enters_blocking, enters_in_another_thread):
             with self.subTest(mistake.__name__), self.assertLogs("palisade") as logs:
-                with self.assertRaisesRegex(TypeError, "AsyncClient"):
+                with self.assertRaisesRegex((TypeError, RuntimeError), "AsyncClient|single-use"):
                     await mistake()
                 await asyncio.to_thread(self.assert_becomes_free)
                 eventually("it is logged", lambda logs=logs: f"{self.name} is released" in str(logs.output))
@@ -204,15 +208,15 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         await plain.release()
         self.assert_becomes_free()
 
-    async def test_another_thread_or_task_can_take_a_handle_over(self) -> None:
-        with await asyncio.to_thread(self.lock().acquire) as lock:
-            self.assertEqual(self.client.fence(self.name, lock.token), "current")
-        await asyncio.to_thread(enter, handle := self.lock().acquire())
-        self.assertRaisesRegex(RuntimeError, "not reentrant", handle.release)
-        await asyncio.ensure_future(enter_async(handle := await self.async_lock().acquire()))
-        with self.assertRaisesRegex(RuntimeError, "not reentrant"):
-            await handle.release()
-        self.assert_becomes_free()
+    async def test_with_of_another_thread_or_task_leaves_the_lock_to_its_holder(self) -> None:
+        lock = self.lock().acquire()
+        await asyncio.to_thread(self.assertRaisesRegex, RuntimeError, "single-use", lock.__enter__)
+        lock.release()
+        lock = await self.async_lock().acquire()
+        with self.assertRaisesRegex(RuntimeError, "single-use"):
+            await asyncio.ensure_future(lock.__aenter__())
+        lock.check()
+        await lock.release()
 
     async def test_with_of_another_thread_or_task_leaves_the_lock_to_the_block_that_has_it(self) -> None:
         with (handle := self.lock().acquire()):

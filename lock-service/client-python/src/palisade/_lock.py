@@ -32,7 +32,7 @@ Lost = Callable[[LockLost], object]
 
 SINGLE_USE = (
     "a lock object is single-use, and locks are not reentrant: call client.lock(...) for each use; "
-    "to release a lock at the end of a block, write `with lock.acquire():`"
+    "to release a lock at the end of a block, write `with lock.acquire():` in the thread or task that acquires it"
 )
 RELEASED_BY_WITH = (
     "locks are not reentrant: a `with` on the result of acquire() has already released this lock; "
@@ -180,7 +180,7 @@ class Lock(BaseLock):
     def acquire(self) -> Lock:
         """Waits for the lock. Raises `LockHeld` if it does not become free within the `timeout` of `Client.lock`.
 
-        Returns a handle, which has the methods of the lock. Any thread can also use it in one `with` statement, whose
+        Returns a handle, which has the methods of the lock. The thread can also use it in one `with` statement, whose
         end releases the lock, as in `with lock.acquire():`. After that, the handle's `release` raises `RuntimeError`.
         """
         self._begin_acquire(threading.current_thread())
@@ -504,6 +504,10 @@ class _Handle(BaseLock):
         self._entered = threading.Lock()  # The first `with` locks it, and nothing unlocks it.
 
     def _enter(self, caller: object) -> None:
+        # `gather` and `shield` acquire the lock in a task of its own.
+        if caller is not self._owner and not (isinstance(self._owner, asyncio.Task) and self._owner.done()):
+            self._lease.is_misused = True  # The statement may have the only reference.
+            raise RuntimeError(SINGLE_USE)
         if not (self._lease.is_wanted and self._entered.acquire(blocking=False)):
             raise RuntimeError(SINGLE_USE)
         self._owner = self._lease.caller = caller
