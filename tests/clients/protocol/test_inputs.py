@@ -85,7 +85,7 @@ def test_endpoints_are_read_from_an_argument_and_a_variable(inputs: Inputs) -> N
 
 
 def test_scheme_is_chosen_so_that_no_access_token_is_sent_unencrypted_by_default(inputs: Inputs) -> None:
-    settings = {
+    settings: dict[str, Json] = {
         "ca": {"ca": inputs.user.nodes.use_tls()[0]},
         "token": {"token_file": inputs.save(b"sesame")},
         "proxy": {"proxy": "http://proxy:3128"},
