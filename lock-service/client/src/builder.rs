@@ -19,15 +19,14 @@ use crate::renewal_loop::RenewalLoops;
 use crate::resolver::resolver;
 use crate::transport::Transport;
 use crate::{
-    BootClock, Client, Clock, Endpoint, Error, Exchange, StoredCluster, StoredClusters,
-    parse_endpoints, tls,
+    BootClock, Client, Clock, Endpoint, Error, Exchange, StoredClusters, parse_endpoints, tls,
 };
 
 /// The settings of a [`Client`].
 pub struct ClientBuilder {
     endpoints: Vec<String>,
-    /// The saved login that has provided defaults.
-    login: Option<StoredCluster>,
+    /// The endpoints of the saved login that has provided defaults.
+    saved_endpoints: Vec<String>,
     request_timeout: Duration,
     attempt_timeout: Duration,
     bearer_token: Option<BearerToken>,
@@ -54,7 +53,7 @@ impl Default for ClientBuilder {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
-            login: None,
+            saved_endpoints: Vec::new(),
             request_timeout: Duration::from_millis(DEFAULT_REQUEST_TIMEOUT_MS),
             attempt_timeout: Duration::from_secs(1),
             bearer_token: None,
@@ -257,7 +256,7 @@ impl ClientBuilder {
                 None => self.authorities_pem = stored.and_then(|it| Some(it.ca.clone()?.into())),
             }
         }
-        self.login = stored.cloned();
+        self.saved_endpoints = stored.map(|it| it.endpoints.clone()).unwrap_or_default();
         Ok(self)
     }
 
@@ -276,7 +275,8 @@ impl ClientBuilder {
         let mut endpoints = Vec::new();
         for list in &self.endpoints {
             for endpoint in parse_endpoints(list)? {
-                endpoints.push(endpoint.with_scheme(settings, self.login.as_ref())?);
+                let endpoint = endpoint.with_scheme(settings, &self.saved_endpoints);
+                endpoints.push(endpoint.map_err(|error| Error::SetUp(error.to_string()))?);
             }
         }
         Ok(endpoints)

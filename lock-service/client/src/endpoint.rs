@@ -5,9 +5,7 @@ use std::str::FromStr;
 
 use hyper::http::uri::Authority;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT};
-use user_input::{SchemeSettings, split_list, unquote};
-
-use crate::{Error, StoredCluster};
+use user_input::{MissingScheme, SchemeSettings, split_list, unquote};
 
 /// Where a cluster started by `palisaded dev` listens.
 pub const DEFAULT_ENDPOINTS: &str =
@@ -35,24 +33,22 @@ impl Endpoint {
         url == self.0 || adds_scheme(url, &self.0) || adds_scheme(&self.0, url)
     }
 
-    /// Adds a scheme if there is none. Unless there is a CA, that is the scheme in the saved `login`.
+    /// Adds a scheme if there is none. Unless there is a CA, that is its scheme among the endpoints of the `saved` login.
     #[doc(hidden)]
     pub fn with_scheme(
         &self,
         settings: SchemeSettings,
-        login: Option<&StoredCluster>,
-    ) -> Result<Self, Error> {
+        saved: &[String],
+    ) -> Result<Self, MissingScheme> {
         if self.0.contains("://") {
             return Ok(self.clone());
         }
-        let mut saved = login.into_iter().flat_map(|it| &it.endpoints);
-        match saved.find(|url| self.matches(url) && url.contains("://")) {
-            Some(url) if !settings.has_ca => Ok(url.parse()?),
-            _ => match settings.scheme_of(&self.0) {
-                Ok(scheme) => Ok(Self(format!("{scheme}://{self}"))),
-                Err(error) => Err(Error::SetUp(error.to_string())),
-            },
-        }
+        let is_saved = |scheme: &&str| saved.contains(&format!("{scheme}://{self}"));
+        let scheme = match ["https", "http"].into_iter().find(is_saved) {
+            Some(scheme) if !settings.has_ca => scheme,
+            _ => settings.scheme_of(&self.0)?,
+        };
+        Ok(Self(format!("{scheme}://{self}")))
     }
 
     /// The host name or IP address. An IPv6 address is in brackets.

@@ -151,13 +151,11 @@ impl Connection {
 
     /// Call this once the access token and the CA are known.
     pub(crate) fn choose_schemes(&mut self, login: Option<&StoredCluster>) -> anyhow::Result<()> {
-        let saved = login
-            .iter()
-            .flat_map(|it| &it.endpoints)
-            .map(String::as_str);
-        let mut written = self.endpoints.iter().map(Endpoint::as_str).chain(saved);
-        self.allows_plain_http = written.any(|it| it.starts_with("http://"));
-        drop(written);
+        let saved = login.map_or(&[][..], |it| &it.endpoints);
+        let given = self.endpoints.iter().map(Endpoint::as_str);
+        self.allows_plain_http = given
+            .chain(saved.iter().map(String::as_str))
+            .any(|it| it.starts_with("http://"));
         let mut headers = self.gateway.headers()?.into_iter();
         let settings = SchemeSettings {
             has_ca: self.authorities.is_some(),
@@ -170,10 +168,10 @@ impl Connection {
             ..settings
         };
         for endpoint in &mut self.endpoints {
-            let safe = endpoint.with_scheme(with_token, login);
+            let safe = endpoint.with_scheme(with_token, saved);
             self.endpoints_to_pass_on
                 .push(safe.unwrap_or_else(|_| endpoint.clone()));
-            *endpoint = endpoint.with_scheme(settings, login)?;
+            *endpoint = endpoint.with_scheme(settings, saved)?;
         }
         Ok(())
     }
