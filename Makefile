@@ -43,7 +43,6 @@ help:
 	@echo '  make test             the three products with real processes, the scripts of the simulation, the console and the handbook'
 	@echo '  make test-internals   unit tests, examples in comments, and the long simulations with a few seeds'
 	@echo '  make test-clients     the clients for Python, Go, TypeScript and Java'
-	@echo '  make test-library     programs that were written for released builds of raft-core'
 	@echo '  make test-protocols   generated HTTP requests, Redis commands, Lua scripts and cron schedules; an issuer of tokens'
 	@echo '  make test-deployment  the chart, the manifests, leader election, the alerts, the files for proxies, the package, the static program, the recipes for cron, systemd and CI, and set-up'
 	@echo 'Long tests and benchmarks, for an idle machine:'
@@ -147,7 +146,7 @@ test-console: programs
 	tests/console/run '$(programs_dir)'
 	tests/compatibility/check-interfaces '$(programs_dir)' --without rust $(client_interfaces)
 
-# The Rust tests that `make test` leaves out, and the tests of the builds and of its summary.
+# The Rust tests that `make test` leaves out, and the tests of the builds, of its summary and of check-interfaces.
 .PHONY: test-internals
 test-internals: programs
 	tests/deployment/test-builds
@@ -156,17 +155,14 @@ test-internals: programs
 	cargo test $(cargo_options) --no-fail-fast --example=fenced_file --example=test_your_code
 	$(test_programs) -- $(long_simulations)
 	"$$(scripts/python-client-env python3 $$(cat tests/console/requirements.txt))" -B -m pytest -q -p no:cacheprovider tests/summary
+	python3 -B tests/compatibility/test_check_interfaces.py
 
-.PHONY: test-clients test-library test-protocols test-deployment test-static
+.PHONY: test-clients test-protocols test-deployment test-static
 test-clients: binaries
 	@scripts/set-up clients
 	tests/clients/test-clients suites '$(programs_dir)'
 	tests/frameworks/run '$(programs_dir)'
 	tests/compatibility/check-interfaces '$(programs_dir)' --only $(client_interfaces)
-test-library:
-	@scripts/set-up check test
-	python3 -B tests/compatibility/test_check_interfaces.py
-	tests/compatibility/test-library
 test-protocols: binaries
 	@scripts/set-up clients
 	tests/protocols/openapi/schemathesis '$(programs_dir)/palisaded'

@@ -1,4 +1,4 @@
-"""Changes a small Rust library, and tests which changes check-interfaces refuses. `make test-library` runs it."""
+"""Changes a small Rust library, and tests which changes check-interfaces refuses. `make test-internals` runs it."""
 
 from __future__ import annotations
 
