@@ -64,6 +64,7 @@ ACCEPTED = [
     ("fn apply", "const LIMIT: u8 = 0; fn stop(&self) {} fn apply"),
     ("apply(&self);", "apply(&self) {}"),
     ("pub trait", "pub trait Clock { fn now(&self); } pub trait"),
+    ("pub trait", "pub struct New { pub x: u8 } pub trait"),
 ]
 
 
@@ -81,12 +82,12 @@ class RustChanges(unittest.TestCase):
         return set(checker.list_shapes(self.folder / "doc/sample.json", checker.REQUIRED))
 
     def check_change(self, old: str, new: str) -> tuple[list[bool], str]:
-        """Whether `make interfaces` and the check after it pass, and their complaints."""
+        """Whether the check and `make interfaces` pass, and their complaints."""
         self.assertEqual(RELEASED.count(old), 1)
         checker.list_file("rust").write_text("\n".join(self.released))
         found = self.list_library(RELEASED.replace(old, new))
         with redirect_stderr(io.StringIO()) as complaints, redirect_stdout(io.StringIO()):
-            passes = [checker.check("rust", found, write) for write in (True, False)]
+            passes = [checker.check("rust", found, write) for write in (False, True)]
         return passes, complaints.getvalue()
 
     def test_check_refuses_what_breaks_programs(self) -> None:
@@ -101,11 +102,30 @@ class RustChanges(unittest.TestCase):
             with self.subTest(new):
                 self.assertEqual(self.check_change(old, new), ([True, True], ""))
 
-    def test_check_suggests_non_exhaustive_for_a_new_type(self) -> None:
-        checker.list_file("rust").write_text("\n".join(self.released))
-        with redirect_stderr(io.StringIO()) as complaints:
-            self.assertFalse(checker.check("rust", self.list_library(RELEASED + "pub struct New;"), False))
-        self.assertIn("New {}` can never grow; mark it `#[non_exhaustive]`", complaints.getvalue())
+    def test_new_name_is_listed_only_at_a_release(self) -> None:
+        file = checker.list_file("rust")
+        file.write_text("\n".join(self.released))
+        found = self.list_library(RELEASED + "pub struct New;")
+        for write, expected in ((False, self.released), (True, found)):
+            with redirect_stdout(io.StringIO()):
+                self.assertTrue(checker.check("rust", found, write))
+            self.assertEqual(set(file.read_text().splitlines()), expected)
+
+    def test_release_does_not_hide_a_break(self) -> None:
+        self.check_change("Green", "Green, Blue")
+        self.assertEqual(set(checker.list_file("rust").read_text().splitlines()), self.released)
+
+    def test_api_items_count_only_if_the_client_leads_to_them(self) -> None:
+        for_users = {
+            "pub fn lock_client::Client::status(&self) -> lock_api::Status",
+            "pub lock_api::Status::leader: lock_api::NodeId",
+            "impl core::fmt::Display for lock_api::NodeId",
+            "pub use lock_client::Owner",
+            "pub struct lock_api::Owner(_)",
+            "pub struct raft_core::Config",
+        }
+        for_the_server = {"pub struct lock_api::Vote", "pub lock_api::Vote::node: lock_api::NodeId"}
+        self.assertEqual(checker.without_server_items(for_users | for_the_server), for_users)
 
 
 if __name__ == "__main__":
