@@ -52,8 +52,8 @@ help:
 	@echo '  make package-test     installs the optimised package in an empty system'
 	@echo '  make bench-peers      compares Palisade with PostgreSQL and etcd on this machine, and writes docs/performance.md'
 	@echo '  make bench-fleet      finds how many idle clients survive a failover, for Palisade and etcd; needs root'
-	@echo 'Record what must keep working:'
-	@echo '  make interfaces       adds new commands, fields and functions to the lists'
+	@echo 'At a release, record what must keep working:'
+	@echo '  make interfaces       lists the documented commands, fields and functions of this commit'
 	@echo '  make stored-data      adds data of this commit to those that later builds must open'
 
 .PHONY: set-up
@@ -203,34 +203,12 @@ bench-fleet:
 	$(if $(PROGRAMS),,$(MAKE) build)
 	tests/benchmarks/fleet/run '$(or $(PROGRAMS),$(programs_dir))' $(OPTIONS)
 
+# These two are for a commit that is released.
 .PHONY: interfaces
 interfaces: programs
 	@scripts/set-up check clients
 	tests/compatibility/check-interfaces '$(programs_dir)' --write
 
-# For a commit that is released.
 .PHONY: stored-data
 stored-data: programs
 	PATH="$(programs_dir):$$PATH" tests/compatibility/stored-data make "tests/compatibility/stored/$$(git rev-parse --short HEAD).tar.gz"
-
-# The names that the handbooks of earlier releases give to campaigns.
-earlier_names = attack find-old-bugs fuzz jepsen simulate soak test-kubernetes test-operations test-redis-programs \
-    test-speed test-upgrade
-.PHONY: $(earlier_names) find-bugs
-find-bugs: programs
-	$(seed) PALISADE_SIMULATION_FAULTS=any tests/campaigns/planted-bugs/run simulation $(BUG)
-$(earlier_names): export CAMPAIGN_LENGTH ?= 5
-$(earlier_names): set-up
-	$(seed) $(if $(FROM),UPGRADE_FROM='$(FROM)') $(if $(SECONDS),FUZZ_SECONDS='$(SECONDS)') \
-	    $(if $(SIMULATIONS),PALISADE_CASES='$(SIMULATIONS)') tests/campaigns/run $(parts)
-attack: parts = attacks
-find-old-bugs: parts = old-bugs
-fuzz: parts = fuzzing
-jepsen: parts = workloads
-simulate: parts = simulations
-soak: parts = simulations power-cuts workloads
-test-kubernetes: parts = kubernetes
-test-operations: parts = recoveries nights
-test-redis-programs: parts = redis-programs
-test-speed: parts = speed
-test-upgrade: parts = upgrade
