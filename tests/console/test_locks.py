@@ -141,19 +141,6 @@ def test_events_omit_what_the_history_shows(cluster: ConsoleCluster, page: Page)
     expect(page.locator(".events td:last-child")).to_have_text(["ivan released it", "ivan got it"])
 
 
-def test_older_node_without_histories(cluster: ConsoleCluster, page: Page) -> None:
-    cluster.finish("monthly", cluster.start_job("monthly", "dave"), "succeeded")
-    visit(page, "/#/job/monthly", cluster.admin)
-    history = page.get_by_role("heading", name="History")
-    expect(history).to_be_visible()
-    unknown = f"{cluster.nodes['a'].url}/v1/unknown"
-    page.route(re.compile("/console/jobs?"), lambda route: route.continue_(url=unknown))
-    expect(history).to_be_hidden()
-    expect_texts(page, "It is free.", "dave got it")
-    follow(page, "Jobs")
-    expect_texts(page, "This node has an older version")
-
-
 def test_every_view_fits_on_a_phone(cluster: ConsoleCluster, page: Page) -> None:
     long, width = "x" * 200, 360
     cluster.acquire("long", long)

@@ -219,14 +219,6 @@ async function getHistory() {
   };
 }
 
-/** Reads about jobs. A node of an older version does not know these routes, and the result is `null`. */
-function getIfKnown(path) {
-  return get(path).catch((error) => {
-    if (error.status === 404) return null;
-    throw error;
-  });
-}
-
 // Events
 
 let stream = null;
@@ -286,7 +278,7 @@ async function read(own) {
           const event = JSON.parse(field('data'));
           remember(event);
           const isNew = !isPast(event.position);
-          // A node of an older version sends no dates.
+          // A node has no date for an event that it got while it started, or in a snapshot.
           if (isNew) event.unix_ms ??= Date.now();
           state.events.unshift(event);
           if (isNew) arrived += 1;
@@ -338,7 +330,7 @@ const VIEWS = {
       [...answer.holders, ...answer.queue].forEach(remember);
       const inspect = (holder) => get(`/v1/leases/${holder.lease_id}?consistency=stale`).catch(() => null);
       answer.leases = await Promise.all(answer.holders.slice(0, MAX_HOLDERS).map(inspect));
-      answer.history = await getIfKnown(`/console/job?lock=${encode(name)}`);
+      answer.history = await get(`/console/job?lock=${encode(name)}`);
       return answer;
     },
     draw: drawLock,
@@ -346,7 +338,7 @@ const VIEWS = {
   jobs: {
     title: 'Jobs',
     every: 5000,
-    load: async () => await getIfKnown(`/console/jobs?text=${encode(searched())}`) ?? { rows: [], isUnknown: true },
+    load: () => get(`/console/jobs?text=${encode(searched())}`),
     draw: drawJobs,
   },
   leases: {
@@ -526,7 +518,7 @@ function drawLock(data, name) {
     mayFree(name) && !holder && data.delay.reason !== 'restored' && h('button', { onclick: () => endDelay(name, data.delay) }, 'End this delay…'),
   ];
   // The history already tells when its holds began and ended.
-  const recorded = new Set(data.history?.holds.map((hold) => hold.token));
+  const recorded = new Set(data.history.holds.map((hold) => hold.token));
   const events = state.events.filter((event) => event.type === 'updated' || !recorded.has(event.token));
   return [
     backLink(),
@@ -546,11 +538,10 @@ function drawLock(data, name) {
   ];
 }
 
-/** Shows how a hold has ended, and why. A node before 0.5.0 sends no `state`. */
+/** Shows how a hold has ended, and why. */
 function holdResult(hold) {
-  const word = hold.state ?? hold.result ?? hold.end ?? 'running';
-  const colour = { succeeded: 'good', failed: 'bad', 'not started': 'bad', unfinished: 'warn' }[word];
-  return [h('span', { class: colour }, word), [hold.cause, hold.message, hold.note].filter(Boolean).join('; ')];
+  const colour = { succeeded: 'good', failed: 'bad', 'not started': 'bad', unfinished: 'warn' }[hold.state];
+  return [h('span', { class: colour }, hold.state), [hold.cause, hold.message, hold.note].filter(Boolean).join('; ')];
 }
 
 /** The age of a date by the clock of the node that sent the answer, so that the browser's clock does not matter. */
@@ -568,7 +559,7 @@ function timeliness(job, answer) {
 }
 
 function drawHistory(history) {
-  if (!history?.holds.length) return [];
+  if (!history.holds.length) return [];
   const success = history.last_success_unix_ms;
   const timely = timeliness(history, history);
   const wholeDate = (unixMs) => h('span', { class: 'whole' }, date(unixMs));
@@ -629,13 +620,12 @@ function drawJobs(data) {
           h('thead', null, h('tr', null, ['Lock and last owner', 'Last runs, oldest first', 'State'].map((title) => h('th', null, title)))),
           h('tbody', null, data.rows.map(row))),
       ]
-      : h('div', { class: 'empty' }, emptyJobs(data)),
+      : h('div', { class: 'empty' }, emptyJobs()),
     restCount(data.all, data.rows.length),
   ];
 }
 
-function emptyJobs(data) {
-  if (data.isUnknown) return 'This node has an older version, and cannot list the jobs.';
+function emptyJobs() {
   if (searched()) return `No job’s lock or last owner contains “${searched()}”.`;
   return [h('p', null, 'No lock has a history.'), h('p', null, 'To see one here: ', h('code', null, 'palisade lock demo --record -- true'))];
 }
@@ -895,7 +885,6 @@ function health() {
   }
   if (!cluster) return ['quiet', 'Connecting…'];
   const { verdict, leader } = cluster;
-  if (!verdict) return ['quiet', `${leader ? `${leader.name} is the leader` : 'No leader'}. This node has an older version, and does not report cluster health.`];
   const silent = cluster.members.filter((member) => !member.reachable && !member.diverged);
   const sentences = silent.map((member) => `${member.name} is unreachable. `);
   const findings = verdict.findings.map(({ topic, text }) => h('div', null, h('b', null, topic === 'sick' ? 'unhealthy' : topic), ` ${text}`));
