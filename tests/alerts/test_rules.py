@@ -292,8 +292,6 @@ def due(**seconds: int) -> State:
 def test_each_job_follows_its_own_schedule() -> None:
     # The job `weekdays` succeeds on Friday at hour 1, and on Monday at hour 73.
     lasting = due(monthly=31 * DAY, dead=25 * HOUR) | {BACKUP_DUE: 9 * DAY}
-    # The chart's scrape of a prefix has the same job again.
-    twice: State = {series(it, "a", "palisade-jobs"): 25 * HOUR for it in due(dead=0)}
     phases = [
         (1, due(weekdays=2 * HOUR, retired=25 * HOUR)),
         (25, due(weekdays=74 * HOUR, retired=25 * HOUR)),
@@ -301,7 +299,7 @@ def test_each_job_follows_its_own_schedule() -> None:
         (43, due(weekdays=74 * HOUR)),
         (25, due(weekdays=98 * HOUR)),
     ]
-    states = [(hours * 60, cluster(lasting | jobs) | twice) for hours, jobs in phases]
+    states = [(hours * 60, cluster(lasting | jobs)) for hours, jobs in phases]
     alerts = play(*states, interval=HOUR, ever=True, by=["lock"])
     assert alerts == ["", "", "JobOverdue dead JobOverdue retired", "JobOverdue dead", "JobOverdue dead"]
 

@@ -202,7 +202,7 @@ groups:
           description: Run `palisaded renew` where you ran `palisaded setup`, or replace the certificate by hand.
 
       # Each verified backup makes this job due 26 hours later. The first is due 26 hours after a node's start, if that node
-      # has run in the last 12 hours. Nodes before 0.7.0 export no start time, so an upgraded cluster has as long as a new one.
+      # has run in the last 12 hours.
       - alert: PalisadeBackupMissing
         expr: >
           max by (cluster, namespace, service) (up{job="palisade-schedules"}) == 1

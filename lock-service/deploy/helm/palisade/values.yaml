@@ -97,8 +97,6 @@ backup:
 serviceMonitor:
   enabled: false
   interval: 15s
-  # The scrape job `palisade-jobs` gets the last success of the locks that begin with this. Only the alerts of 0.3.0 need it.
-  jobsPrefix: nightly/
   # What your Prometheus selects, for example {release: prometheus}.
   labels: {}
   # A secret with an access token of the role `read`. By default, the one that `make-secrets` writes.

@@ -30,7 +30,8 @@ labels:
 {{- define "palisade.text" }}{{ if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}{{ end }}
 
 {{- /*
-`helm upgrade --reuse-values` ignores values.yaml. So the values below, which older releases lack, have their defaults here too.
+`helm upgrade --reuse-values` ignores values.yaml, and keeps the values of the first install, also through 0.8.0. So the values below,
+which that install may lack, have their defaults here too.
 */}}
 
 {{- /* `required` or `preferred`. Without the value, a release keeps what it has. Releases up to 0.8.0 had `preferred` by default. */}}

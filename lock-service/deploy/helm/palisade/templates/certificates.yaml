@@ -57,7 +57,6 @@ spec:
   usages: [digital signature, server auth]
   dnsNames:
     - "*.{{ include "palisade.domain" . }}"
-    - "*.{{ $name }}-peers.{{ include "palisade.domain" . }}"
     - {{ $name }}.{{ .Release.Namespace }}.svc
     - localhost
   {{- range .Values.certManager.hosts }}

@@ -13,16 +13,12 @@ spec:
       {{- include "palisade.selector" . | nindent 6 }}
       app.kubernetes.io/component: nodes
   endpoints:
-    {{- range list "palisade" "palisade-schedules" "palisade-jobs" }}
+    {{- range list "palisade" "palisade-schedules" }}
     - port: http
       {{- if eq . "palisade-schedules" }}
       path: /metrics/jobs
       params:
         scheduled: ["true"]
-      {{- else if eq . "palisade-jobs" }}
-      path: /metrics/jobs
-      params:
-        prefix: [{{ $.Values.serviceMonitor.jobsPrefix | quote }}]
       {{- end }}
       scheme: https
       interval: {{ $.Values.serviceMonitor.interval }}
