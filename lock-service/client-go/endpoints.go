@@ -77,6 +77,9 @@ func invalidEndpoint(text string) error {
 	return fmt.Errorf("invalid endpoint %q: expected http://HOST:PORT or https://HOST:PORT", text)
 }
 
+// isAroundEndpoint reports whether a character is ignored around an endpoint, or around a list of them.
+func isAroundEndpoint(c rune) bool { return isPadding(c) || c == '"' || c == '\'' }
+
 // parseEndpoints reads addresses that are separated by commas, semicolons or spaces.
 func parseEndpoints(texts []string) ([]endpoint, error) {
 	all := strings.Join(texts, ",")
@@ -85,8 +88,7 @@ func parseEndpoints(texts []string) ([]endpoint, error) {
 		return nil, fmt.Errorf("%w, without a user or a query", invalidEndpoint(shown))
 	}
 	var endpoints []endpoint
-	isSeparator := func(c rune) bool { return isPadding(c) || c == ',' || c == ';' }
-	for _, text := range strings.FieldsFunc(all, isSeparator) {
+	for _, text := range strings.FieldsFunc(all, func(c rune) bool { return isAroundEndpoint(c) || c == ',' || c == ';' }) {
 		scheme, host, hasScheme := strings.Cut(text, "://")
 		if !hasScheme {
 			scheme, host = "", text

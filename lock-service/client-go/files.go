@@ -4,69 +4,45 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/base64"
-	"encoding/binary"
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
-	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"unicode"
-	"unicode/utf16"
+	"unicode/utf8"
 )
 
-const maxFileBytes = 16 << 20
+const (
+	byteOrderMark     = "\ufeff"
+	certificateMarker = "-----BEGIN CERTIFICATE-----"
+)
 
-var errTooLong = errors.New("it is longer than 16 MiB")
+var errNotUTF8 = errors.New("is not UTF-8; it may be UTF-16, with or without a byte-order mark")
 
-// commentedMarker matches a comment line that would otherwise begin a certificate.
-var commentedMarker = regexp.MustCompile(`(?m)(^|\r)[ \t]*(#|;|//)[^\r\n]*-----BEGIN[^\r\n]*`)
-
-// readFile is like os.ReadFile, but fails for a file that is too long or has no end, such as /dev/zero.
-func readFile(name string) ([]byte, error) {
-	file, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	content, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
-	if len(content) > maxFileBytes {
-		return nil, &fs.PathError{Op: "read", Path: name, Err: errTooLong}
-	}
-	return content, err
-}
-
-// readText reads a text file. It also accepts a byte-order mark and UTF-16, which some editors write.
+// readText reads a file in UTF-8, and drops its byte-order mark.
 func readText(file string) ([]byte, error) {
-	text, err := readFile(file)
+	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	var order binary.ByteOrder = binary.LittleEndian
-	switch {
-	case bytes.HasPrefix(text, []byte("\xff\xfe")):
-	case bytes.HasPrefix(text, []byte("\xfe\xff")):
-		order = binary.BigEndian
-	default:
-		return bytes.TrimPrefix(text, []byte("\xef\xbb\xbf")), nil
+	// UTF-16 without a byte-order mark is valid UTF-8, but has zero bytes.
+	if !utf8.Valid(text) || bytes.ContainsRune(text, 0) {
+		return nil, errNotUTF8
 	}
-	units := make([]uint16, len(text)/2-1)
-	for i := range units {
-		units[i] = order.Uint16(text[2*i+2:])
-	}
-	return []byte(string(utf16.Decode(units))), nil
+	return bytes.TrimPrefix(text, []byte(byteOrderMark)), nil
 }
 
-// isPadding reports whether a character is ignored before and after a setting. These are spaces, quotes and byte-order
-// marks, which `docker --env-file` and editors leave there.
-func isPadding(c rune) bool { return unicode.IsSpace(c) || strings.ContainsRune("\"'\ufeff", c) }
+// isPadding reports whether a character is ignored around a setting: white space, or a byte-order mark.
+func isPadding(c rune) bool { return unicode.IsSpace(c) || c == '\ufeff' }
 
 func trimPadding(text string) string { return strings.TrimFunc(text, isPadding) }
+
+// isQuoted reports whether text begins or ends with a quote, such as `docker --env-file` leaves in a variable.
+func isQuoted(text string) bool { return strings.Trim(text, `"'`) != text }
 
 // newTLS returns a configuration that trusts the certificates in the file ca. If ca is empty, it trusts the CAs of the
 // machine. If text is not nil, the certificates come from text, and ca is only used in error messages.
@@ -77,13 +53,13 @@ func newTLS(ca string, text []byte) (*tls.Config, error) {
 	}
 	if text == nil {
 		var err error
-		if text, err = readFile(ca); err != nil {
+		if text, err = os.ReadFile(ca); err != nil {
 			return nil, fmt.Errorf("cannot read CA: %w", err)
 		}
 	}
 	certificates, err := parseCertificates(text)
 	if err != nil {
-		return nil, fmt.Errorf("CA: %s has no certificates in PEM format, or a corrupt one: %w", ca, err)
+		return nil, fmt.Errorf("CA: %s %w", ca, err)
 	}
 	config.RootCAs = x509.NewCertPool()
 	for _, certificate := range certificates {
@@ -106,7 +82,7 @@ func readClientCertificate(certificateFile, keyFile string) ([]tls.Certificate, 
 	}
 	certificates, err := parseCertificates(text)
 	if err != nil {
-		return nil, fmt.Errorf("the Certificate has no certificates in PEM format, or a corrupt one: %w", err)
+		return nil, fmt.Errorf("the Certificate %w", err)
 	}
 	var chain []byte
 	for _, certificate := range certificates {
@@ -117,76 +93,77 @@ func readClientCertificate(certificateFile, keyFile string) ([]tls.Certificate, 
 			return nil, err
 		}
 	}
-	for _, label := range []string{"PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"} {
-		if keys, err := decodePEM(text, label); err == nil {
-			pair, err := tls.X509KeyPair(chain, pem.EncodeToMemory(&pem.Block{Type: label, Bytes: keys[0]}))
-			if err != nil {
-				return nil, fmt.Errorf("the Key does not match the Certificate: %w", err)
-			}
-			return []tls.Certificate{pair}, nil
-		}
+	pair, err := tls.X509KeyPair(chain, bytes.TrimPrefix(text, []byte(byteOrderMark)))
+	if err != nil {
+		return nil, fmt.Errorf("no private key for the Certificate: Key, or else Certificate, must have it as PEM in UTF-8,"+
+			" without a password, indentation or quotes: %w", err)
 	}
-	return nil, errors.New("no private key: Key, or else Certificate, must have one in PEM format, without a password")
+	return []tls.Certificate{pair}, nil
 }
 
-// readSecretFile is like readFile, but its error leaves out the name. The user may have given a key as the name.
+// readSecretFile is like os.ReadFile, but its error leaves out the name. The user may have given a key as the name.
 func readSecretFile(field, name string) ([]byte, error) {
-	text, err := readFile(name)
+	text, err := os.ReadFile(name)
 	if why, ok := errors.AsType[*fs.PathError](err); ok {
 		return nil, fmt.Errorf("cannot read the file that %s names: %w", field, why.Err)
 	}
 	return text, err
 }
 
-// parseCertificates reads certificates in DER or PEM.
+// parseCertificates reads one or more certificates in PEM. Its errors continue a sentence that names the file.
 func parseCertificates(text []byte) ([]*x509.Certificate, error) {
-	if der, err := x509.ParseCertificate(text); err == nil {
-		return []*x509.Certificate{der}, nil
-	}
-	blocks, err := decodePEM(text, "CERTIFICATE")
+	parts, err := splitCertificates(string(text))
 	if err != nil {
 		return nil, err
 	}
 	var certificates []*x509.Certificate
-	for _, der := range blocks {
-		certificate, err := x509.ParseCertificate(der)
+	for _, part := range parts {
+		block, _ := pem.Decode(part)
+		if block == nil || block.Type != "CERTIFICATE" {
+			return nil, errors.New("has a PEM certificate that is corrupt or truncated")
+		}
+		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("has a corrupt PEM certificate: %w", err)
 		}
 		certificates = append(certificates, certificate)
 	}
 	return certificates, nil
 }
 
-// decodePEM returns the blocks with this label, at least one. Unlike pem.Decode, it also accepts PEM whose line breaks
-// are missing or written as \n, as in environment variables.
-func decodePEM(text []byte, label string) ([][]byte, error) {
-	// Keep only ASCII, because comments may be in any encoding, and the whole file may be in UTF-16.
-	ascii := strings.Map(func(c rune) rune {
-		if c == 0 || c > unicode.MaxASCII {
-			return -1
+// splitCertificates splits PEM text before each certificate, because pem.Decode silently skips one that it does not
+// recognize. tests/support/inputs/README.md has the rules, which are the same in all languages.
+func splitCertificates(text string) ([][]byte, error) {
+	if strings.ContainsRune(text, 0) {
+		return nil, errors.New("has a zero byte, as UTF-16 and DER do; save it as PEM in UTF-8")
+	}
+	var parts [][]byte
+	for index, lines := range strings.Split(strings.TrimPrefix(text, byteOrderMark), "\n") {
+		for line := range strings.SplitSeq(lines, "\r") {
+			line = strings.TrimRightFunc(line, unicode.IsSpace)
+			switch {
+			case line == certificateMarker:
+				parts = append(parts, []byte(line))
+			case resemblesMarker(line):
+				return nil, fmt.Errorf("is not valid PEM at line %d: %s must stand alone on its line,"+
+					" without indentation, quotes or a byte-order mark", index+1, certificateMarker)
+			case line != "" && len(parts) > 0:
+				parts[len(parts)-1] = append(parts[len(parts)-1], "\n"+line...)
+			}
 		}
-		return c
-	}, string(text))
-	ascii = strings.NewReplacer(`\r`, "", `\n`, "\n").Replace(ascii)
-	// If all line breaks were lost, a comment at the start does not reach to the end.
-	if strings.ContainsAny(strings.TrimSpace(ascii), "\r\n") {
-		ascii = commentedMarker.ReplaceAllString(ascii, "")
 	}
-	parts := strings.Split(ascii, "-----BEGIN "+label+"-----")
-	if len(parts) == 1 {
-		return nil, errors.New("it does not say BEGIN " + label)
+	if len(parts) == 0 {
+		return nil, errors.New("has no PEM certificate")
 	}
-	var blocks [][]byte
-	for _, part := range parts[1:] {
-		encoded, _, _ := strings.Cut(part, "-----END "+label+"-----")
-		der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(encoded), ""))
-		if err != nil {
-			return nil, err
-		}
-		blocks = append(blocks, der)
-	}
-	return blocks, nil
+	return parts, nil
+}
+
+// resemblesMarker reports whether a line is meant to begin a certificate, and not a certificate request or a comment.
+func resemblesMarker(line string) bool {
+	line = strings.TrimSpace(line)
+	isComment := strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";") || strings.HasPrefix(line, "//")
+	return !isComment && strings.Contains(line, "BEGIN ") && strings.Contains(line, "CERTIFICATE") &&
+		!strings.Contains(line, "CERTIFICATE ")
 }
 
 // bearer is the client's access token. If the access token is in a file, the client reads the file for each request,
@@ -204,7 +181,9 @@ func newBearer(token, file string) (*bearer, error) {
 	if token != "" && file != "" {
 		return nil, errors.New("set Token or TokenFile, not both")
 	}
-	trimmed := trimPadding(token)
+	if token == "" && file == "" {
+		return &bearer{token: &token}, nil
+	}
 	if file != "" {
 		text, err := readText(file)
 		if why, ok := errors.AsType[*fs.PathError](err); ok {
@@ -212,17 +191,28 @@ func newBearer(token, file string) (*bearer, error) {
 			return nil, fmt.Errorf("cannot read the file with the access token: %w; TokenFile and PALISADE_TOKEN_FILE take its name,"+
 				" Token and PALISADE_TOKEN the access token itself", why.Err)
 		}
-		trimmed = trimPadding(string(text))
+		if err != nil {
+			return nil, fmt.Errorf("the file with the access token %w", err)
+		}
+		token = string(text)
 	}
-	if (token != "" || file != "") && !isToken(trimmed) {
-		return nil, errors.New("the access token is empty, or has invalid characters")
+	token, err := parseToken(token)
+	if err != nil {
+		return nil, err
 	}
-	return &bearer{file: file, token: &trimmed}, nil
+	return &bearer{file: file, token: &token}, nil
 }
 
-func isToken(text string) bool {
-	hasScheme := strings.HasPrefix(strings.ToLower(text), "bearer ")
-	return text != "" && !hasScheme && strings.IndexFunc(text, func(c rune) bool { return c < ' ' || c > '~' }) < 0
+func parseToken(text string) (string, error) {
+	token := trimPadding(text)
+	if isQuoted(token) {
+		return "", errors.New("write the access token without quotes")
+	}
+	hasScheme := strings.HasPrefix(strings.ToLower(token), "bearer ")
+	if token == "" || hasScheme || strings.ContainsFunc(token, func(c rune) bool { return c < ' ' || c > '~' }) {
+		return "", errors.New("the access token is empty, or has invalid characters")
+	}
+	return token, nil
 }
 
 func (b *bearer) current() string {
@@ -234,7 +224,7 @@ func (b *bearer) current() string {
 	defer b.mutex.Unlock()
 	// If the file has no valid access token, it is probably being replaced. Keep the previous access token in that
 	// case.
-	if token := trimPadding(string(text)); err == nil && isToken(token) {
+	if token, invalid := parseToken(string(text)); err == nil && invalid == nil {
 		b.token = &token
 	}
 	return *b.token

@@ -1,6 +1,7 @@
 package palisade
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // storedClusters is the file that `palisade login` writes.
@@ -32,7 +34,11 @@ type login struct {
 // fillFromEnvironment completes a Config that has no Endpoints. It uses the environment variables, or else the cluster
 // that `palisade login` stored. docs/reference/clients.md has the rules, which are the same in all languages.
 func (c *Config) fillFromEnvironment() (saved login, err error) {
-	endpoints, name := readVariable("ENDPOINTS"), readVariable("CLUSTER")
+	endpoints := strings.TrimFunc(readVariable("ENDPOINTS"), isAroundEndpoint)
+	name, err := readName("CLUSTER")
+	if err != nil {
+		return saved, err
+	}
 	file, stored, err := readClusters()
 	if err != nil {
 		return saved, err
@@ -63,15 +69,17 @@ func (c *Config) fillFromEnvironment() (saved login, err error) {
 		c.Endpoints = []string{endpoints}
 	}
 	if c.Token == "" && c.TokenFile == "" {
-		c.Token, c.TokenFile = readVariable("TOKEN"), readVariable("TOKEN_FILE")
-		if c.TokenFile != "" {
-			c.Token = ""
-		} else if c.Token == "" {
-			c.Token = cluster.Token
+		if c.TokenFile, err = readName("TOKEN_FILE"); err != nil {
+			return saved, err
+		}
+		if c.TokenFile == "" {
+			c.Token = cmp.Or(readVariable("TOKEN"), cluster.Token)
 		}
 	}
 	if c.CA == "" {
-		c.CA = readVariable("CA")
+		if c.CA, err = readName("CA"); err != nil {
+			return saved, err
+		}
 	}
 	if c.CA == "" && cluster.CA != "" {
 		c.CA, saved.ca = file, []byte(cluster.CA)
@@ -84,6 +92,15 @@ func (c *Config) fillFromEnvironment() (saved login, err error) {
 
 func readVariable(name string) string { return trimPadding(os.Getenv("PALISADE_" + name)) }
 
+// readName reads a variable that names a file or a cluster. Its error leaves out the value, which may be a secret.
+func readName(variable string) (string, error) {
+	name := readVariable(variable)
+	if isQuoted(name) {
+		return "", fmt.Errorf("write PALISADE_%s without quotes", variable)
+	}
+	return name, nil
+}
+
 // readClusters reads the file of `palisade login`. A missing or unreadable file is not an error, because many services
 // run with the home directory of another user.
 func readClusters() (file string, stored storedClusters, err error) {
@@ -93,8 +110,8 @@ func readClusters() (file string, stored storedClusters, err error) {
 	}
 	file = filepath.Join(folder, "palisade", "clusters.json")
 	text, err := readText(file)
-	if errors.Is(err, errTooLong) {
-		return file, stored, err
+	if errors.Is(err, errNotUTF8) && filepath.IsAbs(file) {
+		return file, stored, fmt.Errorf("%s %w", file, err)
 	}
 	if err != nil || !filepath.IsAbs(file) {
 		return file, stored, nil

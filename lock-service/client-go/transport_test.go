@@ -180,7 +180,7 @@ func TestNewRefusesWrongGatewayOptions(t *testing.T) {
 	for field, configs := range map[string][]palisade.Config{
 		"Proxy":       {{Proxy: "http://u:secret%@a:1"}, {Proxy: "http://a"}, {Proxy: "http://a:1", HTTPClient: own}},
 		"PathPrefix":  {{PathPrefix: "%"}},
-		"Key names":   {{Certificate: certificate, Key: "secret"}, {Certificate: certificate, Key: "/dev/zero"}},
+		"Key names":   {{Certificate: certificate, Key: "secret"}},
 		"Certificate": {{Certificate: "go.mod"}, {Certificate: certificate, HTTPClient: own}},
 		"or CA":       {{CA: certificate, HTTPClient: own}},
 	} {

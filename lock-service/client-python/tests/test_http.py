@@ -479,9 +479,6 @@ class Options(unittest.TestCase):
                     palisade.Client("https://a", **options)
                 self.assertNotIn("sesame", str(refused.exception))
 
-    def test_client_refuses_a_certificate_without_an_end(self):
-        self.assertRaisesRegex(ValueError, "longer than 16 MiB", palisade.Client, "https://a", certificate="/dev/zero")
-
 
 if __name__ == "__main__":
     unittest.main()

@@ -2,14 +2,15 @@
  * Finds the cluster if the program names none: in the environment variables, or else in the file of `palisade login`.
  */
 
+import { readFileSync } from "node:fs";
 import path from "node:path";
 
 import { findSaved, parseAddresses, type Address } from "./endpoints.js";
-import { Authorities, parseCertificates, readText, withoutQuotes } from "./settings.js";
+import { Authorities, decodeText, isQuoted, parseCertificates } from "./settings.js";
 
 interface StoredCluster {
   readonly endpoints: readonly string[];
-  readonly ca: Authorities | undefined;
+  readonly ca: string | undefined;
   readonly token: string | undefined;
 }
 
@@ -30,10 +31,10 @@ interface FoundSettings extends GivenSettings {
  * docs/reference/clients.md.
  */
 export function findCluster(given: GivenSettings): FoundSettings {
-  const variable = (name: string) => withoutQuotes(process.env[`PALISADE_${name}`] ?? "") || undefined;
-  const endpoints = variable("ENDPOINTS");
+  // Quotes around endpoints are ignored, so a variable with nothing else is empty.
+  const endpoints = readVariable("ENDPOINTS")?.replace(/^[\s"']+/, "") || undefined;
   const { file, clusters, current } = readClusters();
-  const name = variable("CLUSTER") ?? (endpoints === undefined ? current : undefined);
+  const name = readName("CLUSTER") ?? (endpoints === undefined ? current : undefined);
   let stored = name === undefined ? undefined : clusters.get(name);
   if (name !== undefined && !stored) {
     const known = [...clusters.keys()].join(", ") || "none";
@@ -51,11 +52,24 @@ export function findCluster(given: GivenSettings): FoundSettings {
     throw new TypeError("no nodes: name them, set PALISADE_ENDPOINTS, or run `palisade login`");
   }
   let { token, tokenFile } = given;
-  if (token === undefined) tokenFile ??= variable("TOKEN_FILE");
-  if (tokenFile === undefined) token ??= variable("TOKEN") ?? stored?.token;
-  const caFile = given.ca === undefined ? variable("CA") : undefined;
-  const ca = given.ca ?? (caFile ? Authorities.read(caFile) : stored?.ca);
+  if (token === undefined) tokenFile ??= readName("TOKEN_FILE");
+  if (tokenFile === undefined) token ??= readVariable("TOKEN") ?? stored?.token;
+  const caFile = given.ca === undefined ? readName("CA") : undefined;
+  let ca = caFile ? Authorities.read(caFile) : given.ca;
+  if (stored?.ca) ca ??= new Authorities(parseCertificates(stored.ca, `the CA in ${file}`));
   return { endpoints: nodes, token, tokenFile, ca, saved: stored ? parseAddresses(stored.endpoints) : [] };
+}
+
+/** An empty variable counts as unset. */
+function readVariable(name: string): string | undefined {
+  return process.env[`PALISADE_${name}`]?.trim() || undefined;
+}
+
+/** Reads a variable that names a file or a cluster. The error leaves out the value, which may be a secret. */
+function readName(variable: string): string | undefined {
+  const name = readVariable(variable);
+  if (name !== undefined && isQuoted(name)) throw new TypeError(`write PALISADE_${variable} without quotes`);
+  return name;
 }
 
 function hasEndpoints(cluster: StoredCluster, endpoints: string): boolean {
@@ -79,7 +93,7 @@ function readClusters(): ClustersFile {
   const file = path.join(folder, "palisade", "clusters.json");
   let text = "{}";
   try {
-    if (path.isAbsolute(file)) text = readText(file);
+    if (path.isAbsolute(file)) text = decodeText(readFileSync(file), file);
   } catch (error) {
     const { code = "" } = error as NodeJS.ErrnoException;
     if (!["ENOENT", "ENOTDIR", "EACCES", "EPERM"].includes(code)) throw error;
@@ -98,9 +112,7 @@ function parseStoredCluster(cluster: unknown): StoredCluster {
   const { endpoints, ca, token } = cluster as Record<string, unknown>;
   const isList = Array.isArray(endpoints) && endpoints.every((endpoint) => typeof endpoint === "string");
   if (!isList) throw new TypeError("no endpoints");
-  const certificates = optionalString(ca);
-  const authorities = certificates ? new Authorities(parseCertificates(certificates)) : undefined;
-  return { endpoints, ca: authorities, token: optionalString(token) };
+  return { endpoints, ca: optionalString(ca), token: optionalString(token) };
 }
 
 function optionalString(value: unknown): string | undefined {

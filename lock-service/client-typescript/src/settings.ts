@@ -1,46 +1,31 @@
 /** Parses access tokens and CA files. tests/support/inputs lists the spellings and encodings that are accepted. */
 
+import { isUtf8 } from "node:buffer";
 import { createPrivateKey, X509Certificate, type KeyObject } from "node:crypto";
-import { closeSync, openSync, readSync, statSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import path from "node:path";
 
 import { warn } from "./log.js";
 
-const MAX_FILE_BYTES = 16 << 20;
+const CERTIFICATE_MARKER = "-----BEGIN CERTIFICATE-----";
 
-/** Removes quotes and spaces around a value. `docker --env-file`, for example, leaves quotes in variables. */
-export function withoutQuotes(text: string): string {
-  return text.replace(/^[\s"']+|[\s"']+$/g, "");
+/** Whether the text begins or ends with a quote, such as `docker --env-file` leaves in a variable. */
+export function isQuoted(text: string): boolean {
+  return /^["']|["']$/.test(text);
 }
 
-/** Reads a file. Fails if it is too long or has no end, such as /dev/zero. */
-function readFile(file: string | URL): Buffer {
-  const descriptor = openSync(file, "r");
-  try {
-    const parts: Buffer[] = [];
-    for (let total = 0; total <= MAX_FILE_BYTES;) {
-      const part = Buffer.allocUnsafe(2048);
-      const length = readSync(descriptor, part);
-      if (length === 0) return Buffer.concat(parts);
-      parts.push(part.subarray(0, length));
-      total += length;
-    }
-    throw Object.assign(new RangeError(`${String(file)} is longer than 16 MiB`), { code: "EFBIG" });
-  } finally {
-    closeSync(descriptor);
+/** Decodes a file in UTF-8, and drops its byte-order mark. `source` names the file in errors. */
+export function decodeText(content: Buffer, source: string): string {
+  // UTF-16 without a byte-order mark is valid UTF-8, but has zero bytes.
+  if (!isUtf8(content) || content.includes(0)) {
+    throw new TypeError(`${source} is not UTF-8; it may be UTF-16, with or without a byte-order mark`);
   }
+  return new TextDecoder().decode(content);
 }
 
-/** Reads a text file in UTF-8 or UTF-16. A byte-order mark, which some editors write, selects the encoding. */
-export function readText(file: string | URL): string {
-  const content = readFile(file);
-  const encoding = content[0] === 0xff ? "utf-16le" : content[0] === 0xfe ? "utf-16be" : "utf-8";
-  return new TextDecoder(encoding).decode(content);
-}
-
-/** Reads a file with CAs: PEM, or one certificate in DER. Returns the certificates in PEM. */
+/** Reads a file with CAs in PEM. Returns the certificates in PEM. */
 export function readCertificates(file: string | URL): string {
-  return decodeCertificates(readFile(file), String(file));
+  return parseCertificates(readFileSync(file, "utf8"), String(file));
 }
 
 /** The CAs to trust, in PEM, and the file that they come from, if any. */
@@ -65,40 +50,48 @@ export class Authorities {
   }
 }
 
-function decodeCertificates(content: Buffer, name: string): string {
+/** Returns the certificates in a text, in PEM. `source` names the text in errors. */
+export function parseCertificates(text: string, source: string): string {
+  const parts = splitCertificates(text, source);
   try {
-    const isDer = content[0] === 0x30 && !content.includes("-----BEGIN");
-    return isDer ? new X509Certificate(content).toString() : parseCertificates(asciiOf(content));
+    return parts.map((lines) => new X509Certificate(lines.join("\n")).toString()).join("");
   } catch {
-    throw new TypeError(`${name} has no certificate, or a corrupt one; expected PEM`);
+    throw new TypeError(`${source} has a PEM certificate that is corrupt or truncated`);
   }
 }
 
-/** Keeps only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16. */
-function asciiOf(content: Buffer): string {
-  return content.filter((byte) => byte > 0 && byte < 128).toString();
+/**
+ * Splits the lines before each certificate, because OpenSSL silently skips one that it does not recognize.
+ * tests/support/inputs/README.md has the rules, which are the same in all languages.
+ */
+function splitCertificates(text: string, source: string): string[][] {
+  if (text.includes("\0")) {
+    throw new TypeError(`${source} has a zero byte, as UTF-16 and DER do; save it as PEM in UTF-8`);
+  }
+  const parts: string[][] = [];
+  const withoutMark = text.replace(/^\ufeff/, "");
+  for (const [index, lines] of withoutMark.split("\n").entries()) {
+    for (const line of lines.split("\r").map((each) => each.trimEnd())) {
+      if (line === CERTIFICATE_MARKER) {
+        parts.push([line]);
+      } else if (resemblesMarker(line)) {
+        throw new TypeError(
+          `${source} is not valid PEM at line ${String(index + 1)}: ${CERTIFICATE_MARKER} must stand alone on its ` +
+            "line, without indentation, quotes or a byte-order mark",
+        );
+      } else if (line !== "") {
+        parts.at(-1)?.push(line);
+      }
+    }
+  }
+  if (parts.length === 0) throw new TypeError(`${source} has no PEM certificate`);
+  return parts;
 }
 
-export function parseCertificates(text: string): string {
-  return decodePem(text, "CERTIFICATE")
-    .map((der) => new X509Certificate(der).toString())
-    .join("");
-}
-
-/** Returns the blocks with this label, even if their line breaks are missing or written as `\n`. Throws if none. */
-function decodePem(text: string, label: string): Buffer[] {
-  const lines = text
-    .replaceAll("\\r", "")
-    .replaceAll("\\n", "\n")
-    .trim()
-    .split(/[\r\n]/);
-  // Skip blocks that are commented out. If all line breaks were lost, a comment does not reach to the end.
-  const kept = lines.filter((line) => lines.length === 1 || !/^\s*(#|;|\/\/).*-----BEGIN/.test(line));
-  const [, ...rest] = kept.join("\n").split(`-----BEGIN ${label}-----`);
-  const bodies = rest.map((each) => each.split(`-----END ${label}-----`)[0]?.replace(/\s/g, "") ?? "");
-  const isDamaged = bodies.length === 0 || bodies.some((body) => !/^[A-Za-z\d+/]+=*$/.test(body));
-  if (isDamaged) throw new TypeError(`no ${label.toLowerCase()}`);
-  return bodies.map((body) => Buffer.from(body, "base64"));
+/** Whether the line is meant to begin a certificate, and not a certificate request or a comment. */
+function resemblesMarker(line: string): boolean {
+  const isComment = /^\s*(#|;|\/\/)/.test(line);
+  return !isComment && line.includes("BEGIN ") && line.includes("CERTIFICATE") && !line.includes("CERTIFICATE ");
 }
 
 /** Reads a client certificate and its key. Returns them in PEM, as options of `node:tls`. */
@@ -111,26 +104,26 @@ export function readClientCertificate(
     return {};
   }
   const content = readSecretFile("certificate", certificateFile);
-  const cert = decodeCertificates(content, "`certificate`");
-  const key = parseKey(asciiOf(keyFile === undefined ? content : readSecretFile("key", keyFile)));
+  const cert = parseCertificates(content, "`certificate`");
+  const key = parseKey(keyFile === undefined ? content : readSecretFile("key", keyFile));
   if (!new X509Certificate(cert).checkPrivateKey(key)) throw new TypeError("`key` does not match `certificate`");
   return { cert, key: key.export({ format: "pem", type: "pkcs8" }) };
 }
 
 function parseKey(text: string): KeyObject {
-  const [, algorithm = ""] = /-----BEGIN (EC |RSA )?PRIVATE KEY-----/.exec(text) ?? [];
-  const type = algorithm === "" ? "pkcs8" : algorithm === "EC " ? "sec1" : "pkcs1";
   try {
-    const [key = ""] = decodePem(text, `${algorithm}PRIVATE KEY`);
-    return createPrivateKey({ key, format: "der", type });
+    return createPrivateKey(text);
   } catch {
-    throw new TypeError("no private key: `key`, or else `certificate`, must have one in PEM, without a password");
+    throw new TypeError(
+      "no private key: `key`, or else `certificate`, must have one as PEM in UTF-8, without a password, indentation " +
+        "or quotes",
+    );
   }
 }
 
-function readSecretFile(option: string, file: string | URL): Buffer {
+function readSecretFile(option: string, file: string | URL): string {
   try {
-    return readFile(file);
+    return readFileSync(file, "utf8");
   } catch (error) {
     // The error must not show the file name: the user may have passed the key itself by mistake.
     const { code = "" } = error as NodeJS.ErrnoException;
@@ -149,13 +142,13 @@ export class Credentials {
     private readonly file: string | URL | undefined,
   ) {
     if (file !== undefined) this.current = checkToken(readTokenFile(file));
-    else if (token !== undefined && withoutQuotes(token) !== "") this.current = checkToken(token); // An empty variable means none.
+    else if (token !== undefined && token.trim() !== "") this.current = checkToken(token); // An empty variable means none.
   }
 
   read(): string | undefined {
     if (this.file !== undefined) {
       try {
-        this.current = checkToken(readText(this.file));
+        this.current = checkToken(readTokenFile(this.file));
       } catch {
         // The file is probably being replaced. Use the last valid access token.
       }
@@ -165,8 +158,9 @@ export class Credentials {
 }
 
 function readTokenFile(file: string | URL): string {
+  let content: Buffer;
   try {
-    return readText(file);
+    content = readFileSync(file);
   } catch (error) {
     // The error must not show the file name: the user may have passed the access token itself by mistake.
     const { code = "" } = error as NodeJS.ErrnoException;
@@ -175,10 +169,12 @@ function readTokenFile(file: string | URL): string {
         "`token` and PALISADE_TOKEN the access token itself",
     );
   }
+  return decodeText(content, "the file with the access token");
 }
 
 function checkToken(text: string): string {
-  const token = withoutQuotes(text);
+  const token = text.trim();
+  if (isQuoted(token)) throw new TypeError("write the access token without quotes");
   if (!/^(?!bearer )[ -~]+$/i.test(token)) {
     throw new TypeError("this is not an access token: it is empty, or has invalid characters");
   }

@@ -163,7 +163,7 @@ void test("Client refuses wrong gateway options, and shows no secret", () => {
     proxy: [{ proxy: "http://u:secret%@a:1" }, { proxy: "http://a" }, { proxy: "http://a:1", agent }],
     pathPrefix: [{ pathPrefix: "%" }],
     headers: [{ headers: new Headers() as never }],
-    key: ["secret", "/dev/zero"].map((key) => ({ certificate, key })),
+    key: [{ certificate, key: "secret" }],
     certificate: [{ ...CLIENT, agent }],
     ca: [{ ca: certificate, agent }],
   };

@@ -7,10 +7,12 @@ import base64
 import json
 import re
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
+from textwrap import indent
 
 import pytest
-from client_program import ROOT
+from client_program import ROOT, Program
 from scripted_nodes import Json
 from users import User
 
@@ -52,6 +54,8 @@ def rows_of(table: str, place: str) -> list[Json]:
 
 
 def check_answer(row: Json, answer: Json, expect: Callable[[object], Json]) -> None:
+    if "error_outside_rust" in row:
+        row = {**row, "error": row["error_outside_rust"]}
     expected = row if "error" in row else expect(row["result"])
     if "error" in expected:
         assert answer.get("error") == "usage" and expected["error"] in answer["message"], (row["case"], answer)
@@ -120,6 +124,32 @@ def test_certificates_are_read_from_a_ca_file(inputs: Inputs) -> None:
     inputs.check("ca-files", "file", read, lambda count: {"certificates": count})
 
 
+def test_ca_of_a_saved_login_is_checked_like_a_ca_file(inputs: Inputs) -> None:
+    with closing(Program(inputs.user.program.command, XDG_CONFIG_HOME=inputs.folder)) as program:
+        for row in filter(lambda row: row.get("text"), rows_of("ca-files", "file")):
+            clusters = {"main": {"endpoints": ["https://a"], "ca": row["text"]}}
+            inputs.save(json.dumps({"current": "main", "clusters": clusters}).encode(), "palisade/clusters.json")
+            check_answer(row, program.ask("open"), lambda _: {})
+
+
+def test_client_certificate_and_key_are_plain_pem(inputs: Inputs) -> None:
+    ca, certificate, key = (Path(file).read_text() for file in inputs.user.nodes.use_tls())
+
+    def open_with(certificate: bytes, key: bytes) -> Json:
+        files = {"certificate": inputs.save(certificate, "client.crt"), "key": inputs.save(key, "client.key")}
+        return inputs.user.program.ask("open", endpoints="https://127.0.0.1:1", **files)
+
+    assert "ok" in open_with(*(text.replace("\n", "\r\n").encode("utf-8-sig") for text in (certificate + ca, key)))
+    for cause, answer in (
+        ("indentation", open_with((certificate + indent(ca, "  ")).encode(), key.encode())),
+        ("UTF-16", open_with(certificate.encode("utf-16"), key.encode())),
+        ("indentation", open_with(certificate.encode(), indent(key, "  ").encode())),
+        ("UTF-8", open_with(certificate.encode(), key.encode("utf-16"))),
+        ("private key", open_with(certificate.encode(), indent(key, "# ").encode())),
+    ):
+        assert cause in answer.get("message", "") and key.splitlines()[1] not in answer["message"], answer
+
+
 def test_current_cluster_is_read_from_the_file_of_palisade_login(inputs: Inputs) -> None:
     def read(content: bytes) -> Json:
         inputs.save(content, "palisade/clusters.json")
@@ -129,9 +159,8 @@ def test_current_cluster_is_read_from_the_file_of_palisade_login(inputs: Inputs)
     inputs.check("clusters-files", "file", read, lambda cluster: cluster if isinstance(cluster, dict) else no_endpoints)
 
 
-@pytest.mark.without("java")
-def test_file_without_an_end_is_rejected(inputs: Inputs) -> None:
-    """Java names the reason only in the cause of its exception."""
-    for option, reason in (("ca", "longer than 16 MiB"), ("token_file", "longer than 16 MiB|EFBIG")):
-        answer = inputs.read(None, endpoints="https://a", **{option: "/dev/zero"})
-        assert re.search(reason, answer.get("message", "")), answer
+def test_quoted_name_in_a_variable_is_rejected(inputs: Inputs) -> None:
+    inputs.save(b'{"current": "main", "clusters": {"main": {"endpoints": ["https://a"]}}}', "palisade/clusters.json")
+    for variable, name in (("PALISADE_CA", inputs.user.nodes.use_tls()[0]), ("PALISADE_CLUSTER", "main")):
+        assert f"{variable} without quotes" in inputs.read({variable: f'"{name}"\r'}).get("message", "")
+        assert "ok" in inputs.read({variable: f" {name}\r"})

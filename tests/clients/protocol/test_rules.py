@@ -1006,8 +1006,7 @@ def test_http_gateway_gets_the_certificate_of_the_client(user: User) -> None:
         user.open(healthy, certificate=certificate, key=key, **gateway, **options)
         user.node_of_a_read()
     both = Path(key).read_text() + Path(certificate).read_text()
-    one_line = both.replace("\n", "\\n")
-    for text, encoding in ((both, "utf-8"), (both, "utf-16"), (one_line, "utf-8-sig"), (one_line, "utf-16")):
-        Path(certificate).write_text(text, encoding)
+    for encoding in ("utf-8", "utf-8-sig"):
+        Path(certificate).write_text(both, encoding)
         user.open(healthy, certificate=certificate, **gateway)
         user.node_of_a_read()

@@ -7,6 +7,7 @@ import re
 import ssl
 from contextlib import closing
 from pathlib import Path
+from textwrap import indent
 
 import pytest
 from scripted_nodes import Json, Nodes, problem
@@ -118,10 +119,10 @@ def test_ca_file_is_read_again_if_a_certificate_is_not_accepted(user: User, tmp_
         os.mkfifo(file)  # Reading it would block.
         assert not is_accepted(new) and is_accepted(old)
         file.unlink()
-        file.write_text(new_ca + other_ca)
+        file.write_text(new_ca + indent(old_ca, "# ") + other_ca)
         assert is_accepted(new)
         assert not is_accepted(other_host)
-        assert not is_accepted(old), "a removed CA is still trusted"
+        assert not is_accepted(old), "a CA that is commented out is still trusted"
 
 
 @pytest.mark.without("rust", "python", "python-sync", "typescript")

@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ._settings import PADDING, Endpoint, decode, parse_endpoints, read_bytes
+from ._settings import PADDING, QUOTES, Endpoint, is_quoted, parse_endpoints, read_text
 
 
 class Connection(NamedTuple):
@@ -29,9 +29,9 @@ def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
 
     A stored access token only goes to the cluster for which it was stored.
     """
-    urls = _read_variable("ENDPOINTS")
+    urls = _read_variable("ENDPOINTS").strip(PADDING + QUOTES)
     file, clusters, current = _read_clusters()
-    name = _read_variable("CLUSTER") or (None if urls else current)
+    name = _read_name("CLUSTER") or (None if urls else current)
     stored: dict[str, Any] = {}
     if name:
         if name not in clusters:
@@ -45,19 +45,27 @@ def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
     else:
         raise ValueError("no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`")
     token = token or _find_token_file() or _read_variable("TOKEN") or stored.get("token")
-    ca = ca or _read_variable("CA")
+    ca = ca or _read_name("CA")
     pem = None if ca else (stored.get("ca") or "").encode()
     saved = parse_endpoints(stored["endpoints"]) if stored else []
     return Connection(urls or stored["endpoints"], token, ca or (file if pem else None), pem, saved)
 
 
-def _read_variable(name: str) -> str | None:
+def _read_variable(name: str) -> str:
     """An empty variable counts as unset."""
-    return os.environ.get(f"PALISADE_{name}", "").strip(PADDING) or None
+    return os.environ.get(f"PALISADE_{name}", "").strip(PADDING)
+
+
+def _read_name(variable: str) -> str:
+    """Reads a variable that names a file or a cluster. The error leaves out the value, which may be a secret."""
+    name = _read_variable(variable)
+    if is_quoted(name):
+        raise ValueError(f"write PALISADE_{variable} without quotes")
+    return name
 
 
 def _find_token_file() -> Path | None:
-    name = _read_variable("TOKEN_FILE")
+    name = _read_name("TOKEN_FILE")
     if name and not Path(name).is_file():
         # The error must not show the name, because the user may have given the access token by mistake.
         raise ValueError("PALISADE_TOKEN_FILE names no file; an access token itself belongs in PALISADE_TOKEN")
@@ -75,11 +83,11 @@ def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
     folder = next((folder for folder in folders if folder.is_absolute()), None)
     file = Path("clusters.json") if folder is None else folder / "palisade" / "clusters.json"
     try:
-        content = read_bytes(file) if folder else b"{}"
+        content = read_text(file, "saved logins") if folder else "{}"
     except FileNotFoundError, NotADirectoryError, PermissionError:  # services often run with another user's home
-        content = b"{}"
+        content = "{}"
     try:
-        stored = json.loads(decode(content))
+        stored = json.loads(content)
         clusters = {name: dict(cluster) for name, cluster in stored.get("clusters", {}).items()}
         current = stored.get("current")
         texts = [text for each in clusters.values() for text in (*each["endpoints"], each.get("ca"), each.get("token"))]

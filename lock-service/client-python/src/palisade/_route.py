@@ -18,7 +18,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from ._background import warn
 from ._secret import Secret, find_signal_handler, frames_of
-from ._settings import PADDING, load_client_certificate, read_bytes, tls_context
+from ._settings import PADDING, load_client_certificate, tls_context
 
 # How long an idle connection is kept. If it has died in silence, a long request would notice that only at its end.
 LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT = 60.0, 1.0
@@ -45,7 +45,7 @@ class Tls:
         if key and not certificate:
             raise ValueError("key needs a certificate: name its file with certificate=...")
         # Keep what was read. A file may be a pipe, or a forked worker may not be allowed to read it.
-        read = functools.cache(read_bytes)
+        read = functools.cache(Path.read_bytes)
 
         # When gevent patches, it replaces the class, and contexts of the old class stop working.
         @functools.lru_cache(maxsize=2)
@@ -59,7 +59,7 @@ class Tls:
         self._ca_file: Path | None = None
         if is_needed or certificate:
             if ca and pem is None:
-                self.authorities = read_bytes(Path(ca))
+                self.authorities = Path(ca).read_bytes()
                 self._ca_file = Path(ca).absolute()  # The program may change its directory.
             self.context()
 
@@ -70,7 +70,7 @@ class Tls:
         """Reads the CA file again, unless it is a pipe. If the file is unusable, the previous CAs stay."""
         try:
             if self._ca_file and stat.S_ISREG(self._ca_file.stat().st_mode):
-                authorities = read_bytes(self._ca_file)
+                authorities = self._ca_file.read_bytes()
                 self._make_context(ssl.SSLContext, authorities)
                 self.authorities = authorities
         except (OSError, ValueError) as error:

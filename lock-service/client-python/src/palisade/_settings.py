@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import codecs
 import contextlib
 import ipaddress
@@ -10,7 +9,6 @@ import re
 import ssl
 import string
 import tempfile
-import textwrap
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -22,10 +20,11 @@ HTTP_PORT = 7101
 # The ports to try for https without a port. 443 comes first, because https usually goes through a proxy or a load
 # balancer. The node's own port comes second.
 HTTPS_PORTS = (443, HTTP_PORT)
-# What editors, shells and `docker --env-file` leave around a value.
-PADDING = string.whitespace + "\"'\ufeff\u00a0"
+# What is ignored around a setting: white space, and a byte-order mark.
+PADDING = string.whitespace + "\ufeff\u00a0"
+QUOTES = "\"'"
 ENDPOINT_FORM = "expected http://HOST:PORT or https://HOST:PORT"
-MAX_FILE_BYTES = 16 << 20
+CERTIFICATE_MARKER = "-----BEGIN CERTIFICATE-----"
 
 
 class Endpoint(NamedTuple):
@@ -60,7 +59,7 @@ def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
     # Check before splitting, because a password can contain a separator. The error must show no part of it.
     if re.search(r"@|\?[^,;\s]", text):
         raise ValueError(f"an endpoint must not have a user, password or query: {ENDPOINT_FORM}")
-    found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}]+", text) if url]
+    found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}{QUOTES}]+", text) if url]
     if not found:
         raise ValueError("no endpoints: name at least one node as http://HOST:PORT")
     return found
@@ -107,21 +106,19 @@ def _is_loopback(host: str) -> bool:
         return host in ("localhost", "::1")
 
 
-def read_bytes(file: Path) -> bytes:
-    """Reads a file. Fails if it is too long or has no end, such as /dev/zero."""
-    content = bytearray()
-    with file.open("rb") as stream:
-        while part := stream.read(1 << 16):
-            content += part
-            if len(content) > MAX_FILE_BYTES:
-                raise ValueError(f"{file} is longer than 16 MiB")
-    return bytes(content)
+def read_text(file: Path, content: str) -> str:
+    """Reads a file in UTF-8, and drops its byte-order mark. Errors say that the file should have this `content`."""
+    with contextlib.suppress(UnicodeDecodeError):  # Hide this error, because it contains the file's bytes.
+        text = file.read_text(encoding="utf-8-sig")
+        # UTF-16 without a byte-order mark is valid UTF-8, but has zero bytes.
+        if "\0" not in text:
+            return text
+    raise ValueError(f"{file} has no {content}: it is not UTF-8; it may be UTF-16, with or without a byte-order mark")
 
 
-def decode(content: bytes) -> str:
-    """Decodes a text file. It also accepts a byte-order mark and UTF-16, which some editors write."""
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_utf16 else "utf-8-sig")
+def is_quoted(text: str) -> bool:
+    """Whether the text begins or ends with a quote, such as `docker --env-file` leaves in a variable."""
+    return text.strip(QUOTES) != text
 
 
 class Credentials:
@@ -152,13 +149,12 @@ class Credentials:
 
 
 def _read_file(file: Path) -> str:
-    content = read_bytes(file)
-    with contextlib.suppress(UnicodeDecodeError):
-        return _authorization(decode(content).strip(PADDING), str(file))
-    raise ValueError(f"{file} has no access token: it is not a text file")
+    return _authorization(read_text(file, "access token").strip(PADDING), str(file))
 
 
 def _authorization(token: str, source: str) -> str:
+    if is_quoted(token):
+        raise ValueError(f"{source}: write the access token without quotes")
     if not re.fullmatch("(?!bearer )[ -~]+", token, re.IGNORECASE):
         raise ValueError(f"{source} has no access token: it is empty, or has invalid characters")
     return Secret(f"Bearer {token}")
@@ -168,10 +164,13 @@ def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:
     """Returns a context that trusts the CAs in the `content` of the file `ca`, or else those of the machine."""
     if not ca:
         return ssl.create_default_context()
+    first, *others = _split_certificates(content, f"ca: {ca}")
     try:
-        context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
-    except ValueError, ssl.SSLError:
-        raise ValueError(f"ca: {ca} has no certificate, or a corrupt one; expected PEM") from None
+        context = ssl.create_default_context(cadata=first)
+        for certificate in others:
+            context.load_verify_locations(cadata=certificate)
+    except ssl.SSLError:
+        raise ValueError(f"ca: {ca} has a PEM certificate that is corrupt or truncated") from None
     # This default flag rejects many CAs that were made with openssl's defaults.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Trust every certificate in the file, even the certificate of a node.
@@ -179,59 +178,62 @@ def tls_context(ca: str | Path | None, content: bytes) -> ssl.SSLContext:
     return context
 
 
-def _pem_text(content: bytes) -> str:
-    """Decodes a PEM file.
+def _split_certificates(content: bytes, source: str) -> list[str]:
+    """Returns the text of each certificate, because OpenSSL silently skips one that it does not recognize.
 
-    Line breaks may be missing or written as `\\n`. Comments may be in any encoding, and the file may be in UTF-16.
+    tests/support/inputs/README.md has the rules, which are the same in all languages.
     """
-    text = re.sub(rb"[\0\x80-\xff]", b"", content).decode().replace("\\r", "").replace("\\n", "\n")
-    lines = text.strip().splitlines()
-    # Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
-    if len(lines) > 1:
-        lines = [line for line in lines if not re.match(r"\s*(#|;|//).*-----BEGIN", line)]
-    return "\n".join(lines)
+    if b"\0" in content:
+        raise ValueError(f"{source} has a zero byte, as UTF-16 and DER do; save it as PEM in UTF-8")
+    # `ssl` takes only ASCII, but comments may be in any encoding.
+    text = content.removeprefix(codecs.BOM_UTF8).decode("ascii", "backslashreplace")
+    certificates: list[str] = []
+    for number, lines in enumerate(text.split("\n"), 1):
+        for line in map(str.rstrip, lines.split("\r")):
+            if line == CERTIFICATE_MARKER:
+                certificates.append(line)
+            elif _resembles_marker(line):
+                raise ValueError(
+                    f"{source} is not valid PEM at line {number}: {CERTIFICATE_MARKER} must stand alone on its line, "
+                    "without indentation, quotes or a byte-order mark"
+                )
+            elif line and certificates and not certificates[-1].endswith("-----END CERTIFICATE-----"):
+                certificates[-1] += f"\n{line}"
+    if not certificates:
+        raise ValueError(f"{source} has no PEM certificate")
+    return certificates
 
 
-def _read_certificates(content: bytes) -> bytes:
-    """Returns the certificates in DER, one after another."""
-    if content.startswith(b"\x30") and b"-----BEGIN" not in content:
-        return content
-    _, *rest = _pem_text(content).split("-----BEGIN CERTIFICATE-----")
-    bodies = [re.sub(r"\s", "", body.partition("-----END CERTIFICATE-----")[0]) for body in rest]
-    return b"".join(base64.b64decode(body, validate=True) for body in bodies)
+def _resembles_marker(line: str) -> bool:
+    """Whether the line is meant to begin a certificate, and not a certificate request or a comment."""
+    is_comment = line.lstrip().startswith(("#", ";", "//"))
+    return not is_comment and "BEGIN " in line and "CERTIFICATE" in line and "CERTIFICATE " not in line
 
 
 def load_client_certificate(
     context: ssl.SSLContext, certificate_file: Path, key_file: Path, read: Callable[[Path], bytes]
 ) -> None:
-    content, key_content = read(certificate_file), read(key_file)
+    chain = _split_certificates(read(certificate_file), f"certificate: {certificate_file}")
+    key = read(key_file)
 
     def refuse_password() -> str:
         raise ValueError(f"key: {key_file} is encrypted; expected a key without a password")
 
-    with contextlib.suppress(OSError):  # Try again below, in the form that OpenSSL expects.
+    with contextlib.suppress(OSError):  # This process may no longer be allowed to read the files.
         if certificate_file.is_file() and key_file.is_file():
             return context.load_cert_chain(certificate_file, key_file, refuse_password)
-    chain, keys = _rewrite_pem(content, "CERTIFICATE"), _rewrite_pem(key_content, "[A-Z ]*PRIVATE KEY")
-    if not chain:
-        raise ValueError(f"certificate: {certificate_file} has no certificate; expected PEM")
-    if not keys:
-        raise ValueError(f"key: {key_file} has no private key; name a PEM file that has it with key=...")
-    # Python reads keys only from files. Only this user can open the folder.
+    # Python reads keys only from files, and a pipe has been read already. Only this user can open the folder.
     with tempfile.TemporaryDirectory() as folder:
-        both = Path(folder, "client.pem")
-        both.write_text(chain + keys)
+        chain_copy, key_copy = Path(folder, "chain.pem"), Path(folder, "key.pem")
+        chain_copy.write_text("\n".join(chain))
+        key_copy.write_bytes(key)
         try:
-            context.load_cert_chain(both, password=refuse_password)
+            context.load_cert_chain(chain_copy, key_copy, refuse_password)
         except ssl.SSLError:
-            raise ValueError(f"key: {key_file} does not belong to {certificate_file}, or one is corrupt") from None
-
-
-def _rewrite_pem(content: bytes, label: str) -> str:
-    """Returns the blocks whose label matches the pattern, as regular PEM."""
-    blocks = re.findall(f"-----BEGIN ({label})-----(.*?)-----END", _pem_text(content), re.DOTALL)
-    lines = [(name, textwrap.fill("".join(body.split()), 64)) for name, body in blocks]
-    return "".join(f"-----BEGIN {name}-----\n{body}\n-----END {name}-----\n" for name, body in lines)
+            raise ValueError(
+                f"key: {key_file} has no private key for {certificate_file}, or one of them is corrupt; name a file "
+                "with key=... that has it as PEM in UTF-8, without indentation or quotes"
+            ) from None
 
 
 def why_not_trusted(error: ssl.SSLCertVerificationError, ca: str | Path | None) -> str:

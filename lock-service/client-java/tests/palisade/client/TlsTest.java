@@ -124,11 +124,6 @@ class TlsTest {
     }
 
     @Test
-    void read_refuses_a_file_without_an_end() {
-        assertThrows(TextFile.TooLongException.class, () -> TextFile.read(Path.of("/dev/zero")));
-    }
-
-    @Test
     void the_last_address_is_checked_against_the_name() throws Exception {
         PalisadeClient right = trusting("a.test").certificate(file("both.pem")).build();
         PalisadeClient wrong = trusting("b.test").certificate(file("both.pem")).build();

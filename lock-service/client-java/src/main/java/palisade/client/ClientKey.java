@@ -3,6 +3,7 @@ package palisade.client;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyFactory;
@@ -22,7 +23,7 @@ import javax.net.ssl.KeyManagerFactory;
 
 /** Reads the private key of a client certificate from a PEM file. */
 final class ClientKey {
-    private static final Pattern PEM = Pattern.compile("-----BEGIN (RSA |EC )?PRIVATE KEY-----([\\w+/=\\s]*)-----END");
+    private static final Pattern PEM = Pattern.compile("(?m)^-----BEGIN (RSA |EC )?PRIVATE KEY-----([\\w+/=\\s]*)-----END");
 
     private ClientKey() {}
 
@@ -40,13 +41,13 @@ final class ClientKey {
     private static PrivateKey read(Path file, PublicKey publicKey) {
         Matcher pem;
         try {
-            pem = PEM.matcher(Trust.pemText(TextFile.read(file)));
+            pem = PEM.matcher(Trust.pemText(Files.readAllBytes(file)));
         } catch (IOException error) {
             throw new UncheckedIOException("cannot read the key file " + file, error);
         }
         if (!pem.find()) {
-            throw new IllegalArgumentException(
-                    "key: " + file + " has no private key in PEM format, or one that needs a password");
+            throw new IllegalArgumentException("key: " + file + " has no private key, or one that needs a password;"
+                    + " expected PEM in UTF-8, without indentation or quotes");
         }
         String problem = "key: the private key in " + file + " is corrupt, or does not belong to the certificate";
         try {

@@ -18,7 +18,7 @@ final class Credentials {
     Credentials(String token, Path file) {
         this.file = file;
         try {
-            this.token = file != null ? parseToken(TextFile.text(file)) : token != null ? parseToken(token) : null;
+            this.token = file != null ? readToken(file) : token != null ? parseToken(token) : null;
         } catch (IOException error) {
             // The error must not show the file name: the user may have passed the access token itself by mistake.
             throw new UncheckedIOException("cannot read the file with the access token; tokenFile(...) and PALISADE_TOKEN_FILE take"
@@ -31,7 +31,7 @@ final class Credentials {
     String token() {
         if (file != null) {
             try {
-                token = parseToken(TextFile.text(file));
+                token = readToken(file);
             } catch (IOException | IllegalArgumentException beingReplaced) {
                 return token;
             }
@@ -63,8 +63,15 @@ final class Credentials {
         }
     }
 
+    private static String readToken(Path file) throws IOException {
+        return parseToken(TextFile.read(file, "the file with the access token"));
+    }
+
     private static String parseToken(String text) {
         String token = TextFile.trim(text);
+        if (TextFile.isQuoted(token)) {
+            throw new IllegalArgumentException("write the access token without quotes");
+        }
         boolean hasScheme = token.regionMatches(true, 0, "Bearer ", 0, 7);
         if (token.isEmpty() || hasScheme || !token.chars().allMatch(character -> character >= ' ' && character <= '~')) {
             throw new IllegalArgumentException("the access token is empty, or has invalid characters");

@@ -6,6 +6,9 @@ import java.util.Locale;
 
 /** The address of a node, as the user wrote it. {@code scheme} is null if it has none. */
 record Endpoint(String scheme, String host, int port) {
+    /** Matches a character that is ignored around an endpoint, or around a list of them. */
+    static final String PADDING = "[" + TextFile.PADDING + "\"']";
+
     /** Parses endpoints. One argument may contain several endpoints, separated by commas, semicolons or spaces. */
     static List<Endpoint> parseAll(String... endpoints) {
         String all = String.join(",", endpoints);
@@ -13,7 +16,7 @@ record Endpoint(String scheme, String host, int port) {
         if (all.contains("@") || all.contains("?")) {
             throw new IllegalArgumentException("an endpoint has a user or a query; expected http://HOST:PORT or https://HOST:PORT");
         }
-        List<Endpoint> parsed = Arrays.stream(all.split(TextFile.PADDING + "|[,;]"))
+        List<Endpoint> parsed = Arrays.stream(all.split(PADDING + "|[,;]"))
                 .filter(endpoint -> !endpoint.isEmpty())
                 .map(Endpoint::of)
                 .toList();

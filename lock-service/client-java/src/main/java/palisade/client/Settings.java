@@ -27,9 +27,9 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
             return new Settings(nodes, options.token, options.tokenFile, options.ca, null);
         }
         String listed = variable(environment, "ENDPOINTS");
-        List<Endpoint> endpoints = listed == null ? null : Endpoint.parseAll(listed);
+        List<Endpoint> endpoints = listed == null || listed.matches(Endpoint.PADDING + "+") ? null : Endpoint.parseAll(listed);
         StoredClusters stored = StoredClusters.read(environment);
-        String name = variable(environment, "CLUSTER") == null && endpoints == null ? stored.current() : variable(environment, "CLUSTER");
+        String name = name(environment, "CLUSTER") == null && endpoints == null ? stored.current() : name(environment, "CLUSTER");
         if (name == null && endpoints == null) {
             throw new IllegalArgumentException(
                     "no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`");
@@ -83,8 +83,17 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
         return value == null || TextFile.trim(value).isEmpty() ? null : TextFile.trim(value);
     }
 
-    private static Path path(Map<String, String> environment, String name) {
-        String value = variable(environment, name);
+    /** Reads a variable that names a file or a cluster. The error leaves out the value, which may be a secret. */
+    private static String name(Map<String, String> environment, String variable) {
+        String name = variable(environment, variable);
+        if (name != null && TextFile.isQuoted(name)) {
+            throw new IllegalArgumentException("write PALISADE_" + variable + " without quotes");
+        }
+        return name;
+    }
+
+    private static Path path(Map<String, String> environment, String variable) {
+        String value = name(environment, variable);
         return value == null ? null : Path.of(value);
     }
 }

@@ -35,9 +35,7 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         Map<String, Cluster> clusters = new TreeMap<>();
         String text;
         try {
-            text = file.isAbsolute() ? TextFile.text(file) : "{}";
-        } catch (TextFile.TooLongException error) {
-            throw new IllegalArgumentException("cannot read " + file, error);
+            text = file.isAbsolute() ? TextFile.read(file, file.toString()) : "{}";
         } catch (IOException noFile) {
             text = "{}";
         }

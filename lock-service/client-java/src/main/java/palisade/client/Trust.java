@@ -4,30 +4,37 @@ import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
 import java.util.ArrayList;
-import java.util.Base64;
 import java.util.List;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
 
 /** Reads certificates, and sets up TLS so that it trusts only the certificate authorities in a file. */
 final class Trust {
+    private static final String MARKER = "-----BEGIN CERTIFICATE-----";
+
     private Trust() {}
 
     /** Returns the certificates in the file of this option. If {@code content} is null, reads it from the file. */
     static List<Certificate> read(String option, Path file, byte[] content) {
+        String source = "the " + option + " file " + file;
         try {
-            return certificates(content == null ? TextFile.read(file) : content);
+            CertificateFactory parser = CertificateFactory.getInstance("X.509");
+            List<Certificate> certificates = new ArrayList<>();
+            for (StringBuilder part : split(pemText(content == null ? Files.readAllBytes(file) : content), source)) {
+                certificates.add(parser.generateCertificate(new ByteArrayInputStream(part.toString().getBytes(StandardCharsets.UTF_8))));
+            }
+            return certificates;
         } catch (IOException error) {
-            throw new UncheckedIOException("cannot read the " + option + " file " + file, error);
-        } catch (GeneralSecurityException | IllegalArgumentException error) {
-            throw new IllegalArgumentException(
-                    "the " + option + " file " + file + " has no certificates in PEM format, or a corrupt one", error);
+            throw new UncheckedIOException("cannot read " + source, error);
+        } catch (GeneralSecurityException error) {
+            throw new IllegalArgumentException(source + " has a PEM certificate that is corrupt or truncated", error);
         }
     }
 
@@ -42,35 +49,42 @@ final class Trust {
         return trust.getTrustManagers();
     }
 
-    /** Returns the text of a PEM file. Its line breaks may be missing or written as {@code \n}, as in variables. */
+    /** Decodes a PEM file. Invalid UTF-8 is replaced, because comments may be in any encoding. */
     static String pemText(byte[] content) {
-        // Keep only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16.
-        String ascii = new String(content, StandardCharsets.ISO_8859_1).replaceAll("[^\\x01-\\x7f]", "");
-        ascii = ascii.replace("\\r", "").replace("\\n", "\n");
-        // Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
-        return ascii.strip().lines().count() > 1 ? ascii.replaceAll("(?m)^[ \\t]*(#|;|//).*-----BEGIN.*", "") : ascii;
+        return TextFile.withoutMark(new String(content, StandardCharsets.UTF_8));
     }
 
-    /** Parses DER or PEM. */
-    static List<Certificate> certificates(byte[] content) throws GeneralSecurityException {
-        String ascii = pemText(content);
-        // The binary format, DER, begins with this byte. In a text, the byte is the digit 0.
-        if (content.length > 0 && content[0] == 0x30 && !ascii.contains("-----BEGIN")) {
-            return List.of(certificate(content));
+    /**
+     * Splits the text before each certificate, because the JDK silently skips one that it does not recognize, and fails
+     * at a key. tests/support/inputs/README.md has the rules, which are the same in all languages.
+     */
+    private static List<StringBuilder> split(String text, String source) {
+        if (text.contains("\0")) {
+            throw new IllegalArgumentException(source + " has a zero byte, as UTF-16 and DER do; save it as PEM in UTF-8");
         }
-        String[] parts = ascii.split("-----BEGIN CERTIFICATE-----", -1);
-        if (parts.length == 1) {
-            throw new IllegalArgumentException("it does not say BEGIN CERTIFICATE");
+        List<StringBuilder> parts = new ArrayList<>();
+        String[] lines = text.split("\n");
+        for (int index = 0; index < lines.length; index++) {
+            for (String line : lines[index].lines().map(String::stripTrailing).toList()) {
+                if (line.equals(MARKER)) {
+                    parts.add(new StringBuilder(line));
+                } else if (resemblesMarker(line)) {
+                    throw new IllegalArgumentException(source + " is not valid PEM at line " + (index + 1) + ": " + MARKER
+                            + " must stand alone on its line, without indentation, quotes or a byte-order mark");
+                } else if (!line.isEmpty() && !parts.isEmpty()) {
+                    parts.getLast().append('\n').append(line);
+                }
+            }
         }
-        List<Certificate> certificates = new ArrayList<>();
-        for (String part : List.of(parts).subList(1, parts.length)) {
-            String encoded = part.split("-----END CERTIFICATE-----", 2)[0].replaceAll("\\s", "");
-            certificates.add(certificate(Base64.getDecoder().decode(encoded)));
+        if (parts.isEmpty()) {
+            throw new IllegalArgumentException(source + " has no PEM certificate");
         }
-        return certificates;
+        return parts;
     }
 
-    private static Certificate certificate(byte[] der) throws GeneralSecurityException {
-        return CertificateFactory.getInstance("X.509").generateCertificate(new ByteArrayInputStream(der));
+    /** Whether the line is meant to begin a certificate, and not a certificate request or a comment. */
+    private static boolean resemblesMarker(String line) {
+        boolean isComment = line.matches("(?s)\\s*(#|;|//).*");
+        return !isComment && line.contains("BEGIN ") && line.contains("CERTIFICATE") && !line.contains("CERTIFICATE ");
     }
 }
