@@ -256,15 +256,6 @@ impl Auth {
         self.tokens.borrow().has_lock_table
     }
 
-    /// Waits until [`Self::requires_token`] knows its answer.
-    pub async fn wait_until_known(&self) {
-        let mut tokens = self.tokens.subscribe();
-        // Cannot fail, as the sender is borrowed.
-        let _ = tokens
-            .wait_for(|tokens| tokens.has_lock_table || tokens.are_required())
-            .await;
-    }
-
     /// Returns the caller who owns this access token, which may have expired. `None` if it is unknown, or is a workload's
     /// token that [`Self::verify`] has not seen.
     pub fn caller(&self, token: Option<&str>) -> Option<Caller> {

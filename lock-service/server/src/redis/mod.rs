@@ -225,6 +225,7 @@ mod tests {
     use super::*;
     use crate::auth::{Role, make_token};
     use crate::connections::client_connections::ClientListener;
+    use crate::replica::model_raise::raise_old_model;
     use crate::service::tests::cluster;
 
     /// Starts a cluster of one node in a temporary folder, and serves on a free port.
@@ -348,17 +349,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_node_waits_for_its_lock_table() {
+    async fn connection_waits_until_an_old_model_is_raised() {
         let folder = tempfile::tempdir().unwrap();
-        let service = cluster(folder.path(), ModelVersion::LATEST).await;
+        let service = cluster(folder.path(), ModelVersion::V11).await;
         let auth = Arc::new(Auth::default());
-        let address = serve_on(&service, auth.clone()).await;
-        let too_early = send(address, "GET job\r\n").await;
-        assert!(too_early.starts_with("-LOADING"), "{too_early}");
+        service.read(|table| auth.update_from(table));
+        let address = serve_on(&service, auth).await;
+        let too_early = send(address, "SET job me NX\r\n").await;
+        let loading = "-LOADING this node has model version 11";
+        assert!(too_early.starts_with(loading), "{too_early}");
         let mut waiting = TcpStream::connect(address).await.unwrap();
         waiting.write_all(b"GET job\r\n").await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        service.read(|table| auth.update_from(table));
+        raise_old_model(service.node().clone()).await;
         assert_eq!(receive(&mut waiting, "\r\n").await, "$-1 ");
         service.node().stop().await.unwrap();
     }

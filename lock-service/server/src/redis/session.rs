@@ -10,7 +10,7 @@ use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use lock_api::Outcome;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::command_error::CommandError;
 use super::database::Database;
@@ -30,6 +30,8 @@ use crate::telemetry::metrics::measure_redis;
 
 /// Shorter than the timeout of most clients, which is 5 s or more. [`UnansweredLeases`] helps the other clients.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How often a new connection checks whether this node has begun to serve clients.
+const READY_INTERVAL: Duration = Duration::from_millis(20);
 
 type Answer = Result<Reply, Reply>;
 
@@ -91,12 +93,16 @@ impl Session {
         }
     }
 
-    /// Waits until this node knows whether clients need an access token. A new node first has to get the lock table.
+    /// Waits until this node serves clients. It then also knows whether they need an access token.
     pub async fn wait_until_ready(&self) -> Result<(), Reply> {
-        let loading = "LOADING this node has not received the lock table yet; retry in a moment, or ask another node";
-        timeout(CHANGE_TIMEOUT, self.shared.auth.wait_until_known())
-            .await
-            .map_err(|_| Reply::Error(loading.to_owned()))
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        while let Err(Failure(problem)) = self.shared.service.check_open() {
+            if Instant::now() >= deadline {
+                return Err(Reply::Error(format!("LOADING {}", problem.detail)));
+            }
+            sleep(READY_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// The deadline for a command that begins now. On slow machines, it would otherwise always fail.

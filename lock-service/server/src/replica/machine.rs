@@ -133,6 +133,7 @@ impl StateMachine for LockMachine {
             // Even under overload, leases must be renewed and time must pass.
             Operation::Bootstrap { .. }
             | Operation::Restore { .. }
+            | Operation::RaiseModelVersion { .. }
             | Operation::Tick
             | Operation::SetWallClock { .. }
             | Operation::Renew { .. } => Priority::Critical,

@@ -5,6 +5,7 @@ pub mod applied_record;
 pub mod event_dates;
 pub mod expiry_ticker;
 pub mod machine;
+pub mod model_raise;
 pub mod node_context;
 pub mod waiters;
 pub mod watched_locks;

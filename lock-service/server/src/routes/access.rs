@@ -30,7 +30,7 @@ impl Shared {
             _ => {}
         }
         // This node may not have received the access token yet, or not even the lock table.
-        let service = self.service()?;
+        let service = self.started()?;
         match service
             .authenticate(&self.auth, token.unwrap_or_default())
             .await
@@ -73,7 +73,7 @@ impl Shared {
                 .filter_map(|lease| table.is_lease_of(*lease, &principal));
             known.reduce(|all, this| all && this)
         };
-        let service = self.service()?;
+        let service = self.started()?;
         if service.read(are_own) != Some(true) {
             service.catch_up_before_refusing().await?;
         }

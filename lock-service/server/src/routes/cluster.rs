@@ -24,7 +24,7 @@ const MAX_NAMED_LOCKS: usize = 20;
 
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
-    let service = app.service()?;
+    let service = app.started()?;
     let mut cluster = app.verdicts.describe(service, LEADER_TIMEOUT).await?;
     name_blocked_locks(&mut cluster, &service.table(), &caller);
     Ok(Json::new(&cluster))
@@ -37,7 +37,7 @@ pub async fn health(
     options: RequestOptions,
 ) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
-    let service = app.service()?;
+    let service = app.started()?;
     let mut cluster = app.verdicts.check(service, options.deadline()).await?;
     name_blocked_locks(&mut cluster, &service.table(), &caller);
     Ok(Json::new(&cluster))
@@ -67,7 +67,7 @@ fn name_blocked_locks(cluster: &mut ClusterResponse, table: &LockTable, caller: 
 
 pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse> {
     caller.check_somewhere(Role::Read)?;
-    let service = app.service()?.clone();
+    let service = app.started()?.clone();
     let read = spawn_blocking(move || app.details.read(&service, &app.auth));
     let body = read.await.map_err(|error| Failure::internal(&error))?;
     Ok(Json::new(&body))
@@ -86,7 +86,7 @@ pub async fn healthz() -> &'static str {
 
 /// `GET /readyz`: succeeds if a linearizable read works on this node, and its log and its commits have not stalled.
 pub async fn readyz(State(app): State<App>, options: RequestOptions) -> Reply<ReadyResponse> {
-    let health = app.service()?.node().status().progress.health;
+    let health = app.started()?.node().status().progress.health;
     // A snapshot that hangs does not keep a node from serving.
     if let Some(sickness) = health.sickness()
         && !health.can_serve()
@@ -95,14 +95,7 @@ pub async fn readyz(State(app): State<App>, options: RequestOptions) -> Reply<Re
         return Err(unavailable(ErrorCode::NoLeader, &detail));
     }
     let (service, _) = service_for_read(&app, &options, Some(Consistency::Linearizable)).await?;
-    let (has_lock_table, position) =
-        service.read(|table| (table.cluster_id().is_some(), table.last_position()));
-    if !has_lock_table {
-        return Err(unavailable(
-            ErrorCode::NoLeader,
-            "the first leader of this cluster has not created the lock table yet; retry in a moment",
-        ));
-    }
+    let position = service.read(LockTable::last_position);
     let held_back_ms = service.restore_hold_ms();
     let detail = held_back_ms.map(|_| {
         format!(

@@ -99,7 +99,7 @@ async fn page(State(app): State<App>, method: Method, uri: Uri, headers: HeaderM
 }
 
 async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Failure> {
-    let table = app.service()?.table();
+    let table = app.started()?.table();
     let earlier = table.events().nth_back(RECENT_EVENTS);
     Ok(Json(json!({
         // `null` if this node requires no authentication. Otherwise the caller's name, and the prefixes of the locks

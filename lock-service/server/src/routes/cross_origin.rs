@@ -16,7 +16,7 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Returns the HTTP addresses of the members. Leaves out addresses with characters that are not safe in a header.
 pub fn member_addresses(app: &App) -> Vec<String> {
-    let Ok(service) = app.service() else {
+    let Ok(service) = app.started() else {
         return Vec::new();
     };
     let is_address = |address: &String| {

@@ -45,7 +45,7 @@ pub struct Call<T> {
 }
 
 impl<T> Call<T> {
-    /// Returns the service. Fails until this node is a member of a cluster.
+    /// Returns the service. Fails until this node serves clients.
     pub fn service(&self) -> Result<&Service, Failure> {
         Ok(self.app.service()?)
     }

@@ -54,7 +54,7 @@ impl Shared {
             return Ok(());
         }
         // A node that is starting may yet learn of access tokens, so the client must retry.
-        self.service()?;
+        self.started()?;
         let detail = format!(
             "this node has no access tokens, so it rejects the foreign `Host` {host:?}, which a web page could send. \
              Connect to localhost or an IP address, or start the node with this name in --advertise-http, with \

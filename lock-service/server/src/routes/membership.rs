@@ -71,7 +71,7 @@ pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
     let http_address = address("http_address", &request.http_address)?;
     let peer_address = address("peer_address", &request.peer_address)?;
     let node = node(request.node_id);
-    let known = call.service()?.node().membership();
+    let known = call.app.started()?.node().membership();
     let Some(mut member) = known.members.get(&node).cloned() else {
         return Err(to_failure(MembershipError::UnknownMember { node }));
     };
@@ -102,7 +102,7 @@ pub async fn finish_change(call: Call<FinishChangeRequest>) -> Reply<MembershipR
 }
 
 pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
-    let raft = call.service()?.node();
+    let raft = call.app.started()?.node();
     let to = call.request.to_node_id.map(node);
     let target = to.map_or_else(|| "any voter".to_owned(), |to| describe(&call, to));
     let what = format!("transfer of the leadership to {target}");
@@ -118,7 +118,7 @@ pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
 }
 
 pub async fn snapshot(call: Call<SnapshotRequest>) -> Reply<SnapshotResponse> {
-    let raft = call.service()?.node();
+    let raft = call.app.started()?.node();
     let snapshot_index = raft.status().progress.snapshot_index;
     let triggered = raft.trigger_snapshot();
     let triggered = triggered.map_err(|why| Failure::new(ErrorCode::Internal, why));
@@ -132,7 +132,7 @@ pub async fn snapshot(call: Call<SnapshotRequest>) -> Reply<SnapshotResponse> {
 
 /// A node as the audit log names it: by its id and, if it is a member, by its name.
 fn describe<T>(call: &Call<T>, node: raft_core::NodeId) -> String {
-    let members = call.service().map(|it| it.node().membership().members);
+    let members = call.app.started().map(|it| it.node().membership().members);
     match members.unwrap_or_default().get(&node) {
         Some(member) => format!("node {node} ({})", member.name),
         None => format!("node {node}"),
@@ -145,7 +145,7 @@ async fn change_membership<T>(
     what: &str,
     expected: Option<MembershipVersion>,
 ) -> Reply<MembershipResponse> {
-    let raft = call.service()?.node();
+    let raft = call.app.started()?.node();
     let expected = expected
         .map(|MembershipVersion { term, index }| raft_core::MembershipVersion { term, index });
     let changed = async {
@@ -164,7 +164,7 @@ async fn check_no_voter_has_lost_data<T>(
     call: &Call<T>,
     removed: raft_core::NodeId,
 ) -> Result<(), Failure> {
-    let service = call.service()?;
+    let service = call.app.started()?;
     let (members, deadline) = (&call.app.verdicts.members, call.options.deadline());
     let began = Instant::now();
     // Only reachable members are asked for their facts, and one of them may have just returned.

@@ -24,7 +24,7 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
     let collected = app.exposition.collect_process_metrics().await;
     collected.map_err(|error| Failure::internal(&error))?;
     let mut of_verdict = String::new();
-    if let Ok(service) = app.service() {
+    if let Ok(service) = app.started() {
         let cluster = app.verdicts.describe(service, LEADER_TIMEOUT).await?;
         let node = service.node();
         let oldest_lock_ms = app.oldest_lock.held_ms(node).await;

@@ -96,7 +96,15 @@ impl Shared {
         let _ = self.service.set(service);
     }
 
+    /// Returns the service for a request that reads or changes the lock table.
     fn service(&self) -> Result<&Arc<Service>, Failure> {
+        let service = self.started()?;
+        service.check_open()?;
+        Ok(service)
+    }
+
+    /// Like [`Self::service`], but also while this node serves no client, so that operators can find and repair the cause.
+    fn started(&self) -> Result<&Arc<Service>, Failure> {
         self.service.get().ok_or_else(|| {
             unavailable(
                 ErrorCode::NoLeader,

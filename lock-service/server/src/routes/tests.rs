@@ -16,6 +16,7 @@ use tower::ServiceExt;
 
 use super::*;
 use crate::connections::presence::tests::patient_client;
+use crate::replica::model_raise::raise_old_model;
 use crate::service::Asker;
 use crate::service::tests::{PATIENCE, cluster};
 use crate::throttle::{Throttle, Turn};
@@ -334,51 +335,48 @@ async fn events_rejects_a_position_that_is_not_reached_yet() {
 }
 
 #[tokio::test]
-async fn require_refuses_new_commands_under_an_old_model() {
+async fn node_serves_no_client_until_an_old_model_is_raised() {
     let folder = tempfile::tempdir().unwrap();
-    let served = serve_with(folder.path(), ModelVersion::V3).await;
-    let quota = json!({"locks_max": 7});
-    let token = json!({"name": "ops", "sha256": "0".repeat(64), "role": "admin"});
-    let last_position = || served.service.table().last_position();
-    let before = last_position();
-    for (path, body) in [
-        (path::RETIRE, &json!({"lock": "a"})),
-        ("/v1/cluster/quota", &quota),
-        ("/v1/tokens", &token),
-        ("/v1/acquire", &json!({"one_of": ["a", "b"]})),
-        ("/v1/cluster/end-restore-hold", &json!({})),
+    let served = serve_with(folder.path(), ModelVersion::V11).await;
+    let before = served.service.table().last_position();
+    for problem in [
+        served.acquire(&json!({"lock": "a"})).await,
+        served.post(path::LEASES, &json!({})).await,
+        served.get("/v1/locks?consistency=stale", 30_000).await.1,
+        served.get("/v1/fence?lock=a&token=1", 30_000).await.1,
+        served.get("/v1/events?lock=a", 30_000).await.1,
+        served.get(path::READYZ, 30_000).await.1,
     ] {
-        let problem = served.post(path, body).await;
-        assert_eq!(problem["code"], "invalid_request", "{problem}");
+        assert_eq!(problem["code"], "no_leader", "{problem}");
         let detail = problem["detail"].to_string();
-        assert!(detail.contains("finish-upgrade"), "{detail}");
-        assert_eq!(last_position(), before, "{path} would stop an older node");
+        assert!(detail.contains("model version 11"), "{detail}");
     }
-    let raise = json!({"model_version": 4});
-    served.post("/v1/cluster/model-version", &raise).await;
-    let changed = served.post("/v1/cluster/quota", &quota).await;
-    assert_eq!(changed["quota"]["locks_max"], 7, "{changed}");
+    assert_eq!(served.service.table().last_position(), before);
+    assert_eq!(served.get(path::CLUSTER, 30_000).await.0, 200);
+    raise_old_model(served.service.node().clone()).await;
+    let (_, settings) = served.get(path::SETTINGS, 30_000).await;
+    assert_eq!(settings["model_version"], 12, "{settings}");
+    assert_eq!(served.acquire(&json!({"lock": "a"})).await["granted"], true);
     served.service.node().stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn acquire_without_ids_is_cancelled_under_model_version_7() {
+async fn new_command_is_rejected_until_the_upgrade_is_finished() {
     let folder = tempfile::tempdir().unwrap();
-    let served = serve_with(folder.path(), ModelVersion::V7).await;
-    served.share("job", None).await;
-    let wait_until_queued = async |count| {
-        let deadline = Instant::now() + PATIENCE;
-        while served.service.read(|table| table.counts().waits) != count {
-            assert!(Instant::now() < deadline, "never {count} in the queue");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let body = json!({"lock": "job", "wait_ms": 600_000});
-    tokio::select! {
-        answer = served.acquire(&body) => panic!("it does not wait: {answer}"),
-        () = wait_until_queued(1) => {}
-    }
-    wait_until_queued(0).await;
+    let served = serve_with(folder.path(), ModelVersion::V12).await;
+    let change = json!({"run_retention_ms": 86_400_000});
+    let before = served.service.table().last_position();
+    let problem = served.post(path::SETTINGS, &change).await;
+    assert_eq!(problem["code"], "invalid_request", "{problem}");
+    let detail = problem["detail"].to_string();
+    assert!(detail.contains("finish-upgrade"), "{detail}");
+    let after = served.service.table().last_position();
+    assert_eq!(after, before, "the command would stop an older node");
+    let raise = json!({"model_version": 13});
+    served.post(path::MODEL_VERSION, &raise).await;
+    let changed = served.post(path::SETTINGS, &change).await;
+    let retention = &changed["settings"]["run_retention_ms"];
+    assert_eq!(*retention, change["run_retention_ms"], "{changed}");
     served.service.node().stop().await.unwrap();
 }
 

@@ -20,7 +20,7 @@ mod routine;
 use std::sync::Arc;
 use std::time::Instant;
 
-use lock_api::{Consistency, Position};
+use lock_api::{Consistency, ErrorCode, Position, Problem};
 use lock_model::{Command, EntryOutcome, LockTable, ModelVersion, Operation, Response};
 use parking_lot::Mutex;
 use raft_core::Node;
@@ -41,6 +41,7 @@ use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};
 use crate::replica::machine::LockMachine;
+use crate::replica::model_raise::LOWEST_SERVED;
 use crate::replica::waiters::Waiters;
 use crate::telemetry::traces::current_context;
 use crate::throttle::Throttles;
@@ -113,6 +114,26 @@ impl Service {
 
     pub fn node(&self) -> &Arc<Node<LockMachine>> {
         &self.node
+    }
+
+    /// Fails until this node may serve clients: it has the lock table, with a model version that it serves. That never
+    /// changes back.
+    pub fn check_open(&self) -> Result<(), Failure> {
+        let detail = match self.read(LockTable::model_version) {
+            Some(version) if version >= LOWEST_SERVED => return Ok(()),
+            Some(version) => &format!(
+                "this node has model version {}, and serves no client until a majority has stored the increase to {}; retry in \
+                 a moment, or ask another node",
+                u32::from(version),
+                u32::from(LOWEST_SERVED)
+            ),
+            None => {
+                "this node has not received the lock table yet; retry in a moment, or ask another node"
+            }
+        };
+        let mut problem = Problem::new(ErrorCode::NoLeader, detail);
+        problem.retry_after_ms = Some(200);
+        Err(problem.into())
     }
 
     /// Calls `read` with this node's lock table. The table cannot change during the call.

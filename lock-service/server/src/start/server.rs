@@ -29,6 +29,7 @@ use crate::replica::advice::{explain_error, explain_failure, log_advice, warn_of
 use crate::replica::applied_record::AppliedRecord;
 use crate::replica::expiry_ticker::Ticker;
 use crate::replica::machine::LockMachine;
+use crate::replica::model_raise::raise_old_model;
 use crate::replica::node_context::NodeContext;
 use crate::routes::{OwnHosts, Shared, router};
 use crate::service::{MemoryLimit, Service};
@@ -377,6 +378,7 @@ impl Serving {
             auth: context.auth,
         };
         let ticker = background.spawn("expiry ticker", ticker.run());
+        background.spawn("model raise", raise_old_model(node.clone()));
         // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
         // fails: without a majority, nobody can change anything, and people want to see why.
         let caught_up = context.caught_up;
