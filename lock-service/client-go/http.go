@@ -46,7 +46,6 @@ type reply struct {
 	Code         string
 	Title        string
 	Detail       string
-	Field        string
 	Reason       string
 	LeaseEnd     string `json:"lease_end"`
 	Outcome      string

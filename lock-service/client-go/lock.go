@@ -424,11 +424,6 @@ func (o *order) explain(err error) error {
 			detail += ": " + why
 		}
 		return &Error{kind: ErrHeld, Code: e.Code, detail: detail}
-	case o.isJob && e.Code == "not_found":
-		return &Error{kind: ErrRefused, Code: e.Code, detail: "the cluster's version does not support jobs: upgrade its nodes"}
-	case e.problem.Field == "minimum_hold_ms" && strings.Contains(e.detail, "unknown field"):
-		return &Error{kind: ErrRefused, Code: e.Code,
-			detail: "the cluster's version does not support MinimumHold: upgrade its nodes, or take the lock without it"}
 	}
 	return err
 }

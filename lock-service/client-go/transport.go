@@ -16,7 +16,7 @@ import (
 
 const (
 	connectTime = 2 * time.Second
-	// Older nodes close idle connections after 30 s.
+	// A proxy or a load balancer may close an idle connection after as little as 30 s.
 	longestIdle = 25 * time.Second
 )
 

@@ -125,11 +125,9 @@ class Agreement:
             with self.subTest(wrong), self.assertRaisesRegex((TypeError, ValueError), "one_of"):
                 self.client.lock(**wrong)
 
-    def test_name_is_known_early_and_can_be_set(self):
+    def test_name_is_known_early(self):
         lock = self.client.lock(self.name)
         self.assertEqual(lock.name, self.name)
-        lock.name = "the program's own"
-        self.assertEqual(lock.name, "the program's own")
         with self.assertRaises(palisade.LockLost):
             _ = self.client.lock(one_of=["a", "b"]).name
 

@@ -16,7 +16,7 @@ import { reset, TlsAgent } from "./sockets.js";
 const POOL: http.AgentOptions = {
   keepAlive: true,
   maxFreeSockets: 32,
-  // Older nodes close idle connections after 30 s.
+  // A proxy or a load balancer may close an idle connection after as little as 30 s.
   timeout: 25_000,
 };
 

@@ -72,7 +72,7 @@ export interface History {
   readonly run?: { readonly state: RunState; readonly attempts: number; readonly token: number } | undefined;
   /** When the next success is due: see the option `nextDue`. Absent if the job has no such date. */
   readonly due_unix_ms?: number | undefined;
-  /** Whether that date has passed without a newer success. Old nodes leave it out. */
+  /** Whether that date has passed without a newer success. */
   readonly overdue?: boolean | undefined;
   /** The date at the node that has answered. */
   readonly unix_ms: number;

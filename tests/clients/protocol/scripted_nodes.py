@@ -132,7 +132,7 @@ class Nodes:
         self.cluster = HealthyCluster()
         self.requests: list[Request] = []
         self.leader: int | None = None
-        """The node that responses name as the leader. Without one, they are those of nodes before 0.4.0."""
+        """The node that responses name as the leader. Without one, they have no such header, as during an election."""
         self.silent_node: int | None = None
         """The node that answers nothing, not even health checks."""
         self.abandoned_after: list[int] = []

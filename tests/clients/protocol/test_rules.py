@@ -548,7 +548,6 @@ def test_next_due_date_is_sent_only_if_it_is_given(user: User) -> None:
     assert "ok" in user.once(next_due_unix_ms=date)
     dated = user.nodes.to(START)
     assert len(dated) > 1 and all(it.body.get("next_due_unix_ms") == date for it in dated), dated
-    # Before its upgrade is finished, a cluster refuses the field.
     assert "ok" in user.once()
     assert "next_due_unix_ms" not in user.nodes.to(START)[-1].body
 
@@ -561,14 +560,6 @@ def test_run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
     user.nodes.script = at_first((START,), reply(DROP), reply(problem(409, "run_failed")))
     assert user.once().get("error") == "run_failed"
     assert not user.nodes.to(FINISH)
-
-
-@pytest.mark.without("rust", "java", "typescript")
-def test_old_cluster_is_named_as_the_reason_why_a_job_is_refused(user: User) -> None:
-    """The other clients pass on the node's own words."""
-    user.open(always(START, reply(problem(404, "not_found"))))
-    answer = user.once()
-    assert answer.get("error") == "refused" and "upgrade its nodes" in answer["message"], answer
 
 
 def test_once_believes_no_grant_without_an_attempt(user: User) -> None:

@@ -252,20 +252,7 @@ class Acquisition:
             return LockHeld({**problem, "detail": f"{reason}; try again later, or wait longer with timeout=..."})
         if error.code == "run_failed":
             return RunFailed(problem)
-        if error.code == "not_found" and self._options.job is not None:
-            return _with_detail(error, "the cluster's version does not support jobs: upgrade its nodes")
-        if problem.get("field") == "minimum_hold_ms" and "unknown field" in problem["detail"]:
-            advice = (
-                "the cluster's version does not support minimum_hold: upgrade its nodes, or take the lock without it"
-            )
-            return _with_detail(error, advice)
         return error
-
-
-def _with_detail(error: Refused, detail: str) -> Refused:
-    explained = Refused({**error.problem, "detail": detail})
-    explained.maybe_applied = error.maybe_applied
-    return explained
 
 
 def _is_acquired_by(lease: Lease, caller: object) -> bool:

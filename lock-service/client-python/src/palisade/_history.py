@@ -35,7 +35,7 @@ class Run(TypedDict):
 
 
 class History(TypedDict, total=False):
-    """The last 100 `holds`, newest first. Fields without a value are absent, and old nodes have no `overdue`."""
+    """The last 100 `holds`, newest first. Fields without a value are absent."""
 
     lock: str
     holds: list[RecordedHold]

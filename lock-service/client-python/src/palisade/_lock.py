@@ -92,18 +92,17 @@ class BaseLock:
             return False
         return True
 
-    # Not a `property`, because programs for 0.1.0 may set an attribute with this name.
-    @functools.cached_property
+    @property
     def name(self) -> str:
         """The name of the first lock. With `one_of`, this is the lock that you got."""
         return self._lease.first_name()
 
-    @functools.cached_property
+    @property
     def attempt(self) -> int | None:
         """In the work of `once`: the number of this attempt, from 1. Otherwise None."""
         return self._lease.attempt
 
-    @functools.cached_property
+    @property
     def previous_attempt(self) -> str | None:
         """`failed`, or `unfinished` if any part of the work may already be done. `None` if no attempt has run."""
         return self._lease.previous_attempt
