@@ -4,7 +4,6 @@ promtool would need half an hour to evaluate a month every 15 s, as prometheus.y
 procedure at that interval, and the whole month every 30 minutes.
 """
 
-import subprocess
 from bisect import bisect_right
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +15,6 @@ from recorder import START, Deployment
 from scrapes import UPTIME, since
 
 COARSE = 30 * MINUTE
-RELEASE_0_5_0 = "613b884"
 
 
 @dataclass
@@ -70,11 +68,8 @@ def test_alerts_fire_after_a_node_and_cron_stop(month: Month) -> None:
     assert month.alerts("neglect", COARSE) == {"NodeLost", "TargetDown", "JobOverdue", "BackupMissing"}
 
 
-def test_recording_shows_the_false_alarms_of_0_5_0(month: Month, tmp_path: Path) -> None:
-    if subprocess.run(["git", "cat-file", "-e", RELEASE_0_5_0], check=False).returncode:
-        pytest.skip("the rules of 0.5.0 need the git history")
-    rules = tmp_path / "alerts.yaml"
-    rules.write_bytes(subprocess.check_output(["git", "show", f"{RELEASE_0_5_0}:{RULES.relative_to(Path.cwd())}"]))
+def test_naive_rules_raise_false_alarms_on_the_recording(month: Month) -> None:
+    rules = Path(__file__).with_name("naive-alerts.yaml").resolve()
     assert month.alerts("month", 8 * COARSE, rules) >= {"LongWait", "OldLock", "BackupMissing"}
     assert month.alerts("reboot", rules=rules) >= {"NodeLost"}
     assert month.alerts("upgrade", rules=rules) >= {"Elections"}
