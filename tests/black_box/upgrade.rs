@@ -28,8 +28,6 @@ const TTL: Duration = Duration::from_secs(5);
 const WORKERS: usize = 24;
 const LOCKS: usize = 12;
 const WORKER_INTERVAL: Duration = Duration::from_millis(20);
-/// The first version of the model with access tokens in the cluster.
-const WITH_TOKENS: u64 = 6;
 /// How long each node leads with each mix of versions.
 const TERM: Duration = Duration::from_millis(700);
 
@@ -52,23 +50,15 @@ async fn rolling_upgrade_loses_no_lock() {
             sleep(TERM).await;
         }
     }
-    let add_token = async || {
-        let body = json!({"name": "ops", "sha256": TokenHash::of("ops"), "role": "admin"});
-        cluster.http(0).post(lock_api::path::TOKENS, &body).await
-    };
-    let settings = cluster.http(0).get(lock_api::path::SETTINGS).await;
-    if settings.expect(200)["model_version"].as_u64() < Some(WITH_TOKENS) {
-        let refused = add_token().await.expect_problem(400, "invalid_request");
-        let detail = refused["detail"].to_string();
-        assert!(detail.contains("finish-upgrade"), "{refused}");
-    }
     cluster.run_palisade("members finish-upgrade", 0).await;
     sleep(TERM).await;
 
     clients.stop(&cluster).await;
     check_records(&cluster);
     cluster.run_palisade("members compare", 0).await;
-    add_token().await.expect(200);
+    let token = json!({"name": "ops", "sha256": TokenHash::of("ops"), "role": "admin"});
+    let added = cluster.http(0).post(lock_api::path::TOKENS, &token).await;
+    added.expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,7 +31,6 @@ rules! {
     V4 has_quota_of_locks;
     /// A lease that only waits ends when its client is gone.
     V5 ends_waits_without_client;
-    V6 has_access_tokens;
     /// A request whose deliveries are all over is skipped in its queues.
     V7 tracks_deliveries;
     /// A delivery has a node, and this node can withdraw it.
@@ -40,8 +39,6 @@ rules! {
     V8 remembers_for_restore;
     /// The same key names another lock in each database of the Redis port.
     V8 has_databases;
-    /// All members have a build that can compare its state with the others'.
-    V8 compares_states;
     /// A finished request is remembered for `tombstone_ttl_ms`, however many requests follow it.
     V9 remembers_by_time;
     /// The state knows its recent changes, and can refuse a command that they have outdated.
@@ -50,8 +47,6 @@ rules! {
     V9 always_follows_clock;
     /// Requests for one lock of the same list wait together, and the list counts once against limits and quotas.
     V9 has_pools;
-    /// One command can delete many histories.
-    V10 forgets_many_histories;
     /// Only a grant with the same value outdates the grant of a free key, and not each change of the key.
     V10 compares_values_of_grants;
     /// A full entry leaves further grants, and commands that use overdue items, to later entries.

@@ -392,7 +392,7 @@ mod tests {
             cluster_id: ClusterId([1; 16]),
             token_floor: FencingToken(0),
             settings: Settings::default(),
-            model_version: ModelVersion::V6,
+            model_version: ModelVersion::LATEST,
         });
         assert!(auth.caller(None).is_none());
         let first = auth.caller(Some("first")).unwrap();

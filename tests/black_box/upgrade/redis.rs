@@ -1,5 +1,4 @@
-//! Redis clients use database 1 while the nodes are upgraded. Older builds refuse `SELECT 1`. These clients then go on,
-//! as Laravel and ioredis do. `tests/compatibility/test-upgrade` says how to run it.
+//! Redis clients use database 1 while the nodes are upgraded. `tests/compatibility/test-upgrade` says how to run it.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -24,14 +23,6 @@ struct Job {
 #[ignore = "needs an older build: see tests/compatibility/test-upgrade"]
 async fn upgrade_gives_no_key_a_second_holder() {
     let (old, port) = (old_bin_dir(), free_in_a_row(3));
-    let help = Command::new(old.join("palisaded"))
-        .args(["serve", "--help"])
-        .output()
-        .unwrap();
-    if !String::from_utf8_lossy(&help.stdout).contains("--listen-redis") {
-        eprintln!("the older build has no Redis port");
-        return;
-    }
     let programs = Arc::new(Mutex::new([&old; 3].map(Clone::clone)));
     let current = programs.clone();
     let mut cluster = Cluster::builder(3)
@@ -58,7 +49,7 @@ async fn upgrade_gives_no_key_a_second_holder() {
         assert_eq!(other.run("SET kept/0 you NX").await, "$-1");
     }
 
-    // Half of the workers keep the connection on which SELECT was refused.
+    // Half of the workers keep their connections.
     let job = Job::default();
     let workers = join_all((0..6).map(|worker| work(port, worker, &job)));
     let finish_upgrade = async {
@@ -85,7 +76,7 @@ async fn upgrade_gives_no_key_a_second_holder() {
 
 async fn connect(port: u16, node: usize) -> Client {
     let mut client = Client::connect(port, node).await;
-    client.run("SELECT 1").await;
+    assert_eq!(client.run("SELECT 1").await, "+OK");
     client
 }
 

@@ -65,7 +65,7 @@ impl Cluster {
             });
         }
         cluster.restart(0..nodes).await;
-        // A new cluster raises its model version, and then stores its administrator.
+        // A new cluster creates its lock table, and then stores its administrator.
         until("the cluster has its administrator", async || {
             let tokens = cluster.at(0).get(path::TOKENS).await;
             tokens.body["tokens"][0]["name"] == "admin"

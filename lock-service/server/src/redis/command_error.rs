@@ -69,8 +69,6 @@ pub enum CommandError {
     UnknownSubcommand { command: String },
     #[error("'{}' is not supported in transactions here", .command.to_lowercase())]
     NotInTransactions { command: String },
-    #[error("there is only database 0, until `palisade members finish-upgrade` has run")]
-    NoDatabasesYet,
     #[error(
         "the key cannot be a lock's name: `{suffix}` and a number at its end would name a database"
     )]

@@ -1,26 +1,19 @@
 //! Finds the lock that a key names. In database 0, the lock has the key's name. In database 3, the key `job` names the
 //! lock `job@redis-db3`, so the prefixes of access tokens cover the same keys in every database.
 //!
-//! Older builds refuse `SELECT 3`, and some clients then go on in database 0. Three rules keep such a lock from getting
-//! a second holder during an upgrade:
-//!
-//! 1. Before model version 8, `SELECT 3` is still refused, and `job` names the lock `job`. But the connection remembers
-//!    its database, and moves there when the version is raised, like the connections that are opened then.
-//! 2. A command that was decided by rule 1 cannot commit later: it also compares the lock [`ONLY_BEFORE_VERSION_8`].
-//! 3. A lock that was acquired before that version may belong to any database. Until it is free, its key names it in
-//!    all databases. So its holder can extend and release it, and everybody else finds it taken.
+//! Before model version 8, all databases shared their locks. So a stored lock from that time may belong to any database.
+//! Until it is free, its key names it in all databases: its holder can extend and release it, and everybody else finds it
+//! taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_model::{LockName, LockTable, ModelVersion, ONLY_BEFORE_VERSION_8};
+use lock_model::{LockName, LockTable};
 
 use super::arguments::integer;
 use super::command_error::CommandError;
 use crate::service::SeenLock;
 
 const SUFFIX: &str = "@redis-db";
-/// The model version from which databases keep locks apart.
-pub const DATABASES_SINCE: ModelVersion = ModelVersion::V8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Database(u32);
@@ -36,15 +29,6 @@ impl Database {
             .and_then(|number| u32::try_from(number).ok())
             .map(Self)
             .ok_or(CommandError::DatabaseOutOfRange)
-    }
-
-    /// The database that has the locks of this one: database 0, until the cluster keeps databases apart.
-    pub fn in_effect(self, table: &LockTable) -> Self {
-        if table.rules().has_databases() {
-            self
-        } else {
-            Self::FIRST
-        }
     }
 
     /// Splits the name of a lock into its database and its key.
@@ -89,7 +73,6 @@ impl Key {
     /// The lock that this key names now.
     pub fn lock(&self, table: &LockTable) -> &LockName {
         let is_shared = self.is_in_first_database()
-            || !table.rules().has_databases()
             || (table.is_taken_since_before_version_8(&self.name)
                 && table.lock(&self.own_lock, 1).is_none());
         if is_shared {
@@ -105,8 +88,6 @@ pub struct SeenKeys {
     /// Sorted by name. Two keys can name the same lock.
     locks: Vec<SeenLock>,
     names: BTreeMap<Key, LockName>,
-    /// Whether the cluster keeps databases apart.
-    pub has_databases: bool,
 }
 
 impl SeenKeys {
@@ -115,19 +96,13 @@ impl SeenKeys {
             .iter()
             .map(|key| (key.clone(), key.lock(table).clone()))
             .collect();
-        let mut locks: BTreeSet<LockName> = names.values().cloned().collect();
-        let has_databases = table.rules().has_databases();
-        if !has_databases && !keys.iter().all(Key::is_in_first_database) {
-            #[expect(clippy::expect_used, reason = "the constant is a valid name")]
-            locks.insert(LockName::new(ONLY_BEFORE_VERSION_8).expect("a valid name"));
-        }
+        let locks: BTreeSet<LockName> = names.values().cloned().collect();
         Self {
             locks: locks
                 .iter()
                 .map(|lock| SeenLock::read(table, lock))
                 .collect(),
             names,
-            has_databases,
         }
     }
 

@@ -128,10 +128,6 @@ fn select(
                 .filter(|key| seen.lock_of(key).is_none()),
         );
     }
-    if database != Database::FIRST && !seen.has_databases {
-        // Like a connection, a script may ignore this error: see `database`.
-        return Ok(CommandError::NoDatabasesYet.into());
-    }
     Ok(Reply::ok())
 }
 

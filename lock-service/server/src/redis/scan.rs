@@ -65,7 +65,6 @@ impl Scan {
 
     /// Returns the next cursor, and the keys of `database` that the caller may read.
     pub fn run(&self, table: &LockTable, database: Database, caller: &Caller) -> Reply {
-        let database = database.in_effect(table);
         // Leases with the same number stay in one reply, because no cursor lies between them.
         let groups = table
             .leases(Some(lease_before_number(self.cursor)))

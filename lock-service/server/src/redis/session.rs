@@ -201,7 +201,7 @@ impl Session {
             }
             ("PUBLISH", _) => Err(CommandError::Publish.into()),
             ("WATCH", keys) => self.watch(keys).await,
-            ("SELECT", [number]) => self.select(number).await,
+            ("SELECT", [number]) => self.select(number),
             ("SCAN" | "SUBSCRIBE" | "PSUBSCRIBE", _)
                 if let Some(why) = self.shared.auth.expiry(caller) =>
             {

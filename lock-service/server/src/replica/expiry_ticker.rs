@@ -11,6 +11,7 @@ use raft_core::{Node, StateMachine};
 use crate::auth::Auth;
 use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor, unix_ms, whole_ms};
 use crate::replica::machine::LockMachine;
+use crate::replica::model_raise::LOWEST_SERVED;
 use crate::replica::node_context::DeadlineTimer;
 use crate::telemetry::metrics::TICKS;
 
@@ -82,8 +83,7 @@ impl Ticker {
     fn initial_admin_command(&self) -> Option<Command> {
         let moment = self.node.read(|machine| {
             let table = &machine.table;
-            (table.model_version().is_some() && table.rules().has_access_tokens())
-                .then(|| table.moment())
+            table.has_version(LOWEST_SERVED).then(|| table.moment())
         })?;
         let (change, terms) = (self.auth.initial_admin_change()?, None);
         Some(

@@ -173,9 +173,8 @@ impl StateMachine for LockMachine {
             .then_some(command)
     }
 
-    /// Before model version 8, members may run builds that cannot compare.
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
-        let can_compare = self.table.rules().compares_states();
+        let can_compare = self.table.cluster_id().is_some();
         can_compare.then(|| self.freeze())
     }
 

@@ -7,7 +7,7 @@ use lock_api::{
     MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse, ReleasedToken,
     UpdateRequest, UpdateResponse,
 };
-use lock_model::{Cancelled, Job, ModelVersion, Operation, Response};
+use lock_model::{Cancelled, Job, Operation, Response};
 use tracing::Span;
 
 use super::Reply;
@@ -32,9 +32,6 @@ pub(super) async fn acquire_for(
     let targets = call.request.targets()?;
     check_lock_role(&call.caller, &targets)?;
     let choices = call.request.one_of.as_ref().map(Vec::len);
-    if choices.is_some() {
-        call.require_version(ModelVersion::V8).await?;
-    }
     let (app, caller, options, request) = (call.app, call.caller, call.options, call.request);
     let span = Span::current();
     if !span.is_none() {

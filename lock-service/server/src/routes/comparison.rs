@@ -2,7 +2,6 @@
 
 use futures::TryFutureExt;
 use lock_api::{CompareRequest, CompareResponse, ErrorCode, MemberHash, NodeId};
-use lock_model::ModelVersion;
 
 use super::Reply;
 use super::audit::log_outcome;
@@ -11,7 +10,6 @@ use crate::http::json::Json;
 use crate::http::problem::unavailable;
 
 pub async fn compare(call: Call<CompareRequest>) -> Reply<CompareResponse> {
-    call.require_version(ModelVersion::V8).await?;
     let raft = call.service()?.node();
     let compared = raft
         .compare_states(call.options.deadline())

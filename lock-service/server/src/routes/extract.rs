@@ -15,7 +15,7 @@ use lock_api::{
     LocksQuery, MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody,
     TIMEOUT_HEADER, path,
 };
-use lock_model::{Command, LockTable, ModelVersion, Operation, Position, Response};
+use lock_model::{Command, LockTable, Operation, Position, Response};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
@@ -84,12 +84,6 @@ impl<T> Call<T> {
         let make = |table: &_| Ok(Command::new(self.caller.principal(), make(table)?));
         let outcome = service.propose_for(&self.client, deadline, make).await?;
         Ok((outcome.response, outcome.position))
-    }
-
-    /// Fails unless the lock table has the model version `needed` or a newer version.
-    pub async fn require_version(&self, needed: ModelVersion) -> Result<(), Failure> {
-        let (service, deadline) = (self.service()?, self.options.deadline());
-        service.require_version(needed, deadline).await
     }
 }
 

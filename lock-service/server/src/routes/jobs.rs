@@ -12,8 +12,7 @@ use lock_api::{
     StartRequest, StartedResponse, TimeZoneRequest, TimeZoneResponse,
 };
 use lock_model::{
-    Dated, History, Job, LockTable, ModelVersion, Operation, Refusal, Report, Response, Schedule,
-    ScheduledStarts,
+    Dated, History, Job, LockTable, Operation, Refusal, Report, Response, Schedule, ScheduledStarts,
 };
 
 use super::acquire::acquire_for;
@@ -42,8 +41,6 @@ pub async fn start(call: Call<StartRequest>) -> Reply<StartedResponse> {
     let (app, lock) = (call.app.clone(), call.request.lock.clone());
     call.caller.check(Role::Lock, lock.as_str())?;
     let schedule = schedule_of(&call.request);
-    let version = schedule.map_or(ModelVersion::V9, |_| ModelVersion::V10);
-    call.require_version(version).await?;
     let service = app.service()?;
     if let Some(scheduled) = call.request.scheduled_unix_ms {
         check_lead(scheduled, majority_date(&call).await?)?;
@@ -285,7 +282,6 @@ pub async fn retire(call: Call<RetireRequest>) -> Reply<RetireResponse> {
 pub async fn forget_old(call: Call<ForgetOldRequest>) -> Reply<ForgetOldResponse> {
     let (request, by) = (&call.request, call.caller.name());
     call.caller.check(Role::Admin, &request.prefix)?;
-    call.require_version(ModelVersion::V10).await?;
     let (service, _) = service_for_read(&call.app, &call.options, None).await?;
     let mut body = service.read(|table| find_old(table, request));
     if request.dry_run == Some(true) || body.forgotten.is_empty() {

@@ -8,9 +8,7 @@ use lock_api::{
     NewTokenRequest, RemoveTokenRequest, ReplaceTokenRequest, TokenHash, TokensChangedResponse,
     TokensResponse, Workload, check_key_is_public,
 };
-use lock_model::{
-    AccessToken, LockTable, ModelVersion, Operation, Response, Role, TokenChange, TokenTerms,
-};
+use lock_model::{AccessToken, LockTable, Operation, Response, Role, TokenChange, TokenTerms};
 use raft_core::Node;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -33,8 +31,6 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 /// A smaller number is probably a duration, or a date in seconds.
 const MIN_EXPIRY_UNIX_MS: u64 = 1_000_000_000_000;
 const MAX_EXPIRY_UNIX_MS: u64 = 253_370_764_800_000;
-/// A node of 0.4.0 uses none of an access token's keys if there are more.
-const MAX_KEYS_BEFORE_V11: usize = 32;
 
 pub async fn tokens(
     State(app): State<App>,
@@ -78,7 +74,7 @@ pub async fn add(call: Call<NewTokenRequest>) -> Reply<TokensChangedResponse> {
         }
         (None, Some(workload)) => (
             workload.hash(),
-            Some(workload_terms(&call, workload, request.keys.as_deref()).await?),
+            Some(workload_terms(workload, request.keys.as_deref())?),
         ),
         _ => {
             return Err(invalid_field(
@@ -104,11 +100,7 @@ fn check_expiry(unix_ms: u64) -> Result<u64, Failure> {
     Err(invalid_field("expires_unix_ms", why))
 }
 
-async fn workload_terms<T>(
-    call: &Call<T>,
-    workload: &Workload,
-    keys: Option<&[Value]>,
-) -> Result<TokenTerms, Failure> {
+fn workload_terms(workload: &Workload, keys: Option<&[Value]>) -> Result<TokenTerms, Failure> {
     for (field, text) in [
         ("workload.issuer", &workload.issuer),
         ("workload.audience", &workload.audience),
@@ -135,7 +127,7 @@ async fn workload_terms<T>(
         }
     }
     let keys = match keys {
-        Some(listed) => Some(keys_to_store(call, listed).await?),
+        Some(listed) => Some(keys_to_store(listed)?),
         None => {
             discovery_address(&workload.issuer)
                 .map_err(|why| invalid_field("workload.issuer", why))?;
@@ -146,15 +138,12 @@ async fn workload_terms<T>(
     Ok(TokenTerms::Workload { workload, keys })
 }
 
-async fn keys_to_store<T>(call: &Call<T>, listed: &[Value]) -> Result<String, Failure> {
+fn keys_to_store(listed: &[Value]) -> Result<String, Failure> {
     let are_public = listed.iter().try_for_each(check_key_is_public);
     are_public.map_err(|why| invalid_field("keys", why))?;
     let set = KeySet::of(listed);
     set.check_has_keys()
         .map_err(|why| invalid_field("keys", why))?;
-    if set.keys.len() > MAX_KEYS_BEFORE_V11 {
-        call.require_version(ModelVersion::V11).await?;
-    }
     serde_json::to_string(&set).map_err(|error| Failure::internal(&error))
 }
 
@@ -171,10 +160,9 @@ pub async fn rotate(call: Call<ReplaceTokenRequest>) -> Reply<TokensChangedRespo
                 "only allowed with `sha256`",
             ));
         }
-        (None, Some(keys), Some(TokenTerms::Workload { workload, .. })) => (
-            workload.hash(),
-            Some(workload_terms(&call, workload, Some(keys)).await?),
-        ),
+        (None, Some(keys), Some(TokenTerms::Workload { workload, .. })) => {
+            (workload.hash(), Some(workload_terms(workload, Some(keys))?))
+        }
         (None, Some(_), _) => {
             return Err(invalid_field(
                 "keys",

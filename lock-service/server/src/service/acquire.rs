@@ -9,8 +9,8 @@ use lock_api::{
     Outcome, Position, Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
-    Acquire, AcquireKind, BodyHash, Command, Granted, Job, LockRequest, LockTable, NodeNumber,
-    Operation, Refusal, Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
+    Acquire, AcquireKind, BodyHash, Command, Granted, Job, LockRequest, NodeNumber, Operation,
+    Refusal, Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
 };
 use sha2::{Digest, Sha256};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
@@ -51,16 +51,6 @@ pub struct Asker<'a> {
     pub wait_until: Instant,
 }
 
-/// All that depends on the model version, for one request.
-struct Plan {
-    /// This node, if the command names it.
-    node: Option<NodeNumber>,
-    /// What happens to the request if its client disconnects.
-    ending: Ending,
-    /// What happens to it if its client no longer has any access token.
-    ending_without_token: Ending,
-}
-
 /// How the wait for an answer has ended, if the request was not refused.
 enum Answer {
     Granted(Granted, Position),
@@ -94,35 +84,6 @@ fn unless_queued(failure: Failure, was_queued: bool) -> Failure {
 }
 
 impl Service {
-    fn plan(&self, asker: &Asker<'_>, request: &AcquireRequest, is_job: bool, ids: &Ids) -> Plan {
-        if self.read(LockTable::rules).knows_nodes_of_deliveries() {
-            let has_node = request.wait_ms > 0 || request.one_of.is_some() || is_job;
-            return Plan {
-                node: has_node.then(|| NodeNumber(self.node.id().0)),
-                ending: match (&request.lease, request.request_id) {
-                    (Some(_), Some(_)) => Ending::AwaitRepeat,
-                    _ => Ending::Withdraw,
-                },
-                ending_without_token: Ending::Withdraw,
-            };
-        }
-        let ending = if request.lease.is_some() {
-            Ending::AwaitRepeat
-        } else {
-            let (lease, request) = (ids.lease_id, ids.request_id);
-            let cancel = Command::new(
-                asker.principal.clone(),
-                Operation::Cancel { lease, request },
-            );
-            Ending::Cancel(Box::new(cancel))
-        };
-        Plan {
-            node: None,
-            ending_without_token: ending.clone(),
-            ending,
-        }
-    }
-
     /// Acquires `locks`. If `denial` completes, the request stops waiting.
     pub async fn acquire(
         self: &Arc<Self>,
@@ -135,10 +96,15 @@ impl Service {
         let ids = Ids::from_request(&request)?;
         let can_wait = request.wait_ms > 0;
         let has_own_ids = request.lease.is_some() && request.request_id.is_some();
-        let plan = self.plan(&asker, &request, job.is_some(), &ids);
-        let acquire = to_acquire(plan.node, request, locks, job, &ids)?;
-        let mut delivery =
-            OpenDelivery::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
+        let has_node = can_wait || request.one_of.is_some() || job.is_some();
+        let node = has_node.then(|| NodeNumber(self.node.id().0));
+        let acquire = to_acquire(node, request, locks, job, &ids)?;
+        let ending = if has_own_ids {
+            Ending::AwaitRepeat
+        } else {
+            Ending::Withdraw
+        };
+        let mut delivery = OpenDelivery::new(self.clone(), ids.lease_id, ids.request_id, ending);
         let can_move = can_wait && has_own_ids;
         let mut leader_losses = self.node.watch_leader_losses();
         if can_move && !self.node.has_leader() {
@@ -148,7 +114,7 @@ impl Service {
             biased;
             denial = denial, if can_wait => {
                 if !denial.has_other_token {
-                    delivery.ending = plan.ending_without_token;
+                    delivery.ending = Ending::Withdraw;
                 }
                 return Err(denial.failure);
             }
@@ -311,7 +277,6 @@ impl Service {
 
 /// Withdraws a request that its client cannot repeat on another node. Returns the error for that client.
 async fn withdraw_at_stop(delivery: OpenDelivery, ids: &Ids) -> Failure {
-    let is_cancelled = matches!(delivery.ending, Ending::Cancel(_));
     if delivery
         .withdraw(Instant::now() + WITHDRAW_AT_STOP_TIMEOUT)
         .await
@@ -320,13 +285,7 @@ async fn withdraw_at_stop(delivery: OpenDelivery, ids: &Ids) -> Failure {
             "this node is stopping, so the request has left the queue. Send it to another node";
         return ids.add_to(unavailable(ErrorCode::NoLeader, detail));
     }
-    let unknown = raft_core::ProposeError::Unknown.into();
-    // A cancel that is still on its way would release what a repeat gets. So the client must not learn the ids.
-    if is_cancelled {
-        unknown
-    } else {
-        ids.add_to(unknown)
-    }
+    ids.add_to(raft_core::ProposeError::Unknown.into())
 }
 
 fn to_acquire(

@@ -69,9 +69,6 @@ impl Service {
     /// Waits until this node has applied all that was acknowledged before this call, such as a new access token. Calls
     /// that wait together share one read barrier.
     pub async fn catch_up_before_refusing(&self) -> Result<(), Failure> {
-        if self.read(|table| table.cluster_id().is_some() && !table.rules().has_access_tokens()) {
-            return Ok(());
-        }
         let (called_at, limit) = (Instant::now(), self.node.time_limit(CATCH_UP_TIMEOUT));
         let locked = timeout(2 * limit, self.last_catch_up.lock()).await;
         let mut last = locked.map_err(|_| ReadError::NoLeader)?;

@@ -46,7 +46,7 @@ impl EndedDeliveries {
         self.added.notify_one();
     }
 
-    /// Adds deliveries whose client cannot repeat its request. Needs model version 8.
+    /// Adds deliveries whose client cannot repeat its request.
     pub fn add_withdrawn(&self, deliveries: Vec<Delivery>) {
         self.withdrawn.lock().extend(deliveries);
         self.added.notify_one();
@@ -113,9 +113,6 @@ impl Service {
         deliveries: &[Delivery],
         report: impl Fn(Vec<Delivery>) -> F,
     ) {
-        if !self.read(LockTable::rules).tracks_deliveries() {
-            return;
-        }
         let parts = split_by_work(&self.table(), deliveries);
         let paced = stream::iter(parts)
             .enumerate()

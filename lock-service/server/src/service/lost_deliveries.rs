@@ -4,9 +4,6 @@
 //! - The leader reports the deliveries at a lost node: a node that no longer answers, or is no longer a member.
 //! - Each node reports its own deliveries that have no HTTP request. They are left over from a restart, or from a
 //!   proposal whose outcome was unknown.
-//!
-//! Before model version 8, the lock table does not record the node of a delivery. If a member is lost, the leader then
-//! reports all deliveries except its own, and their requests can be overtaken until they are proposed again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,12 +38,7 @@ impl Service {
                 let is_lost = |node: NodeId| lost.contains(&node) || !members.contains_key(&node);
                 let deliveries: Vec<Delivery> = table
                     .waiting_deliveries()
-                    .filter(|(delivery, node)| match node {
-                        Some(node) => is_lost(NodeId(node.0)),
-                        None => {
-                            has_new_loss && !self.waiters.contains(delivery.lease, delivery.request)
-                        }
-                    })
+                    .filter(|(_, node)| node.is_some_and(|node| is_lost(NodeId(node.0))))
                     .map(|(delivery, _)| delivery)
                     .collect();
                 drop(table);

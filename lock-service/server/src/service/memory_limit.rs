@@ -124,8 +124,7 @@ impl MemoryLimit {
             .into_iter()
             .map(|of| (of, self.history_share(of, growth)));
         let full = shares.find(|(of, max)| table.history_bytes(*of) >= *max);
-        // During an upgrade, no administrator could make room.
-        let Some((of, max)) = full.filter(|_| table.rules().forgets_many_histories()) else {
+        let Some((of, max)) = full else {
             return Ok(());
         };
         let refused = match growth {

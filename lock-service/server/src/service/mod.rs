@@ -191,7 +191,7 @@ impl Service {
 
     /// Checks that the lock table has model version `needed` or newer. A command must not be proposed before the table
     /// has the model version of that command, because a node with an older build would stop.
-    pub async fn require_version(
+    async fn require_version(
         &self,
         needed: ModelVersion,
         deadline: Instant,

@@ -20,16 +20,12 @@ use super::heavy::CommandTurn;
 use crate::http::problem::Failure;
 
 /// What happens to a request whose delivery ends without a final answer.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// The client knows the ids of the request. The request keeps its place until the client repeats it.
-    #[default]
     AwaitRepeat,
-    /// The client cannot repeat the request. Needs model version 8.
+    /// The client cannot repeat the request.
     Withdraw,
-    /// Replaces `Withdraw` before model version 8. A cancel also releases a grant. So this is allowed only if no client
-    /// knows the secret of the lease, or will ever learn it.
-    Cancel(Box<Command>),
 }
 
 /// The delivery of a client that waits for its answer. Dropping it ends the request as [`Self::ending`] says.
@@ -98,9 +94,6 @@ impl OpenDelivery {
     /// confirmed, before the deadline, that the request neither waits nor holds a lock.
     pub async fn withdraw(mut self, deadline: Instant) -> bool {
         let deliveries = to_deliveries(self.lease, self.request, self.positions.drain(..));
-        if let Ending::Cancel(cancel) = &self.ending {
-            return self.service.node.propose(cancel, deadline).await.is_ok();
-        }
         let state = DeliveryState::Withdrawn;
         let command = Command::from(Operation::ReportDeliveries { deliveries, state });
         let Ok(applied) = self.service.node.propose(&command, deadline).await else {
@@ -127,7 +120,7 @@ impl Drop for OpenDelivery {
             return;
         }
         let (service, lease, request) = (self.service.clone(), self.lease, self.request);
-        let ending = std::mem::take(&mut self.ending);
+        let ending = self.ending;
         tokio::spawn(async move {
             // The lock table knows a delivery by the position of its response, so wait for the response. If its
             // outcome stays unknown, `lost_deliveries` finds a request that waits, and a grant ends with its lease.
@@ -141,19 +134,8 @@ impl Drop for OpenDelivery {
             match ending {
                 Ending::AwaitRepeat => service.ended_deliveries_of(lease).add_ended(deliveries),
                 Ending::Withdraw => service.ended_deliveries_of(lease).add_withdrawn(deliveries),
-                Ending::Cancel(cancel) => cancel_request(&service, &cancel).await,
             }
         });
-    }
-}
-
-async fn cancel_request(service: &Service, cancel: &Command) {
-    if let Err(error) = service
-        .node
-        .propose(cancel, Instant::now() + REPORT_TIMEOUT)
-        .await
-    {
-        tracing::info!(%error, "cannot cancel the request of a disconnected client; its lease will expire");
     }
 }
 

@@ -46,8 +46,7 @@ pub async fn gather(
     let mut facts = NodeFacts {
         refusal: try_acquire(&table, &memory_limit),
         used_up_quotas: find_used_up_quotas(&table, &memory_limit),
-        are_histories_full: table.rules().forgets_many_histories()
-            && memory_limit.history_ratio(&table) >= 1.0,
+        are_histories_full: memory_limit.history_ratio(&table) >= 1.0,
         old_run_ratio: memory_limit.old_run_ratio(&table),
         locks_blocked_forever: table.locks_blocked_forever().count(),
         members,

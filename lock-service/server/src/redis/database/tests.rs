@@ -1,21 +1,19 @@
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use lock_model::{LockChange, Operation, Value};
+use lock_model::{LockChange, ModelVersion, ONLY_BEFORE_VERSION_8, Operation, Value};
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 
 use super::*;
 use crate::auth::Auth;
-use crate::redis::tests::{receive, replies, serve_on};
+use crate::redis::tests::{replies, serve_on};
 use crate::redis_lease::new_redis_lease;
+use crate::replica::model_raise::raise_old_model;
 use crate::service::tests::{PATIENCE, cluster};
 use crate::service::{Decision, Service, Taker};
 
-/// A node whose cluster has not finished its upgrade.
+/// A node with the data of a release that had only one database.
 struct Upgrading {
     _folder: TempDir,
     service: Arc<Service>,
@@ -42,11 +40,26 @@ impl Upgrading {
             .unwrap();
     }
 
-    async fn finish_upgrade(&self) {
-        self.propose(Operation::RaiseModelVersion {
-            model_version: ModelVersion::V8,
-        })
-        .await;
+    /// Acquires a key as an old release did for a client in any database.
+    async fn acquire_old(&self, name: &str, ttl_ms: u64) {
+        let keys = BTreeSet::from([Key::new(Database::FIRST, name.as_bytes()).unwrap()]);
+        let see = |table: &LockTable| SeenKeys::read(table, &keys);
+        let acquire = |_: &SeenKeys| {
+            let mut decision = Decision::only(());
+            decision.changes = vec![Some(LockChange::Grant {
+                lease: new_redis_lease(),
+                ttl_ms: Some(ttl_ms),
+                value: Value::new("me").unwrap(),
+            })];
+            decision
+        };
+        let (taker, deadline) = (Taker::default(), Instant::now() + PATIENCE);
+        let acquired = self.service.change_locks(see, &taker, deadline, acquire);
+        acquired.await.unwrap();
+    }
+
+    async fn raise(&self) {
+        raise_old_model(self.service.node().clone()).await;
     }
 
     async fn force_release(&self, name: &str) {
@@ -102,13 +115,8 @@ fn new_gives_each_key_its_own_lock() {
 #[tokio::test]
 async fn old_lock_is_in_all_databases_until_it_is_free() {
     let node = Upgrading::start().await;
-    node.expect("SELECT 1; SET job me NX", "finish-upgrade` +OK")
-        .await;
-    node.expect("SELECT 1; SCAN 0", "*1 $3 job").await;
-    node.expect("MULTI; SELECT 1; EXEC", "previous errors.")
-        .await;
-    node.expect("GET job", "$2 me").await;
-    node.finish_upgrade().await;
+    node.acquire_old("job", 600_000).await;
+    node.raise().await;
     node.expect("SELECT 1; SET job you NX", "+OK $-1").await;
     node.expect("SELECT 1; GET job; PEXPIRE job 600000", "+OK $2 me :1")
         .await;
@@ -128,60 +136,12 @@ async fn old_lock_is_in_all_databases_until_it_is_free() {
 }
 
 #[tokio::test]
-async fn refused_select_takes_effect_after_the_upgrade() {
-    let node = Upgrading::start().await;
-    let mut early = TcpStream::connect(node.address).await.unwrap();
-    early.write_all(b"SELECT 1\r\n").await.unwrap();
-    assert!(receive(&mut early, "\r\n").await.starts_with("-ERR"));
-    node.finish_upgrade().await;
-    early.write_all(b"SET job early NX\r\n").await.unwrap();
-    assert_eq!(receive(&mut early, "\r\n").await, "+OK ");
-    node.expect("SELECT 1; SET job late NX", "+OK $-1").await;
-    node.stop().await;
-}
-
-#[tokio::test]
-async fn grant_from_a_stale_state_makes_no_second_holder() {
-    let node = Upgrading::start().await;
-    let stale = Cell::new(Some(node.service.table()));
-    node.finish_upgrade().await;
-    node.expect("SELECT 1; SET job first NX", "+OK +OK").await;
-    let key = Key::new(Database(1), b"job").unwrap();
-    let keys = BTreeSet::from([key.clone()]);
-    let see = |table: &LockTable| SeenKeys::read(stale.take().as_ref().unwrap_or(table), &keys);
-    let acquire = |seen: &SeenKeys| {
-        let (at, mut decision) = (seen.index_of(&key).unwrap(), Decision::only(false));
-        if seen.locks[at].holder.is_none() {
-            decision.answer = true;
-            decision.changes = vec![None; seen.locks.len()];
-            decision.changes[at] = Some(LockChange::Grant {
-                lease: new_redis_lease(),
-                ttl_ms: None,
-                value: Value::new("second").unwrap(),
-            });
-        }
-        decision
-    };
-    let (taker, deadline) = (Taker::default(), Instant::now() + PATIENCE);
-    let is_granted = node
-        .service
-        .change_locks(see, &taker, deadline, acquire)
-        .await
-        .unwrap();
-    assert!(!is_granted);
-    node.stop().await;
-}
-
-#[tokio::test]
 async fn forced_old_lock_stays_blocked_in_all_databases() {
     let node = Upgrading::start().await;
-    node.expect(
-        "SELECT 1; SET before me EX 600; SET after me EX 700",
-        "+OK +OK",
-    )
-    .await;
+    node.acquire_old("before", 600_000).await;
+    node.acquire_old("after", 700_000).await;
     node.force_release("before").await;
-    node.finish_upgrade().await;
+    node.raise().await;
     node.expect("SELECT 1; SET before you NX", "+OK $-1").await;
     node.force_release("after").await;
     node.expect("SELECT 1; SET after you NX", "+OK $-1").await;
@@ -196,6 +156,7 @@ async fn forced_old_lock_stays_blocked_in_all_databases() {
 async fn script_finds_a_force_released_lock_taken() {
     let acquire = r#"EVAL "return redis.call('get', KEYS[1]) and 0 or redis.call('set', KEYS[1], 'me', 'ex', 600)" 1 job"#;
     let node = Upgrading::start().await;
+    node.raise().await;
     node.expect(acquire, "+OK").await;
     node.force_release("job").await;
     node.expect(acquire, ":0").await;

@@ -86,7 +86,7 @@ impl Session {
             return Err(CommandError::Subscribed.into());
         }
         if self.transaction.has_begun() {
-            self.check_may_queue(request)?;
+            check_may_queue(name)?;
         }
         if let Some(caller) = &caller {
             check_role(caller, self.database, request)?;
@@ -116,24 +116,15 @@ impl Session {
             }
         }
     }
+}
 
-    fn check_may_queue(&self, Request { name, arguments }: &Request) -> Result<(), CommandError> {
-        if is_about_channels(name) || matches!(name.as_str(), "AUTH" | "HELLO" | "SCAN") {
-            return Err(CommandError::NotInTransactions {
-                command: name.clone(),
-            });
-        }
-        if let ("SELECT", [number]) = (name.as_str(), arguments.as_slice())
-            && Database::parse(number).is_ok_and(|database| database != Database::FIRST)
-            && !self
-                .shared
-                .service
-                .read(|table| table.rules().has_databases())
-        {
-            return Err(CommandError::NoDatabasesYet);
-        }
-        Ok(())
+fn check_may_queue(name: &str) -> Result<(), CommandError> {
+    if is_about_channels(name) || matches!(name, "AUTH" | "HELLO" | "SCAN") {
+        return Err(CommandError::NotInTransactions {
+            command: name.to_owned(),
+        });
     }
+    Ok(())
 }
 
 /// Checks that this port has the command, and the number of its arguments.

@@ -11,7 +11,7 @@ use crate::auth::Caller;
 use crate::http::problem::Failure;
 use crate::redis::arguments::{TimeUnit, integer};
 use crate::redis::command_error::CommandError;
-use crate::redis::database::{DATABASES_SINCE, Database};
+use crate::redis::database::Database;
 use crate::redis::protocol::{Reply, Version};
 use crate::redis::scan::Scan;
 use crate::redis::transaction::Request;
@@ -107,16 +107,8 @@ impl Session {
         ]))
     }
 
-    pub(super) async fn select(&mut self, number: &[u8]) -> Answer {
-        // The connection keeps this database even if the reply is an error: see `database`.
+    pub(super) fn select(&mut self, number: &[u8]) -> Answer {
         self.database = Database::parse(number)?;
-        if self.database != Database::FIRST {
-            let deadline = self.deadline();
-            self.shared
-                .service
-                .require_version(DATABASES_SINCE, deadline)
-                .await?;
-        }
         Ok(Reply::ok())
     }
 
