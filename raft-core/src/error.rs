@@ -23,10 +23,7 @@ pub(crate) fn with_context(what: impl Display, error: io::Error) -> io::Error {
 pub(crate) fn version_answer(understood: Option<u32>) -> String {
     match understood {
         Some(version) => format!("supports only version {version}"),
-        None => {
-            "has not reported which version it supports: it is unreachable, or uses raft-core 0.1.0"
-                .to_owned()
-        }
+        None => "has not reported which version it supports: it is unreachable".to_owned(),
     }
 }
 

@@ -137,8 +137,7 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     ///
     /// The first proposal of a higher version succeeds only if every member confirms that it understands this version.
     /// Otherwise it fails with [`NotUnderstood`](crate::ProposeError::NotUnderstood). After it, older builds can neither
-    /// join nor start, except that nothing stops a build on raft-core 0.1.0 from starting. Until then, write snapshots
-    /// that older builds can read.
+    /// join nor start. Until then, write snapshots that older builds can read.
     ///
     /// `before_handover` and `after_election` do not
     /// raise the version: a command of theirs that is too new is left out.

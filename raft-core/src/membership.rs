@@ -347,7 +347,7 @@ pub(crate) enum MembershipRequest {
     TransferLeadership { to: Option<NodeId> },
     /// Return the newest membership that this node knows to be committed.
     Committed,
-    /// Raise the cluster's version of commands. A node with raft-core 0.1.0 closes the connection when it gets this.
+    /// Raise the cluster's version of commands.
     RaiseCommandVersion { version: u32 },
 }
 

@@ -12,7 +12,6 @@ pub use self::health::{Health, MemberHealth, Sickness};
 pub use self::view::{ClusterView, Report};
 use crate::membership::Membership;
 use crate::timing::SharedTiming;
-use crate::types::format::default_if_absent;
 use crate::types::{Member, NodeId, TypeConfig};
 
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
@@ -79,17 +78,11 @@ pub struct NodeProgress {
     pub purged_index: Option<u64>,
     /// Whether its next snapshot would leave less than
     /// [`Config::free_space_floor_bytes`](crate::Config::free_space_floor_bytes) free on its disk.
-    // Nodes of older builds do not send it.
-    #[serde(deserialize_with = "default_if_absent")]
     pub low_on_space: bool,
     /// The members to which the node cannot open connections. The node may still reach such a member through a
     /// connection that the member has opened.
-    // Nodes of older builds do not send it.
-    #[serde(deserialize_with = "default_if_absent")]
     pub cannot_connect_to: Vec<NodeId>,
     /// Whether the node's disk and replication make progress.
-    // Nodes of older builds do not send it.
-    #[serde(deserialize_with = "default_if_absent")]
     pub health: Health,
 }
 

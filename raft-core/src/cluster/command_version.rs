@@ -57,10 +57,6 @@ impl MembershipCoordinator {
             Err(MembershipError::OldBuild {
                 node, understood, ..
             }) => (Some(node), understood),
-            // A leader with raft-core 0.1.0 closes the connection.
-            Err(MembershipError::Unknown) if Instant::now() < deadline => {
-                (self.status().progress.leader, None)
-            }
             Err(_) => (None, None),
         };
         let node = node.ok_or(ProposeError::NotProposed)?;

@@ -1,7 +1,6 @@
 //! Fails the start of a node whose original is running, with an error that says what to do.
 //!
-//! Peers reject a clone at any time: see `network::processes`. This check also covers a single node, which has no peers,
-//! and peers of builds before 0.6.0.
+//! Peers reject a clone at any time: see `network::processes`. This check also covers a single node, which has no peers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -116,10 +116,7 @@ impl PeerRequests {
                 let index = confirm_read_index(raft, self.coordinator.timing());
                 Ok(Reply::ReadIndex(index.await))
             }
-            Request::HasSpace => {
-                let progress = self.coordinator.status().progress;
-                Ok(Reply::HasSpace(!progress.low_on_space))
-            }
+            Request::HasSpace => Ok(Reply::Failed("this request is obsolete".to_owned())),
             Request::Status => Ok(Reply::Status {
                 progress: self.coordinator.status().progress,
                 distance: self.coordinator.health.distance(),

@@ -19,7 +19,7 @@ pub(crate) type Question = (Bytes, oneshot::Sender<Bytes>);
 
 #[derive(Default)]
 pub(crate) struct Questions {
-    /// Proposals must not share these links: older builds close them, and a large answer can get stuck in them.
+    /// Proposals must not share these links, because a large answer can get stuck in them.
     links: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
     program: Mutex<Option<mpsc::Sender<Question>>>,
 }

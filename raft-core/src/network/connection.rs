@@ -25,9 +25,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::addresses::AddressResolver;
 use super::channel::{Channel, Stream, WriteHalf};
 use super::detours::Detours;
-use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES};
+use super::frame::{self, MAX_FRAME_BYTES};
 use super::log_throttle::LogThrottle;
-use super::messages::{Hello, MAGIC, Process, Rejection, Reply, Request, VERSION, Welcome};
+use super::messages::{
+    Hello, MAGIC, Process, Rejection, Reply, Request, TOO_OLD, VERSION, Welcome,
+};
 use super::processes::{Permit, Processes};
 use super::spare_connections::SpareConnections;
 use super::tls;
@@ -291,7 +293,9 @@ impl Dialer {
         };
         stream.write.write_all(&frame::encode(0, &hello)?).await?;
         stream.write.flush().await?;
-        let welcome = frame::read(&mut stream.read, &mut Vec::new(), MAX_HANDSHAKE_BYTES).await?;
+        let welcome = frame::read_handshake(&mut stream.read).await?;
+        let welcome =
+            welcome.ok_or_else(|| io::Error::new(io::ErrorKind::ConnectionRefused, TOO_OLD))?;
         let admit = |process: Process| -> Result<Arc<Permit>, Rejection> {
             match self.current_route(route, address) {
                 Route::Address(to) if !self.is_starting => {
@@ -303,7 +307,7 @@ impl Dialer {
                 Route::Address(_) | Route::Unverified(_) => Ok(Arc::default()),
             }
         };
-        match welcome.body {
+        match welcome {
             Welcome::Accepted { node, process } if to.is_none_or(|to| to == node) => {
                 let permit = admit(process).map_err(io::Error::other)?;
                 Ok(Established {

@@ -1,8 +1,10 @@
 //! Encodes and reads the frames of a peer connection: length, group, request number, body.
 
+use std::convert::Infallible;
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes};
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -53,6 +55,43 @@ pub(super) async fn read<T: DeserializeOwned>(
     buffer: &mut Vec<u8>,
     limit: usize,
 ) -> io::Result<Received<T>> {
+    let (number, body) = read_encoded(input, buffer, limit).await?;
+    let (body, rest) = postcard::take_from_bytes(body).map_err(unreadable)?;
+    let (trace, bytes) = (postcard::from_bytes(rest).ok(), buffer.len());
+    if buffer.capacity() > KEPT_BUFFER_BYTES {
+        *buffer = Vec::new();
+    }
+    Ok(Received {
+        number,
+        body,
+        trace,
+        bytes,
+    })
+}
+
+/// Reads a message of the handshake. Returns `None` if it lacks fields, because the peer's build is too old.
+pub(super) async fn read_handshake<T: DeserializeOwned>(
+    input: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<T>> {
+    let mut buffer = Vec::new();
+    let (_, body) = read_encoded(input, &mut buffer, MAX_HANDSHAKE_BYTES).await?;
+    match postcard::from_bytes(body) {
+        Err(DeserializerError::Decode(DecodeError::Pop(_))) => Ok(None),
+        decoded => decoded.map(Some).map_err(unreadable),
+    }
+}
+
+fn unreadable(error: DeserializerError<UnexpectedEnd, Infallible>) -> io::Error {
+    let cause = describe_decoding_error(error);
+    corrupt_data(format!("a peer sent a frame that cannot be read: {cause}"))
+}
+
+/// Returns the number and the body of the next frame.
+async fn read_encoded<'a>(
+    input: &mut (impl AsyncRead + Unpin),
+    buffer: &'a mut Vec<u8>,
+    limit: usize,
+) -> io::Result<(u64, &'a [u8])> {
     let length = input.read_u32().await? as usize;
     if !(HEADER_BYTES..=limit).contains(&length) {
         return Err(corrupt_data(match &(length as u32).to_be_bytes() {
@@ -73,20 +112,7 @@ pub(super) async fn read<T: DeserializeOwned>(
             "a peer sent a frame for group {group}"
         )));
     }
-    let (body, rest) = postcard::take_from_bytes(fields).map_err(|error| {
-        let cause = describe_decoding_error(error);
-        corrupt_data(format!("a peer sent a frame that cannot be read: {cause}"))
-    })?;
-    let trace = postcard::from_bytes(rest).ok();
-    if buffer.capacity() > KEPT_BUFFER_BYTES {
-        *buffer = Vec::new();
-    }
-    Ok(Received {
-        number,
-        body,
-        trace,
-        bytes: length,
-    })
+    Ok((number, fields))
 }
 
 #[cfg(test)]

@@ -27,24 +27,19 @@ pub(super) struct Hello {
     /// process does not conclude that it has the member's address.
     pub to: Option<NodeId>,
     /// Whether this is a spare connection: the caller sends no requests, and answers the requests of the called node.
-    // Older builds neither send nor read this field. They leave a spare connection idle.
-    #[serde(deserialize_with = "default_if_absent")]
     pub is_spare: bool,
-    #[serde(deserialize_with = "default_if_absent")]
     pub process: Process,
     /// Whether the caller is still starting. It only reads the membership, so even a clone is accepted.
-    #[serde(deserialize_with = "default_if_absent")]
     pub is_starting: bool,
-    /// Whether the caller leads a quorum without the called member, and has dialled its address. Builds before 0.7.0 do not set it.
-    #[serde(deserialize_with = "default_if_absent")]
+    /// Whether the caller leads a quorum without the called member, and has dialled its address.
     pub may_readmit: bool,
 }
 
-/// A random number that a node chooses at each start. All processes of builds before 0.6.0 have the default.
+/// A random number that a node chooses at each start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessId(pub u64);
 
-/// The sender of a handshake message. Builds before 0.6.0 neither send nor read it.
+/// The sender of a handshake message.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Process {
     pub id: ProcessId,
@@ -73,20 +68,21 @@ pub(crate) enum Rejection {
 
 pub(super) const MAGIC: [u8; 8] = *b"PALIPEER";
 pub(super) const VERSION: u16 = 1;
+/// Why a handshake ends before its last field.
+pub(super) const TOO_OLD: &str = "version 0.6.0 and older cannot be in a cluster with this version. Upgrade all nodes to 0.8.0 \
+    first, or stop them all and start this version on their data";
 
 /// The reply to [`Hello`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Welcome {
     Accepted {
         node: NodeId,
-        #[serde(deserialize_with = "default_if_absent")]
         process: Process,
     },
     Refused {
         why: String,
         /// Set if only the caller's process is rejected. It has the responder's process, so that two members that reject
         /// each other still learn who is at the other's address.
-        #[serde(deserialize_with = "default_if_absent")]
         rejection: Option<(Rejection, Process)>,
     },
 }
@@ -154,10 +150,9 @@ pub(crate) enum Request {
     Agree(Bootstrap),
     /// Reads or changes the membership, or transfers leadership.
     Membership(ForwardedRequest),
-    /// Asks whether the node has enough disk space to lead. Only older builds send this. Newer builds use `Status`.
+    /// No longer sent. It keeps the numbers of the variants after it, as does [`Reply::HasSpace`].
     HasSpace,
-    /// Asks the leader with `vote` for its entry at `index`. Older builds close the connection when they get this or
-    /// one of the following requests.
+    /// Asks the leader with `vote` for its entry at `index`.
     Entry {
         #[serde(with = "format")]
         vote: Vote,
@@ -168,8 +163,7 @@ pub(crate) enum Request {
     /// Asks for the hash of the state at the comparison entry `index`.
     StateHash {
         index: u64,
-        /// The caller's. Older builds neither send nor read it.
-        #[serde(deserialize_with = "default_if_absent")]
+        /// The caller's.
         build: Option<Build>,
     },
     /// Says that the caller stops, because its data contradicts the cluster's.
@@ -235,8 +229,7 @@ pub(crate) enum Reply {
     },
     StateHash {
         hash: Option<StateHash>,
-        /// The build that has computed the hash. Older builds neither send nor read it.
-        #[serde(deserialize_with = "default_if_absent")]
+        /// The build that has computed the hash.
         build: Option<Build>,
     },
     Noted,

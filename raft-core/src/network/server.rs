@@ -20,9 +20,9 @@ use tokio::time::timeout;
 
 use super::channel::{Channel, ReadHalf, Stream};
 use super::connection::{Dialer, write_frames};
-use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, MAX_NON_MEMBER_BYTES, Received};
+use super::frame::{self, MAX_FRAME_BYTES, MAX_NON_MEMBER_BYTES, Received};
 use super::log_throttle::LogThrottle;
-use super::messages::{Hello, MAGIC, Rejection, Reply, Request, VERSION, Welcome};
+use super::messages::{Hello, MAGIC, Rejection, Reply, Request, TOO_OLD, VERSION, Welcome};
 use super::processes::{Permit, Processes};
 use crate::simulated_host::{SimulatedHost, Socket};
 use crate::types::{ClusterId, NodeId};
@@ -375,9 +375,11 @@ impl Handshaker {
     }
 
     async fn answer_hello(&self, mut stream: Stream, opener: Opener) -> io::Result<Caller> {
-        let hello = frame::read::<Hello>(&mut stream.read, &mut Vec::new(), MAX_HANDSHAKE_BYTES)
-            .await?
-            .body;
+        let Some(hello) = frame::read_handshake::<Hello>(&mut stream.read).await? else {
+            let (why, rejection) = (TOO_OLD.to_owned(), None);
+            send_welcome(&mut stream, &Welcome::Refused { why, rejection }).await?;
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, TOO_OLD));
+        };
         let admitted = match refusal(&hello, self.node, self.cluster) {
             Some(why) => Err((why, None)),
             None => match self.admit(&hello, &stream, opener) {
@@ -397,9 +399,7 @@ impl Handshaker {
                 rejection: rejection.map(|rejection| (rejection, process)),
             },
         };
-        let welcome = frame::encode(0, &welcome)?;
-        stream.write.write_all(&welcome).await?;
-        stream.write.flush().await?;
+        send_welcome(&mut stream, &welcome).await?;
         match admitted {
             Ok(permit) => Ok(Caller {
                 permit,
@@ -429,7 +429,7 @@ impl Handshaker {
         stream: &Stream,
         opener: Opener,
     ) -> Result<Arc<Permit>, Rejection> {
-        // A caller with this node's id is looking for its original. Builds before 0.6.0 do not set `is_starting`.
+        // A caller with this node's id is looking for its original.
         if hello.cluster.is_none() || hello.from == self.node {
             return Ok(Arc::default());
         }
@@ -451,6 +451,11 @@ impl Handshaker {
         }
         Ok(permit)
     }
+}
+
+async fn send_welcome(stream: &mut Stream, welcome: &Welcome) -> io::Result<()> {
+    stream.write.write_all(&frame::encode(0, welcome)?).await?;
+    stream.write.flush().await
 }
 
 async fn with_time_limit<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -154,6 +154,49 @@ async fn handshake_explains_a_refusal_on_both_sides() {
 }
 
 #[tokio::test]
+async fn handshake_rejects_0_6_0_and_names_the_way_up() {
+    use super::frame;
+    use super::messages::{MAGIC, Process, VERSION, Welcome};
+
+    let of_0_5_0 = (MAGIC, VERSION, Some(CLUSTER), CALLER, Some(HERE), false);
+    let of_0_6_0 = (of_0_5_0, Process::default(), false);
+    let of_0_7_0 = (of_0_6_0, false);
+    let way_up = "Upgrade all nodes to 0.8.0";
+    let server = Server::new(Channel::Plaintext).await;
+    for (hello, is_too_old) in [
+        (frame::encode(0, &of_0_5_0), true),
+        (frame::encode(0, &of_0_6_0), true),
+        (frame::encode(0, &of_0_7_0), false),
+    ] {
+        let mut stream = TcpStream::connect(server.address).await.unwrap();
+        stream.write_all(&hello.unwrap()).await.unwrap();
+        let here = server.handshake().await;
+        match frame::read_handshake(&mut stream).await.unwrap().unwrap() {
+            Welcome::Accepted { .. } => assert!(!is_too_old && here.is_ok()),
+            Welcome::Refused { why, .. } => {
+                assert!(is_too_old && why.contains(way_up), "{why}");
+                assert_eq!(here.err().unwrap().to_string(), why);
+            }
+        }
+    }
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, caller) = (
+        listener.local_addr().unwrap().to_string(),
+        dialer(Channel::Plaintext),
+    );
+    let answer_as_0_5_0 = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let welcome = frame::encode(0, &Ok::<_, String>(HERE)).unwrap();
+        stream.write_all(&welcome).await.unwrap();
+        stream
+    };
+    let (_stream, opened) = tokio::join!(answer_as_0_5_0, caller.open(&address, Some(HERE)));
+    let error = opened.err().unwrap().to_string();
+    assert!(error.contains(way_up), "{error}");
+}
+
+#[tokio::test]
 async fn handshake_accepts_one_self_signed_certificate_for_all() {
     let shared = Authority::new(HOST);
     let node = || open(shared.own_settings(&shared.certificate));

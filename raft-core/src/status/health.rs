@@ -32,7 +32,7 @@ pub struct Health {
     /// round trips to the nearest majority, exceed that cap. One slow node is no reason to change the setting: use
     /// [`ClusterView::needed_election_timeout_ms`](crate::ClusterView::needed_election_timeout_ms) to decide that.
     pub needed_election_timeout_ms: Option<u64>,
-    /// What the leader sees of each member, itself included. Empty on other nodes, and on leaders of older builds.
+    /// What the leader sees of each member, itself included. Empty on other nodes.
     pub members: Vec<MemberHealth>,
 }
 

@@ -19,6 +19,5 @@ pub mod clock;
 pub mod faults;
 pub mod hosts;
 pub mod network;
-mod old_handshake;
 mod process;
 pub mod random;

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
 use super::clock::{note, now};
-use super::{old_handshake, random};
+use super::random;
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -47,8 +47,6 @@ pub enum Disturbance {
     Delays(Duration),
     /// A write of more bytes blocks its connection, as with a wrong MTU.
     PassesOnly(usize),
-    /// Removes the fields that 0.5.0 neither sends nor reads from the handshakes of peers.
-    OldHandshakes,
 }
 
 /// Identifies one direction of a connection: even from the host that has opened it, and one more for the way back.
@@ -132,7 +130,7 @@ impl Links {
             Disturbance::HoldsBack => true,
             Disturbance::HoldsBackRequests => is_request,
             Disturbance::PassesOnly(most) => bytes > most,
-            Disturbance::Delays(_) | Disturbance::OldHandshakes => false,
+            Disturbance::Delays(_) => false,
         })
     }
 
@@ -179,17 +177,10 @@ impl State {
         }
     }
 
-    fn send(&mut self, id: PipeId, mut data: Option<Vec<u8>>) -> io::Result<()> {
+    fn send(&mut self, id: PipeId, data: Option<Vec<u8>>) -> io::Result<()> {
         let pipe = self.pipes.get_mut(&id).unwrap();
         if pipe.is_reset || pipe.has_end_been_sent {
             return Err(ErrorKind::BrokenPipe.into());
-        }
-        if self
-            .links
-            .of(pipe.link)
-            .any(|it| it == Disturbance::OldHandshakes)
-        {
-            data = data.map(|frame| old_handshake::convert(&frame).unwrap_or(frame));
         }
         pipe.has_end_been_sent = data.is_none();
         let undisturbed = match data {

@@ -198,11 +198,8 @@ impl HasFormat for AppendEntriesRequest<TypeConfig> {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendRefusal {
-    /// With openraft's hint. 0.3.0 and older neither send nor read it, and search the log with a round trip for each step.
-    Conflict(
-        Record<LogId>,
-        #[serde(deserialize_with = "default_if_absent")] Option<Vec<Record<LogId>>>,
-    ),
+    /// With openraft's hint.
+    Conflict(Record<LogId>, Option<Vec<Record<LogId>>>),
     HigherVote(Record<Vote>),
 }
 

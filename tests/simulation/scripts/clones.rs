@@ -158,19 +158,6 @@ fn clone_of_a_node_behind_a_firewall_is_rejected() {
 }
 
 #[test]
-fn clone_that_runs_0_5_0_is_rejected_and_reported() {
-    script(3, async |cluster| {
-        let _old = [
-            cluster.disturb_from(CLONE, Disturbance::OldHandshakes),
-            cluster.disturb_to(CLONE, Disturbance::OldHandshakes),
-        ];
-        let clone = boot_clone(cluster, 2).await;
-        assert_only_original_votes(cluster, &clone, 2, &[CLONE]).await;
-        cluster.at(0).until_finding("clone", "n2").await;
-    });
-}
-
-#[test]
 fn original_restarts_while_its_clone_runs() {
     script(3, async |cluster| {
         let clone = boot_clone(cluster, 2).await;
@@ -381,23 +368,6 @@ fn restart_behind_a_firewall_is_not_a_clone() {
         for _ in 0..3 {
             cluster.kill([2]).await;
             within(seconds(6), "the restart", cluster.restart([2])).await;
-        }
-        assert_votes_without_alarm(cluster, 2).await;
-    });
-}
-
-#[test]
-fn upgrade_from_0_5_0_and_downgrade_are_not_clones() {
-    script(3, async |cluster| {
-        let mut _old_links = None;
-        for is_old in [true, true, false, true] {
-            let node = 2;
-            cluster.kill([node]).await;
-            _old_links = is_old.then(|| {
-                others(node)
-                    .map(|peer| cluster.disturb_between([node, peer], Disturbance::OldHandshakes))
-            });
-            within(seconds(2), "the restart", cluster.restart([node])).await;
         }
         assert_votes_without_alarm(cluster, 2).await;
     });

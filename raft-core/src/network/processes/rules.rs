@@ -85,7 +85,7 @@ struct Rejected {
     first_seen: Instant,
     last_seen: Instant,
     is_clone: bool,
-    /// Whether it has confirmed that it is a clone. Builds before 0.6.0 never do.
+    /// Whether it has confirmed that it is a clone.
     has_confirmed: bool,
 }
 
