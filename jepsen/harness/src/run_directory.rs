@@ -38,6 +38,7 @@ use jepsen_checker::Conclusion;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use strum::{Display, IntoStaticStr};
+use user_input::{NewMode, Replacement};
 
 use crate::command;
 use crate::gap::GapKind;
@@ -410,11 +411,8 @@ impl RunDirectory {
 
     /// Writes a JSON object to a file, completely or not at all.
     pub(crate) fn write<T: Serialize>(&self, name: &str, object: &T) -> io::Result<()> {
-        let mut text = serde_json::to_vec_pretty(object)?;
-        text.push(b'\n');
-        let partial = self.path(&format!("{name}.partial"));
-        std::fs::write(&partial, text)?;
-        std::fs::rename(partial, self.path(name))
+        let text = serde_json::to_string_pretty(object)? + "\n";
+        Replacement::write(&self.path(name), NewMode::Umask, &text)?.finish()
     }
 
     pub(crate) fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use user_input::{close_to_others, copy_owner_and_group_access};
+use user_input::{NewMode, Replacement, close_to_others};
 
 use crate::exit::say;
 
@@ -38,13 +38,12 @@ pub(crate) fn protect_stdout() -> io::Result<()> {
     Ok(())
 }
 
-/// Prepares `new` to replace the file at `path`, as [`copy_owner_and_group_access`] does. Says so if other users lose
-/// their access.
-pub(crate) fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
-    let is_copied = copy_owner_and_group_access(path, new)?;
+/// Writes the file with a secret that will replace the one at `path`. Says so if other users lose their access.
+pub(crate) fn replacement(path: &Path, secret: &str) -> io::Result<Replacement> {
+    let new = Replacement::write(path, NewMode::Exactly(MODE), &format!("{secret}\n"))?;
     let is_public = |old: fs::Metadata| old.is_file() && old.permissions().mode() & 0o004 != 0;
-    if is_copied && fs::metadata(path).is_ok_and(is_public) {
+    if new.keeps_owner() && fs::metadata(path).is_ok_and(is_public) {
         say(NO_LONGER_PUBLIC);
     }
-    Ok(is_copied)
+    Ok(new)
 }

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
-use user_input::{NotText, copy_owner_and_group_access, decode_text, follow_links};
+use user_input::{NewMode, NotText, Replacement, decode_text, follow_links};
 
 use crate::{Endpoint, Error};
 
@@ -125,14 +124,10 @@ impl StoredClusters {
             .recursive(true)
             .mode(0o700)
             .create(folder)?;
-        // `NamedTempFile` creates a file that only this user can read.
-        let mut file = NamedTempFile::new_in(folder)?;
-        copy_owner_and_group_access(path, file.as_file())?;
-        serde_json::to_writer_pretty(&mut file, self)?;
-        file.write_all(b"\n")?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(())
+        let text = serde_json::to_string_pretty(self)? + "\n";
+        Replacement::write(path, NewMode::Exactly(0o600), &text)?
+            .synced()?
+            .finish()
     }
 
     /// Returns the cluster with this name. Without a name, returns the current cluster, or `None` if there is none.

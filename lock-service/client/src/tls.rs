@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
@@ -71,13 +70,6 @@ pub(crate) fn config(
 }
 
 fn read_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
-    let pem = user_input::tidy_pem(content);
-    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
-        let why = if pem.contains("ENCRYPTED") {
-            "is encrypted; decrypt it with `openssl pkey -in OLD -out NEW`"
-        } else {
-            "is missing: the file has no private key in PEM"
-        };
-        Error::SetUp(format!("the key of the client certificate {why}"))
-    })
+    user_input::private_key(content)
+        .map_err(|error| Error::SetUp(format!("the key of the client certificate {error}")))
 }

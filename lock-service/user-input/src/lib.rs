@@ -15,21 +15,19 @@ mod scheme;
 mod shell;
 mod text;
 
+pub use self::pem::to_pem;
 pub use duration::duration;
 pub use files::read_file;
 pub use listen::bind;
 pub use number::{AmbiguousNumber, check_unambiguous};
-pub use pem::to_pem;
 pub use printable::{is_hidden, printable, printable_json};
 pub use raft_core_shared::certificate_verifier::CertificateVerifier;
-pub use raft_core_shared::certificates::{
-    InvalidCertificates, certificates, crypto_provider, is_der, tidy_pem,
-};
+pub use raft_core_shared::certificates::{InvalidPem, certificates, crypto_provider, private_key};
 pub use raft_core_shared::input_file::InputFile;
 pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
-pub use replacement::{
-    close_to_others, copy_owner_and_group_access, copy_owner_and_mode, follow_links,
-};
+pub use replacement::{NewMode, Replacement, close_to_others, follow_links};
 pub use scheme::{MissingScheme, SchemeSettings};
 pub use shell::{shell_operand, shell_word};
-pub use text::{NotText, UnreplacedTilde, decode_text, path, prefix, split_list, unquote};
+pub use text::{
+    NotText, UnreplacedTilde, decode_text, path, prefix, split_list, trim_spaces, unquote,
+};

@@ -1,8 +1,8 @@
-//! Lets a new file take the place of a user's file, so that the same users and links reach it.
+//! Replaces a user's file atomically, so that the same users and links reach it.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{self, Path, PathBuf};
@@ -10,6 +10,7 @@ use std::path::{self, Path, PathBuf};
 use rustix::fs::{Mode, OFlags, XattrFlags, fsetxattr, getxattr, open, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use tempfile::NamedTempFile;
 
 const ACL: &str = "system.posix_acl_access";
 /// The tag of an ACL's entry for other users.
@@ -21,6 +22,88 @@ const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 const SHARED_DIRECTORY: u32 = 0o1002;
 /// The same limit as in Linux.
 const MAX_LINKS: usize = 40;
+
+/// The permissions of a file that does not exist yet.
+#[derive(Clone, Copy, Debug)]
+pub enum NewMode {
+    /// Whatever the umask allows.
+    Umask,
+    /// These, whatever the umask is. If they give other users no access, then these also lose it in an existing file.
+    Exactly(u32),
+}
+
+/// A complete file under a temporary name, beside the path that it will get. If it is dropped, it is removed.
+#[derive(Debug)]
+pub struct Replacement {
+    partial: NamedTempFile,
+    path: PathBuf,
+    keeps_owner: bool,
+}
+
+impl Replacement {
+    /// Writes the new file, with the owner, group, mode and ACL of the one at `path`. A link at `path` is itself
+    /// replaced: see [`follow_links`]. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written, or its permissions cannot be set.
+    pub fn write(path: &Path, mode: NewMode, content: &str) -> io::Result<Self> {
+        let folder = path.parent().unwrap_or(path);
+        let (mut partial, for_others) = match mode {
+            NewMode::Umask => {
+                let all = Permissions::from_mode(0o666);
+                (
+                    tempfile::Builder::new()
+                        .permissions(all)
+                        .tempfile_in(folder)?,
+                    OTHERS,
+                )
+            }
+            NewMode::Exactly(mode) => {
+                // It begins as private. A file that another user had opened meanwhile would stay readable.
+                let partial = NamedTempFile::new_in(folder)?;
+                // Some file systems have no modes, and reject even a call that changes nothing.
+                if mode != 0o600 {
+                    partial
+                        .as_file()
+                        .set_permissions(Permissions::from_mode(mode))?;
+                }
+                let is_secret = mode & u32::from(OTHERS) == 0;
+                (partial, if is_secret { 0 } else { OTHERS })
+            }
+        };
+        let keeps_owner = copy_access(path, partial.as_file(), for_others)?;
+        partial.write_all(content.as_bytes())?;
+        Ok(Self {
+            partial,
+            path: path.to_owned(),
+            keeps_owner,
+        })
+    }
+
+    /// `false` if this process may not give it the old file's owner or group, or if any user could have planted that
+    /// file. It then has the permissions of a new file.
+    pub fn keeps_owner(&self) -> bool {
+        self.keeps_owner
+    }
+
+    /// Writes the content to the disk, so that a crash cannot leave a partial file. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the disk does.
+    pub fn synced(self) -> io::Result<Self> {
+        self.partial.as_file().sync_all()?;
+        Ok(self)
+    }
+
+    /// Renames the file to its path. Blocking.
+    ///
+    /// # Errors
+    /// After a failure, the old file stays.
+    pub fn finish(self) -> io::Result<()> {
+        self.partial.persist(&self.path)?;
+        Ok(())
+    }
+}
 
 /// Returns the path to replace in order to write to `path`: the target of a symbolic link, or else `path` itself. The
 /// target need not exist. Blocking.
@@ -69,22 +152,6 @@ fn read_trusted_link(path: &Path) -> io::Result<Option<PathBuf>> {
     Ok(Some(OsStr::from_bytes(target.as_bytes()).into()))
 }
 
-/// Gives `new` the owner, group, mode and ACL of the file at `path`, if there is one. Returns `false`, and changes
-/// nothing, if this process may not give it that owner or group, or if any user could have planted the file.
-/// Blocking.
-///
-/// # Errors
-/// Fails if a file cannot be examined, or if the mode or the ACL cannot be set.
-pub fn copy_owner_and_mode(path: &Path, new: &File) -> io::Result<bool> {
-    copy_access(path, new, OTHERS)
-}
-
-/// Like [`copy_owner_and_mode`], for a file with a secret. Users outside the group and the ACL get no access, not even
-/// for a moment: a file that they have opened would stay readable.
-pub fn copy_owner_and_group_access(path: &Path, new: &File) -> io::Result<bool> {
-    copy_access(path, new, 0)
-}
-
 /// Takes other users' access to an open file away, before a secret is written to it. Returns whether they could read
 /// it. Does nothing to a pipe or a terminal. Blocking.
 ///
@@ -105,7 +172,9 @@ pub fn close_to_others(file: &File) -> io::Result<bool> {
     Ok(true)
 }
 
-/// `for_others` is the most that other users may keep of their permissions.
+/// Gives `new` the owner, group, mode and ACL of the file at `path`, if there is one. `for_others` is the most that other
+/// users may keep of their permissions. Returns `false`, and changes nothing, if this process may not give it that owner
+/// or group, or if any user could have planted the file.
 fn copy_access(path: &Path, new: &File, for_others: u8) -> io::Result<bool> {
     let old = match fs::metadata(path) {
         Ok(old) if old.is_file() => old,
@@ -158,7 +227,6 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use nix::unistd::geteuid;
-    use tempfile::NamedTempFile;
 
     use super::*;
 
@@ -200,7 +268,7 @@ mod tests {
     fn file_with_a_secret_keeps_all_access_but_that_of_others() {
         let [old, new] = [(); 2].map(|()| NamedTempFile::new().unwrap());
         let replace = || {
-            assert!(copy_owner_and_group_access(old.path(), new.as_file()).unwrap());
+            assert!(copy_access(old.path(), new.as_file(), 0).unwrap());
             new.as_file().metadata().unwrap().mode() & 0o777
         };
         fs::set_permissions(&old, Permissions::from_mode(0o664)).unwrap();
@@ -234,7 +302,7 @@ mod tests {
         let path = directory.path().join("token");
         let replace = || {
             let new = NamedTempFile::new_in(&directory).unwrap();
-            let is_kept = copy_owner_and_mode(&path, new.as_file()).unwrap();
+            let is_kept = copy_access(&path, new.as_file(), OTHERS).unwrap();
             let new = new.as_file().metadata().unwrap();
             (is_kept, new.uid(), new.mode() & 0o7777)
         };

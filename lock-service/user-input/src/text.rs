@@ -4,11 +4,13 @@ use std::borrow::Cow;
 use std::env::home_dir;
 use std::path::{Path, PathBuf};
 
+use encoding_rs::UTF_8;
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The error for a file that is neither UTF-8 nor UTF-16 with a byte-order mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is not in UTF-8; save it in this encoding")]
+#[error("it is not in UTF-8, nor in UTF-16 with a byte-order mark; save it as UTF-8")]
 pub struct NotText;
 
 /// The error for a path that begins with `~`, because no shell has replaced it.
@@ -23,20 +25,12 @@ pub struct UnreplacedTilde {
 /// # Errors
 /// Fails if the content is neither UTF-8 nor UTF-16 with a byte-order mark.
 pub fn decode_text(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    let from_utf_16 = |units: &[u8], decode: fn([u8; 2]) -> u16| {
-        // Ignore an odd last byte: a caller that reads only the first line may get half of the line break.
-        let units = units.as_chunks().0.iter().copied().map(decode);
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.map(Cow::Owned).map_err(|_| NotText)
-    };
-    match content {
-        [0xff, 0xfe, units @ ..] => from_utf_16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => from_utf_16(units, u16::from_be_bytes),
-        _ => {
-            let text = std::str::from_utf8(content).map_err(|_| NotText)?;
-            Ok(text.trim_start_matches(BYTE_ORDER_MARK).into())
-        }
+    let (text, encoding, is_malformed) = UTF_8.decode(content);
+    // Without its byte-order mark, UTF-16 looks like UTF-8 with zero bytes.
+    if is_malformed || (encoding == UTF_8 && content.iter().take(2).any(|byte| *byte == 0)) {
+        return Err(NotText);
     }
+    Ok(text)
 }
 
 /// Removes white space, a byte-order mark and one pair of quotes around a value. This is needed because `docker
@@ -47,7 +41,8 @@ pub fn unquote(text: &str) -> &str {
     trim_spaces(inside('"').or_else(|| inside('\'')).unwrap_or(text))
 }
 
-fn trim_spaces(text: &str) -> &str {
+/// Removes white space and a byte-order mark around a value.
+pub fn trim_spaces(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || c == BYTE_ORDER_MARK)
 }
 
@@ -122,6 +117,9 @@ mod tests {
         }
         // Latin-1.
         assert_eq!(decode_text(b"\xe9\r\n"), Err(NotText));
+        for unmarked in [b"a\0b\0", b"\0a\0b"] {
+            assert_eq!(decode_text(unmarked), Err(NotText));
+        }
     }
 
     #[test]

@@ -1,107 +1,114 @@
-//! Certificates in PEM or DER.
+//! Certificates and private keys in PEM or DER. No error quotes the file, which could be secret.
 
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 
-/// Why a file has no usable certificates.
+const BEGIN_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
+
+/// Why a file has no usable certificates or key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidCertificates {
-    /// The file is binary, but is not a certificate.
-    #[error("is neither PEM nor a certificate in DER; convert it with openssl")]
+pub enum InvalidPem {
+    /// The file has zero bytes, but is not what was wanted in DER.
+    #[error(
+        "is neither PEM nor DER. If it is text in UTF-16, save it as UTF-8. If it is PKCS#12 (.p12 or .pfx), convert it with \
+         `openssl pkcs12 -nodes`"
+    )]
     Binary,
     /// The file is in the format PKCS#7.
     #[error("is PKCS#7 and not PEM; convert it with `openssl pkcs7 -print_certs`")]
     Pkcs7,
+    /// The parser would skip the certificate that begins in this line.
+    #[error(
+        "is not valid PEM: line {0} must be {BEGIN_CERTIFICATE} alone, without indentation, quotes or a byte-order mark"
+    )]
+    Marker(usize),
     /// The file is text without a certificate.
     #[error("holds no PEM certificate")]
-    Missing,
+    NoCertificate,
     /// At least one certificate cannot be read.
     #[error("is corrupt: a part of it is not PEM, or is truncated")]
     Damaged,
+    /// The key needs a password.
+    #[error(
+        "is encrypted; decrypt it with `openssl pkey -in OLD -out NEW`, and let only its user read it"
+    )]
+    Encrypted,
+    /// The file is text without a key that can be read.
+    #[error(
+        "holds no PEM private key. Its BEGIN and END markers must each be alone in a line, without indentation or quotes"
+    )]
+    NoKey,
 }
 
 /// Reads the certificates in a file's content: any number in PEM, or one certificate in DER.
 ///
 /// # Errors
-/// Fails if there is no certificate, or if a certificate is damaged.
-pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidCertificates> {
-    if is_der(content) {
-        let certificate = CertificateDer::from(content.to_vec());
-        return if ParsedCertificate::try_from(&certificate).is_ok() {
-            Ok(vec![certificate])
-        } else {
-            Err(InvalidCertificates::Binary)
-        };
+/// Fails if there is no certificate, or if one of them cannot be read.
+pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
+    let der = CertificateDer::from(content);
+    if ParsedCertificate::try_from(&der).is_ok() {
+        return Ok(vec![der.into_owned()]);
     }
-    let pem = tidy_pem(content);
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let text = pem_text(content)?;
+    let expected = count_certificates(&text)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) if pem.contains("BEGIN PKCS7") => Err(InvalidCertificates::Pkcs7),
-        Ok(_) => Err(InvalidCertificates::Missing),
-        // The parser's error is dropped, because it quotes the file, which could be secret.
-        Err(_) => Err(InvalidCertificates::Damaged),
+        _ if expected == 0 && text.contains("BEGIN PKCS7") => Err(InvalidPem::Pkcs7),
+        _ if expected == 0 => Err(InvalidPem::NoCertificate),
+        Ok(found) if found.len() == expected => Ok(found),
+        _ => Err(InvalidPem::Damaged),
     }
 }
 
-/// Whether a file's content is DER and not PEM.
-pub fn is_der(content: &[u8]) -> bool {
-    const SEQUENCE: u8 = 0x30;
-    let begin = b"-----BEGIN ";
-    let has_begin = || content.windows(begin.len()).any(|window| window == begin);
-    content.first() == Some(&SEQUENCE) && !has_begin()
-}
-
-/// Repairs PEM text. Puts each `BEGIN` and `END` marker on its own line, even if line breaks were lost or are written
-/// as `\n`. Removes zero bytes and bytes that are not ASCII, which drops byte-order marks and turns UTF-16 into ASCII.
-/// Leaves out what is commented out with `#`, `;` or `//`.
-pub fn tidy_pem(content: &[u8]) -> String {
-    let ascii: String = content
-        .iter()
-        .filter(|byte| (1..=127).contains(*byte))
-        .map(|byte| char::from(*byte))
-        .collect();
-    let text = ascii.replace("\\r", "").replace("\\n", "\n");
-    let text = without_commented_markers(&text);
-    text.split("-----")
-        .map(|part| {
-            if is_marker(part) {
-                format!("\n-----{part}-----\n")
-            } else {
-                part.to_owned()
-            }
-        })
-        .collect()
-}
-
-/// Removes the comment lines that have a `BEGIN` marker. What follows such a line is then text outside of any block.
-fn without_commented_markers(text: &str) -> String {
-    let line_ends = ['\r', '\n'];
-    // If all line breaks were lost, a comment at the start does not reach to the end.
-    if !text.trim().contains(line_ends) {
-        return text.to_owned();
+/// Reads the first private key in a file's content, in PEM or DER.
+///
+/// # Errors
+/// Fails if there is none, or if it is encrypted.
+pub fn private_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, InvalidPem> {
+    if let Ok(key) = PrivateKeyDer::try_from(content) {
+        return Ok(key.clone_key());
     }
-    let is_comment = |line: &str| {
-        ["#", ";", "//"]
-            .iter()
-            .any(|sign| line.trim_start().starts_with(sign))
-    };
-    text.split_inclusive(line_ends)
-        .filter(|line| !(is_comment(line) && line.contains("-----BEGIN")))
-        .collect()
-}
-
-/// Whether the text between two rows of dashes begins or ends a certificate or a key. Other text is a comment, even if
-/// it begins with `BEGIN`.
-fn is_marker(text: &str) -> bool {
-    let label = text
-        .strip_prefix("BEGIN ")
-        .or_else(|| text.strip_prefix("END "));
-    label.is_some_and(|label| {
-        matches!(label, "CERTIFICATE" | "PKCS7")
-            || (label.ends_with("PRIVATE KEY") && !label.contains('\n'))
+    let text = pem_text(content)?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| {
+        if text.contains("ENCRYPTED") {
+            InvalidPem::Encrypted
+        } else {
+            InvalidPem::NoKey
+        }
     })
+}
+
+/// Comments may be in any 8-bit encoding.
+fn pem_text(content: &[u8]) -> Result<String, InvalidPem> {
+    if content.contains(&0) {
+        return Err(InvalidPem::Binary);
+    }
+    let text = String::from_utf8_lossy(content);
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Counts the certificates that a person sees in the text. The parser silently skips one whose marker does not begin its
+/// line, which would turn a bundle of two CAs into one.
+fn count_certificates(text: &str) -> Result<usize, InvalidPem> {
+    let is_marker = |line: &&str| {
+        let is_comment = |sign| line.trim_start().starts_with(sign);
+        // With a space after it, the word belongs to a certificate request, or to a heading.
+        line.contains("BEGIN ")
+            && line.contains("CERTIFICATE")
+            && !line.contains("CERTIFICATE ")
+            && !["#", ";", "//"].into_iter().any(is_comment)
+    };
+    let mut count = 0;
+    for (number, line) in (1..).zip(text.lines()) {
+        for marker in line.split('\r').filter(is_marker) {
+            if marker.trim_end() != BEGIN_CERTIFICATE {
+                return Err(InvalidPem::Marker(number));
+            }
+            count += 1;
+        }
+    }
+    Ok(count)
 }
 
 /// The cryptography of all TLS connections.

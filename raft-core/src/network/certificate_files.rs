@@ -5,9 +5,8 @@
 use std::io::Read;
 use std::path::Path;
 
-use raft_core_shared::certificates::{self, is_der, tidy_pem};
+use raft_core_shared::certificates::{self, private_key};
 use raft_core_shared::input_file::InputFile;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys};
@@ -40,7 +39,7 @@ pub fn certificates_with_key(
     (key, private): (&str, &[u8]),
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
     let mut chain = certificates(certificate, chain)?;
-    let private = private_key(key, private)?;
+    let private = private_key(private).map_err(|error| format!("{key} {error}"))?;
     let signing = raft_core_shared::certificates::crypto_provider()
         .key_provider
         .load_private_key(private.clone_key())
@@ -67,31 +66,10 @@ pub fn certificates_with_key(
     Ok((chain, private))
 }
 
-fn private_key(what: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    let pem = tidy_pem(content);
-    let found = if is_der(content) {
-        PrivateKeyDer::try_from(content.to_vec()).ok()
-    } else {
-        PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()
-    };
-    found.ok_or_else(|| {
-        if pem.contains("ENCRYPTED") {
-            format!(
-                "{what} is encrypted; decrypt it with `openssl pkey -in OLD -out NEW`, and let only the node's user read it"
-            )
-        } else if is_der(content) {
-            format!(
-                "{what} is neither PEM nor a private key in DER. If it is PKCS#12 (.p12 or .pfx), convert it with `openssl \
-                 pkcs12 -in OLD -nocerts -nodes -out NEW`"
-            )
-        } else {
-            format!("{what} holds no PEM private key")
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use rustls::pki_types::pem::PemObject;
+
     use super::super::tests::Authority;
     use super::*;
 
@@ -111,8 +89,9 @@ mod tests {
         let (ca, own, key) = issue();
         let expected = read(own.as_bytes(), key.as_bytes()).unwrap();
         // `tests/support/inputs/ca-files.json` has more ways to save PEM.
-        let [escaped, escaped_key] = [&own, &key].map(|text| text.replace('\n', "\\n"));
-        let found = read(escaped.as_bytes(), escaped_key.as_bytes());
+        let [saved, saved_key] =
+            [&own, &key].map(|text| format!("\u{feff}{}", text.replace('\n', "\r\n")));
+        let found = read(saved.as_bytes(), saved_key.as_bytes());
         assert_eq!(found.as_ref(), Ok(&expected));
         let commented: String = issue()
             .2
@@ -158,6 +137,7 @@ mod tests {
             ),
             (own, cut, no_key),
             (own, &no_begin, no_key),
+            (own, &format!("  {key}"), "without indentation"),
             (own, own, no_key),
             (own, &encrypted, "the key is encrypted"),
             (own, p_521, "the curve P-521"),

@@ -1,5 +1,6 @@
 //! Reads input files, which may be compressed with gzip, be in UTF-16, or begin with a byte-order mark.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -86,24 +87,13 @@ fn decompress(mut input: Vec<u8>, limit: MemoryLimit) -> Result<Vec<u8>> {
 }
 
 fn decode(input: Vec<u8>) -> Result<Vec<u8>> {
-    let wide = |pairs: &[u8], number: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = pairs.as_chunks();
-        let letters: Vec<u16> = pairs.iter().map(|pair| number(*pair)).collect();
-        let text = String::from_utf16(&letters)
-            .ok()
-            .filter(|_| rest.is_empty())
-            .context("it begins like UTF-16 text, but is not UTF-16 text")?;
-        Ok(text.into_bytes())
-    };
-    match &input[..] {
-        [0xef, 0xbb, 0xbf, text @ ..] => Ok(text.to_vec()),
-        [0xff, 0xfe, pairs @ ..] => wide(pairs, u16::from_le_bytes),
-        [0xfe, 0xff, pairs @ ..] => wide(pairs, u16::from_be_bytes),
-        // Without a byte-order mark, a zero byte in the first character shows UTF-16 and its byte order.
-        [0, 0, ..] => Err(anyhow!("it is not a text file")),
-        [_, 0, ..] => wide(&input, u16::from_le_bytes),
-        [0, _, ..] => wide(&input, u16::from_be_bytes),
-        _ => Ok(input),
+    match user_input::decode_text(&input) {
+        // A history can take most of the memory, so it is not copied.
+        Ok(Cow::Borrowed(text)) if text.len() == input.len() => Ok(input),
+        Ok(text) => Ok(text.into_owned().into_bytes()),
+        // The parser names the line that is not UTF-8.
+        Err(_) if !input.contains(&0) => Ok(input),
+        Err(error) => Err(error.into()),
     }
 }
 

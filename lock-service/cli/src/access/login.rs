@@ -183,6 +183,9 @@ fn read_line() -> io::Result<Option<String>> {
     let mut line = Vec::new();
     let mut input = io::stdin().lock().take(MAX_LINE_BYTES);
     input.read_until(b'\n', &mut line)?;
-    line.pop_if(|last| *last == b'\n');
+    // In UTF-16 with the low byte first, this is half of the line break.
+    if line.len() % 2 == 1 {
+        line.pop_if(|last| *last == b'\n');
+    }
     token_in(&*line)
 }

@@ -1,6 +1,6 @@
 //! `palisade token`: manages the access tokens of the cluster.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -17,14 +17,13 @@ use lock_api::{
 use lock_client::{Client, LockName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tempfile::NamedTempFile;
-use user_input::follow_links;
+use user_input::{Replacement, follow_links};
 
 use crate::confirmation::confirm;
 use crate::duration;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::output::{Output, or_dash, time};
-use crate::private_file::{copy_owner_and_mode, protect_stdout};
+use crate::private_file::{protect_stdout, replacement};
 use crate::text::{date, unix_time};
 
 /// How long `add` waits to learn whether a node can fetch an issuer's keys. A node gives up after 10 s.
@@ -150,9 +149,9 @@ fn parse_token_prefix(text: &str) -> anyhow::Result<LockName> {
 struct NewToken {
     name: Principal,
     token: String,
-    /// With `--out`: the temporary file that holds the access token, and the path that this file will get.
+    /// With `--out`: the temporary file that holds the access token.
     #[serde(skip)]
-    file: Option<(NamedTempFile, PathBuf)>,
+    file: Option<Replacement>,
 }
 
 impl NewToken {
@@ -174,10 +173,10 @@ impl NewToken {
 
     /// Renames the temporary file to its final path. Without a file, prints only the access token.
     fn show(mut self, output: Output) -> Outcome {
-        let Some((file, path)) = self.file.take() else {
+        let Some(file) = self.file.take() else {
             return output.show(&self, |new| format!("{}\n", new.token));
         };
-        file.persist(path).map_err(|error| {
+        file.finish().map_err(|error| {
             let message = format_args!(
                 "the token was created, but its file cannot be written: {error}. Rotate it"
             );
@@ -187,23 +186,21 @@ impl NewToken {
     }
 }
 
-/// Writes an access token into a temporary file, and returns it with the path that it must replace. It has the owner
-/// and mode of the file at that path. If there is none, only this user can read it.
-fn write(token: &str, path: &Path) -> io::Result<(NamedTempFile, PathBuf)> {
+/// Writes an access token into a temporary file. It has the owner and mode of the file at `path`.
+/// If there is none, only this user can read it.
+fn write(token: &str, path: &Path) -> io::Result<Replacement> {
     let path = follow_links(path)?;
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+    let file = replacement(&path, token)?;
     // An application that cannot read the new token loses its locks when the old one expires.
-    if !copy_owner_and_mode(&path, file.as_file())? {
+    if !file.keeps_owner() {
         return Err(io::Error::other(
             "the new file cannot keep its owner and group. Run this command as its owner, or name another file",
         ));
     }
-    writeln!(file, "{token}")?;
-    file.as_file().sync_all()?;
-    Ok((file, path))
+    file.synced()
 }
 
 pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) -> Outcome {

@@ -1,7 +1,7 @@
 //! `palisade acquire`, `renew` and `release`: a hold that outlasts the process. The secret of its lease carries it from
 //! one command to the next.
 
-use std::io::{ErrorKind, IsTerminal, Write};
+use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,8 +11,7 @@ use itertools::Itertools;
 use lock_api::{EndReason, ErrorCode, FinishRequest, LeaseId, RenewResponse};
 use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard, LockValue};
 use serde_json::json;
-use tempfile::NamedTempFile;
-use user_input::{decode_text, follow_links, read_file, unquote};
+use user_input::{NewMode, Replacement, decode_text, follow_links, read_file, unquote};
 
 use super::acquisition::{self, CANCEL_TIMEOUT, HOLDER_TIMEOUT, NotAcquired};
 use super::arguments::RequestArguments;
@@ -167,7 +166,6 @@ async fn record_reason(held: &LockGuard, reason: &LockValue) {
 /// The file that will get the handle. It may only replace an empty file, or a hold that was over before the wait began.
 struct HoldFile {
     path: PathBuf,
-    partial: NamedTempFile,
     ended: Option<LeaseId>,
 }
 
@@ -187,17 +185,13 @@ impl HoldFile {
                 }
             }
         }
-        let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
-        let partial = NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))
+        // Fail before the wait if the file cannot be written.
+        Replacement::write(&path, NewMode::Exactly(private_file::MODE), "")
             .map_err(Failure::cannot_write(&path))?;
-        Ok(Self {
-            path,
-            partial,
-            ended,
-        })
+        Ok(Self { path, ended })
     }
 
-    fn store(mut self, secret: &LeaseSecret) -> Result<(), Failure> {
+    fn store(self, secret: &LeaseSecret) -> Result<(), Failure> {
         let path = &self.path;
         // The other run would go on to renew and release our lock.
         if lease_in(path)?.is_some_and(|lease| Some(lease) != self.ended) {
@@ -207,9 +201,8 @@ impl HoldFile {
             );
             return Err(Failure::new(exit::NOT_ACQUIRED, message));
         }
-        private_file::copy_owner_and_mode(path, self.partial.as_file())
-            .and_then(|_| writeln!(self.partial, "{}", secret.reveal()))
-            .and_then(|()| Ok(self.partial.persist(path).map(drop)?))
+        private_file::replacement(path, &secret.reveal())
+            .and_then(Replacement::finish)
             .map_err(Failure::cannot_write(path))
     }
 }

@@ -1,14 +1,14 @@
 //! The file in which a sidecar names the leader. The sidecar's watchdog removes the file when the leadership ends.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Deserialize;
-use user_input::copy_owner_and_mode;
+use user_input::{NewMode, Replacement};
 
 use crate::exit::say;
 use crate::io_thread::IoThread;
@@ -20,23 +20,14 @@ pub(super) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// so it is not synced. After a failure, removes the old file, because it may name the wrong leader. Removing works
 /// even on a full disk. If the text is outdated when a stalled disk has taken it, removes the file instead.
 pub(crate) fn replace(path: &Path, text: &str, is_outdated: impl Fn() -> bool) -> io::Result<()> {
-    let partial = path.with_added_extension("new");
     let write = || {
-        // Follow no link: whoever can write to the directory would become the owner of its target.
-        remove_if_exists(&partial)?;
-        let mut file = File::create_new(&partial)?;
-        copy_owner_and_mode(path, &file)?;
-        file.write_all(format!("{text}\n").as_bytes())?;
+        let new = Replacement::write(path, NewMode::Umask, &format!("{text}\n"))?;
         if is_outdated() {
-            return remove_if_exists(path).and(remove_if_exists(&partial));
+            return remove_if_exists(path);
         }
-        fs::rename(&partial, path)
+        new.finish()
     };
-    write().or_else(|error| {
-        remove_if_exists(path)?;
-        remove_if_exists(&partial)?;
-        Err(error)
-    })
+    write().or_else(|error| remove_if_exists(path).and(Err(error)))
 }
 
 pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
@@ -111,11 +102,13 @@ mod tests {
         let path = folder.path().join("leader");
         replace(&path, "old", || false).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "old\n");
-        let obstacle = folder.path().join("leader.new");
-        fs::create_dir(&obstacle).unwrap();
-        assert!(replace(&path, "new", || false).is_err());
+        let lose_new_file = || {
+            let files = fs::read_dir(folder.path()).unwrap();
+            let new = files.map(|it| it.unwrap().path()).find(|it| *it != path);
+            fs::remove_file(new.unwrap()).is_err()
+        };
+        assert!(replace(&path, "new", lose_new_file).is_err());
         assert!(!path.exists(), "the old leader is still named");
-        fs::remove_dir(&obstacle).unwrap();
         replace(&path, "new", || false).unwrap();
     }
 
@@ -133,7 +126,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (path, other) = (folder.path().join("leader"), folder.path().join("other"));
         fs::write(&other, "other").unwrap();
-        std::os::unix::fs::symlink(&other, folder.path().join("leader.new")).unwrap();
+        std::os::unix::fs::symlink(&other, &path).unwrap();
         replace(&path, "new", || false).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new\n");
         assert_eq!(fs::read_to_string(&other).unwrap(), "other");

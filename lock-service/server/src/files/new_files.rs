@@ -1,13 +1,13 @@
 //! Writes files and folders atomically: they appear complete, or not at all.
 
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use tempfile::{NamedTempFile, TempDir};
-use user_input::{copy_owner_and_group_access, copy_owner_and_mode, follow_links};
+use tempfile::TempDir;
+use user_input::{NewMode, Replacement, follow_links};
 
 use crate::files::toml_file;
 
@@ -69,9 +69,8 @@ pub fn write_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
         .and_then(|partial| {
             // Fail if the name is taken. Not every file system has a rename that refuses to replace a file.
             File::create_new(path)?;
-            Ok(partial.persist(path)?)
+            partial.finish()
         })
-        .map(drop)
         .with_context(|| cannot("write", path))
 }
 
@@ -92,26 +91,16 @@ pub fn replace_files<'a>(
         written.push((partial.with_context(|| cannot("write", &target))?, target));
     }
     written.into_iter().try_for_each(|(partial, target)| {
-        let replaced = partial.persist(&target).map_err(io::Error::from);
-        replaced
-            .and_then(|_| sync_parent(&target))
+        partial
+            .finish()
+            .and_then(|()| sync_parent(&target))
             .with_context(|| cannot("write", &target))
     })
 }
 
 /// Writes a file beside `path`, under a temporary name.
-fn write_partial(path: &Path, mode: u32, text: &str) -> io::Result<NamedTempFile> {
-    let mut partial = NamedTempFile::new_in(parent(path))?;
-    partial.write_all(text.as_bytes())?;
-    let file = partial.as_file();
-    file.set_permissions(Permissions::from_mode(mode))?;
-    if mode & 0o007 == 0 {
-        copy_owner_and_group_access(path, file)?;
-    } else {
-        copy_owner_and_mode(path, file)?;
-    }
-    file.sync_all()?;
-    Ok(partial)
+fn write_partial(path: &Path, mode: u32, text: &str) -> io::Result<Replacement> {
+    Replacement::write(path, NewMode::Exactly(mode), text)?.synced()
 }
 
 pub fn read_file(path: &Path) -> anyhow::Result<String> {

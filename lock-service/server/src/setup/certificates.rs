@@ -15,9 +15,8 @@ use rcgen::{
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use user_input::{tidy_pem, to_pem};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use user_input::{private_key, to_pem};
 
 use crate::cluster_clock::unix_ms;
 use crate::files::new_files::{read_file, write_file};
@@ -86,16 +85,14 @@ impl Ca {
         let path = |end| operator.join(format!("{purpose}-ca.{end}"));
         let certificates = read_certificates(&path("crt"))?;
         let key = read_file(&path("key"))?;
-        // Drop the parser's message, because it could quote the key.
-        let key_pair = PrivateKeyDer::from_pem_slice(tidy_pem(key.as_bytes()).as_bytes())
-            .ok()
-            .and_then(|der| KeyPair::try_from(&der).ok())
-            .with_context(|| {
-                format!(
-                    "{} holds no PEM private key in the format PKCS#8; `openssl pkey` converts to it",
-                    path("key").display()
-                )
-            })?;
+        let der = private_key(key.as_bytes());
+        let der = der.map_err(|error| anyhow!("{} {error}", path("key").display()))?;
+        let key_pair = KeyPair::try_from(&der).ok().with_context(|| {
+            format!(
+                "{} holds no PEM private key in the format PKCS#8; `openssl pkey` converts to it",
+                path("key").display()
+            )
+        })?;
         let path = path("crt");
         let validity = certificates
             .first()
