@@ -130,31 +130,6 @@ impl StartError {
             _ => None,
         }
     }
-
-    /// Converts to the variant that released builds have returned in this situation.
-    pub(crate) fn into_general(self) -> Self {
-        match self {
-            Self::EmptyDirectory
-            | Self::OwnAddressNotListed { .. }
-            | Self::OneInitialPeer
-            | Self::PeerAddressDiffers
-            | Self::DuplicateNode { .. }
-            | Self::DuplicateMachine { .. }
-            | Self::DirectoryOfAnotherMember { .. }
-            | Self::SecondCluster(_) => Self::Configuration(self.to_string()),
-            Self::Removed { .. } | Self::Rejected(_) => Self::NotAMember(self.to_string()),
-            Self::Failed(NodeFailure::Machine(failure @ MachineFailure::Restore(_))) => {
-                Self::Storage(failure.into())
-            }
-            Self::Failed(failure) => Self::Raft(failure.to_string()),
-            Self::Configuration(_)
-            | Self::InUse(_)
-            | Self::NotAMember(_)
-            | Self::ClusterReplaced
-            | Self::Storage(_)
-            | Self::Raft(_) => self,
-        }
-    }
 }
 
 /// Why a running node has stopped serving for good. See [`RaftNode::wait_for_failure`](crate::RaftNode::wait_for_failure).

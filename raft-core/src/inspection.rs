@@ -130,17 +130,6 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
     Ok(seen)
 }
 
-/// Like [`verify`], with the callbacks of [`inspect`] in place of a machine.
-pub(crate) fn verify_with(
-    directory: &Path,
-    state: &mut ReadState<'_>,
-    each: &mut dyn FnMut(&Entry) -> io::Result<()>,
-) -> Result<Inspection, StartError> {
-    let mut seen = inspect(directory, state, each)?;
-    list_divergence(directory, None, &mut seen)?;
-    Ok(seen)
-}
-
 /// Adds a problem if the data has diverged, for all builds or for `build`. `inspect` does not list this, because a backup
 /// can still be made from such a directory.
 pub(crate) fn list_divergence(

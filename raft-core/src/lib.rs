@@ -179,7 +179,6 @@ mod membership;
 pub mod metrics;
 mod network;
 mod node;
-mod released;
 mod runtime;
 mod sessions;
 #[doc(hidden)]
@@ -219,8 +218,6 @@ pub use network::{
 };
 pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
-#[doc(hidden)]
-pub use released::{Founded, StatusWatch, check_start, found_alone, inspect};
 // For the background tasks of programs in this workspace.
 #[doc(hidden)]
 pub use runtime::NamedTasks;
@@ -228,9 +225,6 @@ pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionRe
 pub use status::{
     ClusterView, Health, MemberHealth, MemberStatus, NodeProgress, Report, Role, Sickness, Status,
 };
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub use testbed as simulator;
 pub use timing::Delay;
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};

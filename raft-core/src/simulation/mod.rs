@@ -85,7 +85,7 @@ pub use subject::{
 };
 #[doc(hidden)]
 pub use subject::{
-    crash_all_again_and_again, propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
-    stop_a_leader_that_has_applied_nothing, through_faults,
+    propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
+    stop_a_leader_that_has_applied_nothing,
 };
 pub use violation::Cause;

@@ -111,16 +111,6 @@ pub fn send_snapshots_to_troubled_followers(seed: u64, subject: impl Subject) ->
 }
 
 #[doc(hidden)]
-pub fn through_faults(seed: u64, subject: impl Subject) -> Run {
-    inject_random_faults(seed, subject)
-}
-
-#[doc(hidden)]
-pub fn crash_all_again_and_again(seed: u64, subject: impl Subject) -> Run {
-    crash_all_repeatedly(seed, subject)
-}
-
-#[doc(hidden)]
 pub fn stop_a_leader_that_has_applied_nothing(seed: u64, subject: impl Subject) -> Run {
     let scenario = library_scenarios::stop_a_leader_that_has_applied_nothing;
     run(seed, subject, scenario)

@@ -72,9 +72,6 @@ pub struct Testbed {
     hosts: [Mutex<HostState>; MACHINES],
 }
 
-/// The name in 0.4.0.
-pub type Simulator = Testbed;
-
 /// What a host runs.
 pub struct Program {
     pub peer_address: SocketAddr,

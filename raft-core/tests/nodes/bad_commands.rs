@@ -61,7 +61,11 @@ async fn failed_explains_a_panic_and_a_new_build_continues() {
     let places = Place::three();
     let nodes = start_all::<List<Superstitious>>(&places).await;
     let before = nodes[0].propose(&12, deadline()).await.unwrap().index;
-    let failures = select_all(nodes.iter().map(|node| node.failed().boxed()));
+    let failures = select_all(
+        nodes
+            .iter()
+            .map(|node| node.wait_for_failure().map(|why| why.to_string()).boxed()),
+    );
     // A follower may never learn that the command was committed, because its leader stops.
     let (reason, number, _) = tokio::select! {
         failed = in_time(failures) => failed,
@@ -100,7 +104,7 @@ async fn start_explains_the_same_failure_again() {
         let place = Place::new("n0", Start::Alone);
         let node = place.start::<List<Superstitious>>().await;
         node.propose(&number, deadline()).await.unwrap_err();
-        let first = in_time(node.failed()).await;
+        let first = in_time(node.wait_for_failure()).await.to_string();
         assert!(first.contains(message), "{first}");
         stop(node).await;
         let again = place.failure::<List<Superstitious>>().await;
@@ -147,7 +151,7 @@ async fn failed_explains_a_panic_in_freeze() {
     let node = place.start::<List<Superstitious>>().await;
     node.propose(&1, deadline()).await.unwrap();
     node.trigger_snapshot().await.unwrap();
-    let reason = in_time(node.failed()).await;
+    let reason = in_time(node.wait_for_failure()).await.to_string();
     assert!(reason.contains("in `freeze`: too cold"), "{reason}");
     assert!(matches!(
         node.failure(),
@@ -178,7 +182,7 @@ async fn failed_explains_a_panic_in_after_election() {
         error,
         ProposeError::NotProposed | ProposeError::Unknown
     ));
-    let reason = in_time(node.failed()).await;
+    let reason = in_time(node.wait_for_failure()).await.to_string();
     assert!(reason.contains("`after_election`: no speech"), "{reason}");
     in_time(leadership.lost()).await;
 }

@@ -26,7 +26,7 @@ impl Place {
     pub async fn failure<M: StateMachine + Default>(&self) -> String {
         match self.try_start::<M>().await {
             Ok(node) => {
-                let reason = in_time(node.failed()).await;
+                let reason = in_time(node.wait_for_failure()).await.to_string();
                 stop(node).await;
                 reason
             }

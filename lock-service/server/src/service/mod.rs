@@ -270,7 +270,7 @@ pub mod tests {
         let machine = LockMachine::new(context.clone());
         let clock = ClusterClock::new(context.clock.clone());
         let config = Config::new(folder, member, Start::Existing);
-        let node = Node::start(config, listener, machine, clock).await.unwrap();
+        let node = Node::open(config, listener, machine, clock).await.unwrap();
         let bootstrap = Operation::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             token_floor: FencingToken(0),

@@ -74,7 +74,9 @@ async fn check_hashes_stops_only_the_node_that_differs() {
         let (id, other) = (group.node(wrong).id(), (wrong + 1) % 3);
         corrupt(group.node(wrong));
         // Nobody asks for this comparison.
-        let why = in_time(group.node(wrong).failed()).await;
+        let why = in_time(group.node(wrong).wait_for_failure())
+            .await
+            .to_string();
         assert!(why.contains("its state at log index"), "{why}");
         assert!(matches!(
             group.node(wrong).failure(),
@@ -108,7 +110,9 @@ async fn check_hashes_marks_no_node_without_a_majority() {
     group.stop(down).await;
     corrupt(group.node(leader));
     compare(group.node(leader)).await;
-    let why = in_time(group.node(healthy).failed()).await;
+    let why = in_time(group.node(healthy).wait_for_failure())
+        .await
+        .to_string();
     assert!(why.contains("No majority has confirmed either"), "{why}");
     assert!(matches!(
         group.node(healthy).failure(),
@@ -125,7 +129,9 @@ async fn check_hashes_marks_no_node_without_a_majority() {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let why = in_time(group.node(leader).failed()).await;
+    let why = in_time(group.node(leader).wait_for_failure())
+        .await
+        .to_string();
     assert!(why.contains("that of a majority"), "{why}");
     assert_eq!(group.read_commands(healthy).await, [1]);
 }

@@ -7,7 +7,6 @@ use super::*;
 use crate::cluster::bootstrap::bootstrap_alone;
 use crate::error::DataFault;
 use crate::inspection::verify;
-use crate::released::check_start;
 use crate::types::Member;
 
 /// Opens a node at a new address, in a task of its own.
@@ -39,7 +38,7 @@ async fn open_names_what_start_calls_configuration() {
         ),
     ];
     for (start, is_expected) in cases {
-        let places = [(); 3].map(|()| {
+        let places = [(); 2].map(|()| {
             let mut place = Place::new("a", start.clone());
             place.config.member = Member::new("a", "127.0.0.1:1");
             place
@@ -48,10 +47,6 @@ async fn open_names_what_start_calls_configuration() {
         let opened = places[0].open(Register::default()).await;
         for error in [opened.err().unwrap(), config(1).check().unwrap_err()] {
             assert!(is_expected(&error), "{error:?}");
-        }
-        let started = Node::start(config(2), places[2].listen(), Register::default(), ()).await;
-        for error in [started.err().unwrap(), check_start(&config(1)).unwrap_err()] {
-            assert!(matches!(error, StartError::Configuration(_)), "{error:?}");
         }
     }
 }
@@ -84,7 +79,6 @@ async fn wait_for_failure_and_open_report_a_removal() {
         matches!(error, StartError::Removed { node } if node == id),
         "{error:?}"
     );
-    assert!(matches!(error.into_general(), StartError::NotAMember(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
