@@ -212,7 +212,6 @@ async fn commands_can_print_json() {
         ("token list", "/tokens"),
         ("end-restore-hold", "/remaining_ms"),
         ("members", "/members/2/name"),
-        ("members snapshot", "/node_id"),
         ("members transfer", "/leader/name"),
         ("members finish-change", "/membership_version"),
         ("members finish-upgrade", "/model_version"),
@@ -260,9 +259,9 @@ async fn force_release_blocks_the_lock_until_it_is_freed() {
     for words in ["for another 59m", "--now"] {
         assert!(said.contains(words), "{said}");
     }
-    let of_an_earlier_holder = "force-release stuck --now --token 1";
-    let (_, said) = cluster.run_palisade(of_an_earlier_holder, 75).await;
-    assert!(said.contains("omit --token"), "{said}");
+    let of_an_earlier_holder = format!("force-release stuck --now --lease {}", "0".repeat(32));
+    let (_, said) = cluster.run_palisade(&of_an_earlier_holder, 75).await;
+    assert!(said.contains("omit --lease"), "{said}");
     let freed = cluster.run_palisade("force-release stuck --now", 0).await;
     assert_eq!(freed.0, "stuck: free now\n");
     Acquire::new("stuck").granted(&http).await;

@@ -51,10 +51,10 @@ macro_rules! response_bodies {
 }
 
 request_bodies! {
-    AcquireRequest, AddTokenRequest, AddressRequest, CancelRequest, ChangeQuotaRequest, EndDelayRequest, ChangeSettingsRequest, CreateLeaseRequest,
+    AcquireRequest, AddressRequest, CancelRequest, ChangeQuotaRequest, EndDelayRequest, ChangeSettingsRequest, CreateLeaseRequest,
     FenceBatchRequest, FinishChangeRequest, ForceReleaseRequest, MemberRequest, ModelVersionRequest,
     EndRestoreHoldRequest, ReleaseRequest, RemoveTokenRequest, RenewRequest, ReplaceRequest, RevokeLeaseRequest,
-    NewTokenRequest, ReplaceTokenRequest, RotateTokenRequest, SnapshotRequest,
+    NewTokenRequest, ReplaceTokenRequest, SnapshotRequest,
     CompareRequest, TransferRequest, UpdateRequest,
     FinishRequest, ForgetOldRequest, ForgetRequest, NoteRequest, RetireRequest, StartRequest, TimeZoneRequest,
 }

@@ -297,14 +297,9 @@ impl Problem {
     }
 }
 
-/// Released nodes give these reasons only as text, which is read here and nowhere else.
+/// Released nodes give this reason only as text, which is read here and nowhere else.
 #[doc(hidden)]
 impl Problem {
-    /// Whether the node does not know `field`, for example because it is older than the client.
-    pub fn is_unknown_field(&self) -> bool {
-        self.code == ErrorCode::InvalidRequest && self.detail.contains("unknown field")
-    }
-
     pub fn is_expired_token(&self) -> bool {
         self.code == ErrorCode::Unauthenticated && self.detail.contains("has expired")
     }

@@ -104,34 +104,6 @@ pub struct ReplaceTokenRequest {
     pub keys: Option<Vec<serde_json::Value>>,
 }
 
-/// The short form of [`NewTokenRequest`], for a secret that does not expire.
-#[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct AddTokenRequest {
-    /// The name of the new access token, for quotas, lists and logs.
-    pub name: Principal,
-    /// The SHA-256 of the access token. The access token must be random, with at least 128 bits.
-    pub sha256: TokenHash,
-    /// What the access token allows.
-    pub role: TokenRole,
-    /// The access token is valid for locks whose names begin with one of these prefixes. If omitted: for all locks.
-    pub prefixes: Option<Vec<LockName>>,
-}
-
-/// The short form of [`ReplaceTokenRequest`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RotateTokenRequest {
-    /// The name of the access token.
-    pub name: Principal,
-    /// The SHA-256 of the new access token.
-    pub sha256: TokenHash,
-    /// How long the old access token stays valid, in milliseconds. If omitted, it becomes invalid immediately.
-    #[serde(default, deserialize_with = "or_zero")]
-    pub overlap_ms: u64,
-}
-
 /// Body of `POST /v1/tokens/remove`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

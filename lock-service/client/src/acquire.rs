@@ -273,7 +273,7 @@ impl<L> LockRequest<L> {
 
     /// Tells the cluster by when the job's next success is due, if this hold succeeds: at the next scheduled start, plus
     /// the time that the job may take. After that date, the job is overdue, and the alert fires. Implies
-    /// [`Self::record`], and needs a cluster of 0.4.0.
+    /// [`Self::record`].
     pub fn next_due(mut self, date: SystemTime) -> Self {
         self.job.get_or_insert_default().next_due = Some(date);
         self

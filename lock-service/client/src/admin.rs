@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
 use lock_api::{
-    AddTokenRequest, AddressRequest, ChangeQuotaRequest, ChangeSettingsRequest, ClockResponse,
-    ClusterResponse, CompareRequest, CompareResponse, EndDelayRequest, EndDelayResponse,
-    EndRestoreHoldRequest, FinishChangeRequest, ForceReleaseRequest, LeaseId, MemberRequest,
-    MembershipResponse, ModelVersionRequest, ModelVersionResponse, NewTokenRequest, NodeResponse,
-    QuotaResponse, RemoveTokenRequest, ReplaceRequest, ReplaceTokenRequest, RevokeLeaseRequest,
-    RevokeLeaseResponse, RotateTokenRequest, SettingsResponse, SnapshotRequest, SnapshotResponse,
+    AddressRequest, ChangeQuotaRequest, ChangeSettingsRequest, ClockResponse, ClusterResponse,
+    CompareRequest, CompareResponse, EndDelayRequest, EndDelayResponse, EndRestoreHoldRequest,
+    FinishChangeRequest, ForceReleaseRequest, LeaseId, MemberRequest, MembershipResponse,
+    ModelVersionRequest, ModelVersionResponse, NewTokenRequest, NodeResponse, QuotaResponse,
+    RemoveTokenRequest, ReplaceRequest, ReplaceTokenRequest, RevokeLeaseRequest,
+    RevokeLeaseResponse, SettingsResponse, SnapshotRequest, SnapshotResponse,
     TokensChangedResponse, TokensResponse, TransferRequest, TransferResponse, path,
 };
 
@@ -29,7 +29,7 @@ impl Client {
     }
 
     /// Like [`Client::cluster`], after a node has tested whether the cluster commits, and which members take part. This
-    /// takes a few seconds if the cluster is unhealthy. Older nodes refuse it with `not_found`.
+    /// takes a few seconds if the cluster is unhealthy.
     pub async fn health(&self) -> Result<ClusterResponse, Error> {
         self.patient().read(path::HEALTH, &()).await
     }
@@ -45,7 +45,7 @@ impl Client {
         self.read(path::NODE, &()).await
     }
 
-    /// Returns the date at one node. Older nodes refuse it with `not_found`.
+    /// Returns the date at one node.
     pub async fn node_clock(&self) -> Result<ClockResponse, Error> {
         self.read(path::CLOCK, &()).await
     }
@@ -182,21 +182,6 @@ impl Client {
     /// Returns the access tokens that the cluster stores. Access tokens in the files of nodes are not included.
     pub async fn tokens(&self) -> Result<TokensResponse, Error> {
         self.read(path::TOKENS, &()).await
-    }
-
-    /// The released short form of [`Self::create_token`].
-    #[doc(hidden)]
-    pub async fn add_token(&self, body: &AddTokenRequest) -> Result<TokensChangedResponse, Error> {
-        self.write(path::TOKENS, body).await
-    }
-
-    /// The released short form of [`Self::replace_token`].
-    #[doc(hidden)]
-    pub async fn rotate_token(
-        &self,
-        body: &RotateTokenRequest,
-    ) -> Result<TokensChangedResponse, Error> {
-        self.write(path::ROTATE_TOKEN, body).await
     }
 
     /// Adds an access token. The cluster gets only its hash. Once the cluster has an access token, every request needs

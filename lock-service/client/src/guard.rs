@@ -292,7 +292,7 @@ impl LockGuard {
     /// kept. Cancellation safe.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the hold is not recorded, or if the cluster is older than 0.4.0.
+    /// [`Error::Refused`] if the hold is not recorded.
     pub async fn note(&self, text: &str) -> Result<NoteResponse, Error> {
         let (client, lease) = self.keep_alive.clean_up_client();
         let body = NoteRequest {

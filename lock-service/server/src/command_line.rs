@@ -63,7 +63,6 @@ enum Command {
     Dev(DevArgs),
     /// Show and check a stopped node's data directory, without changing it. Exit status: 0 if it is intact, 1 if it is
     /// corrupt, 2 if it cannot be checked
-    #[command(alias = "inspect")]
     Verify(VerifyArgs),
     /// Write a backup from the data directory of a stopped node, if the cluster has permanently lost its majority.
     /// `restore` creates a new cluster from this backup. While a majority runs, use `palisade backup`

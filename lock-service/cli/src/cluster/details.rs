@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::future::join_all;
 use itertools::Itertools;
-use lock_api::{ClusterResponse, ErrorCode, MemberView, NodeResponse};
+use lock_api::{ClusterResponse, MemberView, NodeResponse};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -130,28 +130,7 @@ fn explain(member: &MemberView, error: &anyhow::Error) -> String {
 
 async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<NodeResponse> {
     let client = connection.client_of_member(member)?;
-    let ask = async {
-        match client.node().await {
-            // A node with an older version does not have this request, so ask only for its version.
-            Err(error) if error.code() == Some(&ErrorCode::NotFound) => {
-                let version = client.version().await?;
-                Ok(NodeResponse {
-                    node_id: member.node_id,
-                    version: version.version,
-                    commit: version.commit,
-                    http_certificate_expires: None,
-                    peer_certificate_expires: None,
-                    auth_file_hash: None,
-                    sync_ms: None,
-                    memory_bytes: None,
-                    memory_limit_bytes: None,
-                    settings: BTreeMap::new(),
-                })
-            }
-            answer => answer,
-        }
-    };
-    match timeout(ANSWER_TIMEOUT, ask).await {
+    match timeout(ANSWER_TIMEOUT, client.node()).await {
         Ok(answer) => Ok(answer?),
         Err(_) => bail!("the request timed out"),
     }

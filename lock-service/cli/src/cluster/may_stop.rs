@@ -50,7 +50,7 @@ pub(crate) async fn run(
 
 fn find_verdict(cluster: &ClusterResponse, text: &str) -> Result<StopVerdict, Failure> {
     let id = resolve(text, &cluster.members).map_err(Failure::usage)?;
-    let mut stops = health::verdict(cluster).stops.into_iter();
+    let mut stops = health::verdict(cluster)?.stops.iter().cloned();
     stops.find(|stop| stop.node_id == id).ok_or_else(|| {
         Failure::usage(format_args!(
             "no member has the id `{text}`. Check `palisade status`."

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use futures::future::try_join_all;
 use itertools::Itertools;
 use lock_api::{
-    AddressRequest, FinishChangeRequest, MemberRequest, MemberSickness, MemberView,
-    MembershipResponse, MembershipVersion, ModelVersionRequest, NodeId, ReplaceRequest,
-    TransferRequest, majority_of,
+    FinishChangeRequest, MemberRequest, MemberSickness, MemberView, MembershipResponse,
+    ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest, majority_of,
 };
 use lock_client::Client;
 
@@ -25,9 +24,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersCommand {
-    /// Show the members, like `members` alone
-    #[command(hide = true)]
-    List,
     /// Check whether it is safe to stop a member now
     ///
     /// Tests that the cluster commits, and that a quorum of voters is healthy without this member. The exit status is 0
@@ -46,8 +42,6 @@ pub(crate) enum MembersCommand {
     Promote {
         /// Name or id of the learner
         member: String,
-        #[command(flatten)]
-        condition: Condition,
     },
     /// Remove a member permanently
     Remove {
@@ -56,8 +50,6 @@ pub(crate) enum MembersCommand {
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
-        #[command(flatten)]
-        condition: Condition,
     },
     /// Replace a voter with a learner, in one change
     Replace {
@@ -65,25 +57,6 @@ pub(crate) enum MembersCommand {
         old: String,
         /// Name or id of the learner, which must have caught up
         new: String,
-        #[command(flatten)]
-        condition: Condition,
-    },
-    /// Change the name or the addresses of a member. Normally, each node announces these itself
-    #[command(hide = true)]
-    Address {
-        /// Name or id of the member
-        member: String,
-        /// Its new name
-        #[arg(long)]
-        name: Option<String>,
-        /// Its new peer address, as HOST:PORT
-        #[arg(long)]
-        peer: Option<String>,
-        /// Its new client address, as HOST:PORT
-        #[arg(long)]
-        http: Option<String>,
-        #[command(flatten)]
-        condition: Condition,
     },
     /// Transfer the leadership to another voter
     Transfer {
@@ -91,10 +64,7 @@ pub(crate) enum MembersCommand {
         to: Option<String>,
     },
     /// Finish an interrupted change of voters
-    FinishChange {
-        #[command(flatten)]
-        condition: Condition,
-    },
+    FinishChange,
     /// Enable new features after all members have been upgraded, by increasing the model version. This cannot be undone
     #[command(
         after_help = "Exit status: 0 finished, 75 some members still need the upgrade, 69 a member is unreachable."
@@ -102,17 +72,6 @@ pub(crate) enum MembersCommand {
     FinishUpgrade,
     /// Check that all members have the same lock table. Exits with 1 if they differ, and 69 if one is unreachable
     Compare,
-    /// Make a node take a snapshot
-    #[command(hide = true)]
-    Snapshot,
-}
-
-/// When to apply a membership change.
-#[derive(Debug, Args)]
-pub(crate) struct Condition {
-    /// Only change anything if the membership has this version, which `members` shows
-    #[arg(long, value_name = "TERM-INDEX", hide = true)]
-    pub(crate) if_membership: Option<MembershipVersion>,
 }
 
 pub(crate) async fn run(
@@ -121,8 +80,7 @@ pub(crate) async fn run(
     command: Option<MembersCommand>,
     output: Output,
 ) -> Outcome {
-    let command = command.unwrap_or(MembersCommand::List);
-    if matches!(command, MembersCommand::MayStop { .. }) {
+    if let Some(command @ MembersCommand::MayStop { .. }) = command {
         // It changes nothing, and has its own time limit.
         return change(client, connection, command, output).await;
     }
@@ -131,10 +89,26 @@ pub(crate) async fn run(
         let longest = duration::show(CHANGE_TIMEOUT);
         format!("waiting for the members, for at most {longest}")
     });
+    let work = async {
+        match command {
+            Some(command) => change(&client, connection, command, output).await,
+            None => list(&client, output).await,
+        }
+    };
     tokio::select! {
-        outcome = change(&client, connection, command, output) => outcome,
+        outcome = work => outcome,
         never = waiting => match never {},
     }
+}
+
+async fn list(client: &Client, output: Output) -> Outcome {
+    let cluster = client.cluster().await?;
+    let verdict = health::verdict(&cluster)?;
+    output.show(&cluster, |cluster| {
+        let version = or_dash(cluster.membership_version);
+        let members = status::members(cluster, verdict, output);
+        format!("membership version {version}\n\n{members}")
+    })
 }
 
 async fn change(
@@ -144,25 +118,7 @@ async fn change(
     output: Output,
 ) -> Outcome {
     let membership = match command {
-        MembersCommand::List => {
-            let cluster = client.cluster().await?;
-            return output.show(&cluster, |cluster| {
-                let version = or_dash(cluster.membership_version);
-                let members = status::members(cluster, output);
-                format!("membership version {version}\n\n{members}")
-            });
-        }
         MembersCommand::Compare => return comparison::compare(client, output).await,
-        MembersCommand::Snapshot => {
-            let answer = client.snapshot().await?;
-            return output.show(&answer, |answer| {
-                let last = or_dash(answer.snapshot_index);
-                format!(
-                    "{} is taking a snapshot; its last one is at index {last}\n",
-                    answer.node_id
-                )
-            });
-        }
         MembersCommand::MayStop { member, wait } => {
             return may_stop::run(client, connection, &member, wait, output).await;
         }
@@ -181,54 +137,29 @@ async fn change(
                 )
             });
         }
-        MembersCommand::Promote { member, condition } => {
-            let request = member_request(client, member, condition).await?;
+        MembersCommand::Promote { member } => {
+            let request = member_request(client, member).await?;
             client.promote_member(&request).await?
         }
-        MembersCommand::Remove {
-            member,
-            yes,
-            condition,
-        } => {
-            let request = member_request(client, member, condition).await?;
+        MembersCommand::Remove { member, yes } => {
+            let request = member_request(client, member).await?;
             if !yes && is_interactive() {
                 confirm_removal(client, request.node_id).await?;
             }
             client.remove_member(&request).await?
         }
-        MembersCommand::Replace {
-            old,
-            new,
-            condition,
-        } => {
+        MembersCommand::Replace { old, new } => {
             let [old_node_id, new_node_id] = find_ids(client, [old, new]).await?;
             let request = ReplaceRequest {
                 old_node_id,
                 new_node_id,
-                if_membership: condition.if_membership,
+                if_membership: None,
             };
             client.replace_member(&request).await?
         }
-        MembersCommand::Address {
-            member,
-            name,
-            peer,
-            http,
-            condition,
-        } => {
-            let [node_id] = find_ids(client, [member]).await?;
-            let request = AddressRequest {
-                node_id,
-                name,
-                peer_address: peer,
-                http_address: http,
-                if_membership: condition.if_membership,
-            };
-            client.readdress_member(&request).await?
-        }
-        MembersCommand::FinishChange { condition } => {
+        MembersCommand::FinishChange => {
             let request = FinishChangeRequest {
-                if_membership: condition.if_membership,
+                if_membership: None,
             };
             client.finish_change(&request).await?
         }
@@ -294,7 +225,7 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
 /// Asks for confirmation if the member is a working voter. That is unusual: most members are removed after a failure.
 async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
-    let verdict = health::verdict(&cluster);
+    let verdict = health::verdict(&cluster)?;
     let (voters, healthy) = (verdict.voters, verdict.working_voters);
     let mut members = cluster.members.iter();
     // A member with a broken certificate or configuration file still votes, and has its data.
@@ -319,15 +250,11 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     confirm(false, "Remove it?")
 }
 
-async fn member_request(
-    client: &Client,
-    member: String,
-    condition: Condition,
-) -> Result<MemberRequest, Failure> {
+async fn member_request(client: &Client, member: String) -> Result<MemberRequest, Failure> {
     let [node_id] = find_ids(client, [member]).await?;
     Ok(MemberRequest {
         node_id,
-        if_membership: condition.if_membership,
+        if_membership: None,
     })
 }
 

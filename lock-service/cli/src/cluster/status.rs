@@ -36,12 +36,13 @@ pub(crate) async fn run(
         ),
         error => error.into(),
     })?;
-    let clocks = wrong_clocks::find_wrong_clocks(&cluster, connection).await;
+    let verdict = health::verdict(&cluster)?;
+    let clocks = wrong_clocks::find_wrong_clocks(&cluster, &verdict.findings, connection).await;
     let text = if output.json {
         String::new()
     } else {
         let versions = versions::ask_members(&cluster, connection).await;
-        describe(&cluster, &versions, &clocks, output)
+        describe(&cluster, verdict, &versions, &clocks, output)
     };
     let shown = if !with_details {
         output.show(&cluster, |_| text)
@@ -58,7 +59,7 @@ pub(crate) async fn run(
             other_clusters.join(", ")
         ));
     }
-    if health::verdict(&cluster).can_grant && other_clusters.is_empty() {
+    if verdict.can_grant && other_clusters.is_empty() {
         Ok(shown)
     } else {
         Ok(ExitCode::from(exit::UNAVAILABLE))
@@ -80,16 +81,16 @@ async fn find_other_clusters<'a>(
 
 fn describe(
     cluster: &ClusterResponse,
+    verdict: &Verdict,
     versions: &[(String, &str)],
     clocks: &WrongClocks,
     output: Output,
 ) -> String {
-    let verdict = health::verdict(cluster);
     let leader = match &cluster.leader {
         Some(leader) => {
             let note = if find_leader(cluster).is_some_and(|leader| !leader.reachable) {
                 ", the last known leader; it is unreachable"
-            } else if !has_quorum(&verdict) {
+            } else if !has_quorum(verdict) {
                 ", the last known leader; it has no quorum"
             } else {
                 ""
@@ -116,8 +117,12 @@ fn describe(
             verdict.may_fail, verdict.working_voters, verdict.voters
         ));
     }
-    text.push_str(&describe_findings(cluster, verdict.findings, clocks));
-    text + "\n" + &members(cluster, output)
+    text.push_str(&describe_findings(
+        cluster,
+        verdict.findings.clone(),
+        clocks,
+    ));
+    text + "\n" + &members(cluster, verdict, output)
 }
 
 pub(super) fn describe_findings(
@@ -136,8 +141,8 @@ fn has_quorum(verdict: &Verdict) -> bool {
     verdict.findings.iter().all(|it| it.topic != "quorum")
 }
 
-pub(crate) fn members(cluster: &ClusterResponse, output: Output) -> String {
-    let has_quorum = has_quorum(&health::verdict(cluster));
+pub(crate) fn members(cluster: &ClusterResponse, verdict: &Verdict, output: Output) -> String {
+    let has_quorum = has_quorum(verdict);
     let rows = members_by_name(cluster).into_iter();
     let header = "NAME  ID  ROLE  VOTER  TERM  LAST LOG  COMMITTED  APPLIED  HTTP  PEER";
     output.table(
@@ -198,7 +203,20 @@ pub(crate) mod tests {
     /// Returns the status text of a cluster in which only these members answer.
     fn describe_members(answering: [bool; 3]) -> String {
         let cluster = cluster(answering.map(|reachable| json!({ "reachable": reachable })));
-        describe(&cluster, &[], &WrongClocks::new(), Output::new(false))
+        let working = answering.iter().filter(|it| **it).count();
+        let text = format!("lost: {working} of 3 voters are reachable");
+        let lost = json!({"topic": "quorum", "text": text, "stops_grants": true, "members": []});
+        let verdict = serde_json::from_value(json!({
+            "can_grant": working > 1, "may_fail": working.saturating_sub(2), "voters": 3, "working_voters": working,
+            "findings": Vec::from_iter((working < 2).then_some(lost)), "stops": [],
+        }));
+        describe(
+            &cluster,
+            &verdict.unwrap(),
+            &[],
+            &WrongClocks::new(),
+            Output::new(false),
+        )
     }
 
     #[test]

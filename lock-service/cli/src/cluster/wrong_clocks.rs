@@ -7,7 +7,6 @@ use itertools::Itertools;
 use lock_api::{ClusterResponse, Finding};
 
 use super::details::{ANSWER_TIMEOUT, members_by_name};
-use super::health::verdict;
 use crate::access::connection::Connection;
 use crate::text::unix_time;
 
@@ -19,9 +18,9 @@ pub(crate) type WrongClocks = BTreeMap<String, i64>;
 /// Asks the members for their clocks, but only if some connections fail, and the verdict names no clock.
 pub(crate) async fn find_wrong_clocks(
     cluster: &ClusterResponse,
+    findings: &[Finding],
     connection: &Connection,
 ) -> WrongClocks {
-    let findings = verdict(cluster).findings;
     if !findings.iter().any(is_about_connections) || findings.iter().any(|it| it.topic == "clock") {
         return WrongClocks::new();
     }
@@ -93,6 +92,10 @@ mod tests {
         let (now, year) = (1_800_000_000, 366 * 86_400);
         let cannot_connect_to = [vec![], vec![], vec!["00000000000a", "00000000000b"]];
         let cluster = cluster(cannot_connect_to.map(|ids| json!({"cannot_connect_to": ids})));
+        let finding: Finding = serde_json::from_value(json!({
+            "topic": "network", "text": "c cannot open connections to a, b", "stops_grants": false, "members": ["00000000000c"],
+        }))
+        .unwrap();
         for (of_c, here, expected) in [
             (now + year, now, "clock    c is 366 days ahead"),
             (now - year, now, "clock    c is 366 days behind"),
@@ -100,7 +103,7 @@ mod tests {
             (now, now + year, "network  c cannot open"),
         ] {
             let clocks = wrong_clocks(&[("a", now), ("b", now), ("c", of_c)], here);
-            let text = describe_findings(&cluster, verdict(&cluster).findings, &clocks);
+            let text = describe_findings(&cluster, vec![finding.clone()], &clocks);
             let is_expected = |line: &str| line.starts_with(expected);
             assert!(!text.is_empty() && text.lines().all(is_expected), "{text}");
         }

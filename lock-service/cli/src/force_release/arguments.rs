@@ -2,9 +2,7 @@
 
 use clap::Args;
 use lock_api::Principal;
-use lock_client::{FencingToken, LeaseId, LockName};
-
-use crate::inspect::locks::parse_token;
+use lock_client::{LeaseId, LockName};
 
 /// Revoke a holder's lease, for example if the holder hangs
 ///
@@ -30,21 +28,17 @@ pub(crate) struct ForceReleaseArguments {
     pub(crate) name: Option<LockName>,
 
     /// Revoke all leases that hold a lock whose name begins with this
-    #[arg(long, conflicts_with_all = ["name", "lease", "token"])]
+    #[arg(long, conflicts_with_all = ["name", "lease"])]
     pub(crate) prefix: Option<LockName>,
 
     /// Revoke all leases of this access token that hold a lock. Give the name that `palisade quota` shows, not the
     /// secret
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "lease", "token"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "lease"])]
     pub(crate) access_token_name: Option<Principal>,
 
     /// Id of the lease to revoke. Needed if several leases share the lock, or if the lease only waits for the lock
     #[arg(long, value_name = "ID")]
     pub(crate) lease: Option<LeaseId>,
-
-    /// Only revoke the lease if it holds the lock under this fencing token. Implies --yes
-    #[arg(long, value_parser = parse_token, hide = true)]
-    pub(crate) token: Option<FencingToken>,
 
     /// Free the locks immediately. Only safe if the holder has stopped
     #[arg(long)]

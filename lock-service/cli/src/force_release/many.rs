@@ -115,8 +115,7 @@ async fn list_leases(
                 (Some(_), None) => {
                     return Err(Failure::usage(
                         "a node does not report which access token a lease belongs to; nothing was changed. It \
-                         reports this only to an administrator's access token without prefixes, and only if it is \
-                         newer than 0.3.0. Otherwise use --prefix alone",
+                         reports this only to an administrator's access token without prefixes. Otherwise use --prefix alone",
                     ));
                 }
             };

@@ -22,9 +22,9 @@ pub(crate) async fn run(
     arguments: ForceReleaseArguments,
     output: Output,
 ) -> Outcome {
-    let ForceReleaseArguments { lease, now, .. } = arguments;
-    // A user who gives the fencing token has already looked at the holder, so do not ask for confirmation.
-    let yes = arguments.yes || arguments.token.is_some();
+    let ForceReleaseArguments {
+        lease, now, yes, ..
+    } = arguments;
     let view = client.lock_view(&name).await?.lock;
     if let Some(lease) = lease
         && view.holders.iter().all(|holder| holder.lease_id != lease)
@@ -36,23 +36,17 @@ pub(crate) async fn run(
     if let (true, [], Some(delay)) = (now, view.holders.as_slice(), &view.delay)
         && delay.reason != BlockReason::Restored
     {
-        if arguments.token.is_some() || lease.is_some() {
+        if lease.is_some() {
             // A delay does not say whose it is, so it may protect a later holder than the one that the user means.
             return Err(not_acquired(anyhow!(
                 "{} Nothing was changed, because that holder may not be the one that you named. To free \
-                 the lock anyway, omit --token and --lease",
+                 the lock anyway, omit --lease",
                 describe_delay(&view, delay)
             )));
         }
         return end_delay(client, &view, delay, yes, output).await;
     }
     let holder = choose_holder(&view, lease).map_err(not_acquired)?;
-    if let Some(token) = arguments.token.filter(|token| *token != holder.token) {
-        let (lock, current) = (&view.lock, holder.token);
-        return Err(not_acquired(anyhow!(
-            "\"{lock}\" is held under fencing token {current}, not {token}; nothing was changed"
-        )));
-    }
     let lease = client.lease(holder.lease_id).await?.lease;
     if !now && lease.remaining_ms >= NEVER_MS {
         return Err(Failure::usage(format_args!(

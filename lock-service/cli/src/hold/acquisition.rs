@@ -289,15 +289,9 @@ fn describe_error(
             "{error}. If {name} was granted, it becomes free within {}.",
             duration::show(wait + arguments.ttl)
         ),
-        Error::Refused { problem } if problem.code == ErrorCode::NotFound => {
-            format!("{error}. --record and --once need a cluster of version 0.3.0 or later.")
-        }
         Error::Refused { problem } => {
             let outside = |flag, value| outside_limits(problem, flag, value);
             match problem.field.as_deref() {
-                Some("next_due_unix_ms") if problem.is_unknown_field() => {
-                    "--schedule needs a cluster of version 0.4.0 or later".to_owned()
-                }
                 Some("next_due_unix_ms" | "scheduled_unix_ms" | "next_scheduled_unix_ms") => {
                     format!("{error}. Check this machine's clock, and --overdue-after.")
                 }

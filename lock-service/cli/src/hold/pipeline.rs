@@ -157,9 +157,7 @@ pub(crate) async fn acquire(
 async fn record_reason(held: &LockGuard, reason: &LockValue) {
     let noted = tokio::time::timeout(HOLDER_TIMEOUT, held.note(reason.as_str())).await;
     if !matches!(noted, Ok(Ok(_))) {
-        say(
-            "warning: the history may lack the reason, because the cluster is slow, or older than 0.4.0",
-        );
+        say("warning: the history may lack the reason, because the cluster is slow");
     }
 }
 

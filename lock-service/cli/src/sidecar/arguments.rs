@@ -52,10 +52,6 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
-    /// How long to cache the identity of another leader. 0 queries the cluster every time
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse, hide = true)]
-    pub(crate) max_age: Duration,
-
     /// Shell command to start when this candidate is elected. If it fails, the sidecar runs --on-lost, resigns and backs
     /// off. Its processes are stopped when the leadership ends, except for daemons (setsid) that it left when it exited
     #[arg(long, value_name = "CMD")]

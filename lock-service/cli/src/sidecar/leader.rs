@@ -63,7 +63,6 @@ pub(super) struct LeaderTracker {
     election: Election,
     id: Owner,
     value: Option<LockValue>,
-    max_age: Duration,
     period: Duration,
     ttl: Duration,
     own: Mutex<Option<OwnLeadership>>,
@@ -81,7 +80,6 @@ impl LeaderTracker {
             election,
             id: arguments.id.clone(),
             value: arguments.value.clone(),
-            max_age: arguments.max_age,
             period,
             ttl: arguments.ttl,
             own: Mutex::new(None),
@@ -165,10 +163,9 @@ impl LeaderTracker {
         })
     }
 
-    /// Returns the current leader. Asks the cluster, unless this candidate leads or the last read is recent enough.
+    /// Returns the current leader. Asks the cluster, unless this candidate leads.
     pub(super) async fn current_status(&self) -> Status {
-        let now = BootTime::now().elapsed_since_boot();
-        let not_before = BootTime::since_boot(now.saturating_sub(self.max_age));
+        let not_before = BootTime::now();
         match self.status_since(not_before) {
             Status::Unknown => {}
             known => return known,

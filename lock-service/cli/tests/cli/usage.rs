@@ -161,7 +161,7 @@ fn help_and_manual_have_each_command() {
 }
 
 /// Wrong command lines, each with a part of its error message. Two spaces in a row stand for an empty argument.
-const WRONG: [(&str, &str); 54] = [
+const WRONG: [(&str, &str); 52] = [
     ("lok a", "'lock'"),
     ("unlock a", "palisade force-release"),
     ("lock a sh -c true", "palisade lock NAME -- COMMAND"),
@@ -196,7 +196,6 @@ const WRONG: [(&str, &str); 54] = [
     ("fence-check a", "<TOKEN>"),
     ("fence-check a x", "`palisade locks` shows it"),
     ("fence-check a 99999999999999999999", "a number"),
-    ("members remove aa --if-membership x", "TERM-INDEX"),
     ("members replace aa", "<NEW>"),
     ("backup", "<FILE>"),
     ("backup /nowhere/file", "cannot write /nowhere/file"),
@@ -205,7 +204,6 @@ const WRONG: [(&str, &str); 54] = [
     ("force-release --now --yes", "<NAME>"),
     ("force-release --prefix  --yes", "empty text"),
     ("force-release a --prefix b", "cannot be used with"),
-    ("force-release --prefix a --token 7", "cannot be used with"),
     ("completions tcsh", "bash"),
     ("completions", "<SHELL>"),
     ("man lok", "lock-info"),
@@ -384,7 +382,6 @@ fn members_are_shown_with_the_membership_version() {
             cluster["membership_version"] = json!("3-17");
             answer(cluster)
         }
-        path::SNAPSHOT => answer(json!({"node_id": "00000000000a", "snapshot_index": 7})),
         _ => answer(json!({"membership_version": "3-18", "joint": false, "members": []})),
     });
     let members = |line: &str| {
@@ -395,20 +392,11 @@ fn members_are_shown_with_the_membership_version() {
     let shown = members("");
     assert!(shown.contains("version 3-17\n"), "{shown}");
     assert!(shown.contains("00000000000a"), "{shown}");
-    assert_eq!(members("list"), shown);
-    assert!(members("snapshot").contains("at index 7"));
-    for (line, path, mut body) in [
+    for (line, path, body) in [
         ("remove a", path::REMOVE, json!({"node_id": "00000000000a"})),
-        (
-            "address a --name b --peer h:2 --http h:3",
-            path::ADDRESS,
-            json!({"node_id": "00000000000a", "name": "b", "peer_address": "h:2",
-                   "http_address": "h:3"}),
-        ),
         ("finish-change", path::FINISH_CHANGE, json!({})),
     ] {
-        body["if_membership"] = json!("3-17");
-        members(&format!("{line} --if-membership 3-17"));
+        members(line);
         assert_eq!(server.requests(path)[0].body, body);
     }
 }
@@ -577,14 +565,13 @@ fn election_answer(leader: &str, request: &Request) -> Reaction {
 }
 
 /// Runs a sidecar with the id `one` until it has logged `expected`. Returns its answer to `GET /`.
-fn sidecar_logs(server: &FakeServer, options: &[&str], expected: &str) -> String {
+fn sidecar_logs(server: &FakeServer, expected: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let read = || std::fs::read_to_string(&log).unwrap();
     let mut sidecar = palisade(&server.endpoint);
     sidecar.args(["sidecar", "--election", "e", "--id", "one"]);
     sidecar.args(["--http", "127.0.0.1:0", "--ttl", "3s"]);
-    sidecar.args(options);
     sidecar.stderr(std::fs::File::create(&log).unwrap());
     let _sidecar = Running::new(sidecar.spawn().unwrap());
     until("the sidecar logs it", || read().contains(expected));
@@ -594,29 +581,25 @@ fn sidecar_logs(server: &FakeServer, options: &[&str], expected: &str) -> String
 }
 
 #[test]
-fn sidecar_answers_from_a_recent_read_only_if_allowed() {
-    for (options, status) in [(&["--max-age", "1m"][..], "200"), (&[], "503")] {
-        let reads = AtomicUsize::new(0);
-        // The cluster answers the first read only.
-        let server = FakeServer::start(move |request| {
-            let is_read = request.path.starts_with("/v1/locks?");
-            if is_read && reads.fetch_add(1, Ordering::SeqCst) > 0 {
-                problem("no_leader")
-            } else {
-                election_answer("two", request)
-            }
-        });
-        let answer = sidecar_logs(&server, options, "\"two\" is the leader, fencing token 7");
-        let names_the_leader = answer.ends_with("{\"name\":\"two\"}");
-        assert_eq!(names_the_leader, status == "200", "{answer}");
-        assert!(answer.contains(status), "{answer}");
-    }
+fn sidecar_does_not_answer_from_an_earlier_read() {
+    let reads = AtomicUsize::new(0);
+    // The cluster answers the first read only.
+    let server = FakeServer::start(move |request| {
+        let is_read = request.path.starts_with("/v1/locks?");
+        if is_read && reads.fetch_add(1, Ordering::SeqCst) > 0 {
+            problem("no_leader")
+        } else {
+            election_answer("two", request)
+        }
+    });
+    let answer = sidecar_logs(&server, "\"two\" is the leader, fencing token 7");
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
 }
 
 #[test]
 fn sidecar_does_not_name_a_leader_with_its_own_id() {
     let server = FakeServer::start(|request| election_answer("one", request));
-    let answer = sidecar_logs(&server, &[], "two candidates have the id \"one\"");
+    let answer = sidecar_logs(&server, "two candidates have the id \"one\"");
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
     assert!(answer.contains("its own --id"), "{answer}");
 }

@@ -8,7 +8,6 @@ mod deadlines;
 mod fake_server;
 mod holding;
 mod one_holder;
-mod released;
 mod renewal_loop;
 mod retries;
 mod simulation;

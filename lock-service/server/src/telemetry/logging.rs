@@ -17,20 +17,6 @@ use super::traces::{self, SpanRecorder};
 /// The target of audit records.
 const AUDIT: &str = "audit";
 
-/// The modules that write log lines and had no folder in 0.1.0, each with its folder. Filters may use the old paths.
-const MOVED_MODULES: [(&str, &str); 10] = [
-    ("certificate", "connections"),
-    ("client_connections", "connections"),
-    ("expiry_ticker", "replica"),
-    ("file_owner", "files"),
-    ("refused_callers", "connections"),
-    ("restore", "offline"),
-    ("restored_tokens", "offline"),
-    ("server", "start"),
-    ("signals", "start"),
-    ("traces", "telemetry"),
-];
-
 /// Changes the filter of the log.
 pub struct LogLevel(reload::Handle<Targets, Registry>);
 
@@ -172,7 +158,7 @@ fn parse_module(text: &str) -> anyhow::Result<String> {
     };
     let mut names = text.trim_end_matches("::").split("::");
     ensure!(names.all(is_name), "`{text}` is not the name of a module");
-    Ok(current_path(text))
+    Ok(text.to_owned())
 }
 
 /// Translates the names that other programs use for log levels.
@@ -182,16 +168,6 @@ fn level_name(level: &str) -> &str {
         "err" | "critical" | "fatal" => "error",
         "information" => "info",
         _ => level,
-    }
-}
-
-/// Translates the path that a module had in 0.1.0. Returns any other text as it is.
-fn current_path(module: &str) -> String {
-    let path = module.strip_prefix("lock_service::").unwrap_or_default();
-    let first = path.split("::").next();
-    match MOVED_MODULES.iter().find(|(name, _)| Some(*name) == first) {
-        Some((_, folder)) => format!("lock_service::{folder}::{path}"),
-        None => module.to_owned(),
     }
 }
 
@@ -277,14 +253,5 @@ mod tests {
             let error = format!("{:#}", log_filter(wanted).unwrap_err());
             assert!(error.contains(mistake), "{wanted}: {error}");
         }
-    }
-
-    #[test]
-    fn log_filter_takes_the_old_paths_of_modules() {
-        let filter =
-            log_filter("warn,lock_service::server=debug,lock_service::redis=info").unwrap();
-        assert!(filter.would_enable("lock_service::start::server", &Level::DEBUG));
-        assert!(filter.would_enable("lock_service::redis", &Level::INFO));
-        assert!(!filter.would_enable("lock_service::start::signals", &Level::INFO));
     }
 }
