@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::extract::State;
 use lock_api::{
-    BLOCKED_TOPIC, ClockResponse, ClusterResponse, Consistency, END_EARLIER, ErrorCode,
-    NodeResponse, ReadyResponse, VersionResponse,
+    ClockResponse, ClusterResponse, Consistency, END_EARLIER, ErrorCode, NodeResponse,
+    ReadyResponse, VersionResponse,
 };
 use lock_model::LockTable;
 use raft_core::simulated_host::spawn_blocking;
@@ -17,6 +17,7 @@ use crate::auth::{Caller, Role};
 use crate::cluster_clock::unix_ms;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
+use crate::status::verdict::BLOCKED_TOPIC;
 
 /// Released command lines give `GET /v1/cluster` one second.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(700);

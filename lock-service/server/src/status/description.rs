@@ -1,12 +1,12 @@
 //! Describes the cluster as this node sees it, with this node's verdict.
 
 use lock_api::{
-    ClusterId, ClusterResponse, LeaderView, MemberFacts, MemberRole, MemberSickness, MemberView,
-    NodeFacts, NodeId, Verdict,
+    ClusterId, ClusterResponse, LeaderView, MemberRole, MemberSickness, MemberView, NodeId,
 };
 use raft_core::Sickness;
 
 use super::commit_check::Checked;
+use super::verdict::{MemberFacts, NodeFacts, assess};
 use crate::cluster_clock::whole_ms;
 use crate::http::bodies::membership_version;
 use crate::service::Service;
@@ -103,7 +103,7 @@ pub fn describe_cluster(
         verdict: None,
         members: members.collect(),
     };
-    let verdict = Verdict::new(&cluster, facts);
+    let verdict = assess(&cluster, facts);
     cluster.may_fail = cluster.may_fail.map(|_| verdict.may_fail);
     cluster.verdict = Some(verdict);
     cluster

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lock_api::{
-    LeaseId, LockName, LockValue, MemberFacts, Mode, NodeFacts, NodeId, Owner, RequestId,
-};
+use lock_api::{LeaseId, LockName, LockValue, Mode, NodeId, Owner, RequestId};
 use lock_model::{
     Acquire, AcquireKind, BodyHash, Command, Entry, LockRequest, LockTable, ModelVersion,
     Operation, Refusal, Response, Settings,
@@ -14,6 +12,7 @@ use raft_core::simulated_host::spawn_blocking;
 use raft_core::{ClusterView, Delay, RaftNode};
 
 use super::commit_check::Checked;
+use super::verdict::{MemberFacts, NodeFacts};
 use crate::cluster_clock::{unix_ms, whole_ms};
 use crate::http::problem::Failure;
 use crate::service::{MemoryLimit, Service};

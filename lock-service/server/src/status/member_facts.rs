@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use lock_api::{MemberFacts, NodeId};
+use lock_api::NodeId;
 use parking_lot::Mutex;
 use raft_core::RaftNode;
 use tokio::time::{sleep, timeout_at};
 
 use super::node_details::NodeDetails;
 use super::questions::Question;
+use super::verdict::MemberFacts;
 use crate::auth::{Auth, FailingIssuer};
 use crate::cluster_clock::{unix_ms, whole_ms};
 use crate::connections::certificate::Doubt;
@@ -144,7 +145,7 @@ impl Members {
         let _ = timeout_at(deadline.into(), self.ask_others(node)).await;
     }
 
-    /// Whether the member has given its facts before `time`, and not since. Members of older builds never give any.
+    /// Whether the member has given its facts before `time`, and not since.
     pub fn has_only_facts_before(&self, member: raft_core::NodeId, time: Instant) -> bool {
         let answers = self.answers.lock();
         answers.get(&member).is_some_and(|answer| answer.at < time)

@@ -11,4 +11,5 @@ pub mod node_details;
 pub mod oldest_lock;
 mod questions;
 pub mod restart_check;
+pub mod verdict;
 pub mod verdicts;

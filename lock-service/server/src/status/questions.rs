@@ -33,7 +33,7 @@ impl Asking {
 }
 
 impl Question {
-    /// `None` if the member does not answer within `limit`, or has an older build.
+    /// `None` if the member does not answer within `limit`.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         node: &RaftNode,

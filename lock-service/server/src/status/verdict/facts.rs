@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use lock_api::{MemberSickness, NodeId};
 use serde::{Deserialize, Serialize};
-
-use crate::{MemberSickness, NodeId};
 
 /// A member keeps crashing if it has crashed so often within [`CRASH_WINDOW_MS`].
 const MANY_CRASHES: usize = 3;
@@ -26,7 +25,7 @@ pub struct NodeFacts {
     pub old_run_ratio: f64,
     /// How many locks stay blocked until an administrator frees them.
     pub locks_blocked_forever: usize,
-    /// What each member has last said about itself. Members of older builds say nothing.
+    /// What each member has last said about itself.
     pub members: BTreeMap<NodeId, MemberFacts>,
     /// The members that store and apply entries now. A sick member can be among them.
     pub replicating: BTreeSet<NodeId>,

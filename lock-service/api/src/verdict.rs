@@ -1,22 +1,14 @@
 //! The one verdict on a cluster: whether it grants locks, how many more nodes may fail, what is wrong, and which member
 //! may stop. The leader makes it. `palisade status`, `palisade members may-stop`, the console and the metrics show it.
 
-mod facts;
-mod rules;
-#[cfg(test)]
-mod tests;
-
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[doc(hidden)]
-pub use self::facts::{MemberFacts, NodeFacts};
-pub use self::rules::BLOCKED_TOPIC;
 use crate::NodeId;
 
 /// The cluster's health status, as the leader sees it. If no leader is reachable, the responding node computes it
 /// itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Verdict {
     /// The node that computed the health status. Absent before 0.5.0.
@@ -38,7 +30,7 @@ pub struct Verdict {
 }
 
 /// Something that is wrong with the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Finding {
     /// One word, such as `quorum`, `sick` or `disk`. More may be added.
@@ -63,4 +55,17 @@ pub struct StopVerdict {
     pub reason: String,
     /// Whether the result is final: the member may stop, or waiting cannot change the result.
     pub is_final: bool,
+}
+
+impl StopVerdict {
+    /// For the server, which cannot write a literal of this type.
+    #[doc(hidden)]
+    pub fn new(node_id: NodeId, may_stop: bool, reason: String, is_final: bool) -> Self {
+        Self {
+            node_id,
+            may_stop,
+            reason,
+            is_final,
+        }
+    }
 }

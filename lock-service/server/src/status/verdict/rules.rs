@@ -1,10 +1,13 @@
-//! Makes the verdict from the facts, without IO. It is in this crate because the command line calls it for old nodes.
+//! The rules of the verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lock_api::{
+    ClusterResponse, END_EARLIER, Finding, MemberSickness, MemberView, StopVerdict, Verdict,
+    majority_of,
+};
+
 use super::facts::{CRASH_WINDOW_MS, MemberFacts, NodeFacts};
-use super::{Finding, StopVerdict, Verdict};
-use crate::{ClusterResponse, END_EARLIER, MemberSickness, MemberView, majority_of};
 
 /// The topic of the finding about locks that only an administrator can free.
 pub const BLOCKED_TOPIC: &str = "blocked";
@@ -13,51 +16,45 @@ const OLD_RUN_WARNING_RATIO: f64 = 0.7;
 /// Clocks that differ by more than this make jobs look overdue, and let access tokens expire at the wrong time.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
-impl Verdict {
-    #[doc(hidden)]
-    pub fn new(cluster: &ClusterResponse, facts: &NodeFacts) -> Self {
-        let mut members = Vec::from_iter(&cluster.members);
-        members.sort_by_key(|member| &member.name);
-        let voters = select(&members, |member| member.voter);
-        let health = Health {
-            cluster,
-            facts,
-            majority: majority_of(voters.len()),
-            working: select(&voters, MemberView::is_working),
-            voters,
-            members,
-        };
-        let mut findings = health.find_outages();
-        // A restart is how a node gets more memory, so a full lock table keeps no member from stopping.
-        let is_up = findings.is_empty();
-        let refusal = facts.refusal.as_ref();
-        findings.extend(refusal.map(|why| outage("locks", format!("rejected: {why}"))));
-        let can_grant = findings.is_empty();
-        findings.extend(health.find_clones());
-        findings.extend(health.find_troubled_members());
-        findings.extend(health.find_crashes());
-        findings.extend(health.find_problems_with_files());
-        findings.extend(health.find_wrong_clocks());
-        findings.extend(health.find_tls_errors());
-        findings.extend(health.find_blocked_connections());
-        findings.extend(health.find_distant_leader());
-        findings.extend(health.find_open_members());
-        findings.extend(health.find_failing_issuers());
-        findings.extend(health.find_other_warnings());
-        Self {
-            made_by: Some(cluster.answered_by),
-            can_grant,
-            may_fail: health.count_spare_voters() as u32,
-            voters: health.voters.len() as u32,
-            working_voters: health.working.len() as u32,
-            findings,
-            stops: health
-                .members
-                .iter()
-                .map(|member| health.check_stop(member, is_up))
-                .collect(),
-        }
-    }
+pub fn assess(cluster: &ClusterResponse, facts: &NodeFacts) -> Verdict {
+    let mut members = Vec::from_iter(&cluster.members);
+    members.sort_by_key(|member| &member.name);
+    let voters = select(&members, |member| member.voter);
+    let health = Health {
+        cluster,
+        facts,
+        majority: majority_of(voters.len()),
+        working: select(&voters, MemberView::is_working),
+        voters,
+        members,
+    };
+    let mut findings = health.find_outages();
+    // A restart is how a node gets more memory, so a full lock table keeps no member from stopping.
+    let is_up = findings.is_empty();
+    let refusal = facts.refusal.as_ref();
+    findings.extend(refusal.map(|why| outage("locks", format!("rejected: {why}"))));
+    let can_grant = findings.is_empty();
+    findings.extend(health.find_clones());
+    findings.extend(health.find_troubled_members());
+    findings.extend(health.find_crashes());
+    findings.extend(health.find_problems_with_files());
+    findings.extend(health.find_wrong_clocks());
+    findings.extend(health.find_tls_errors());
+    findings.extend(health.find_blocked_connections());
+    findings.extend(health.find_distant_leader());
+    findings.extend(health.find_open_members());
+    findings.extend(health.find_failing_issuers());
+    findings.extend(health.find_other_warnings());
+    let mut verdict = Verdict::default();
+    verdict.made_by = Some(cluster.answered_by);
+    verdict.can_grant = can_grant;
+    verdict.may_fail = health.count_spare_voters() as u32;
+    verdict.voters = health.voters.len() as u32;
+    verdict.working_voters = health.working.len() as u32;
+    verdict.findings = findings;
+    let stops = health.members.iter();
+    verdict.stops = stops.map(|it| health.check_stop(it, is_up)).collect();
+    verdict
 }
 
 /// Whether a member may stop, and why.
@@ -487,13 +484,9 @@ impl Health<'_> {
             MayStop::Yes(reason) => (true, reason),
             MayStop::No(reason) => (false, reason),
         };
-        StopVerdict {
-            node_id: member.node_id,
-            may_stop,
-            // A learner can become a voter while the caller waits.
-            is_final: may_stop || self.members.len() <= 2,
-            reason,
-        }
+        // A learner can become a voter while the caller waits.
+        let is_final = may_stop || self.members.len() <= 2;
+        StopVerdict::new(member.node_id, may_stop, reason, is_final)
     }
 
     fn may_stop(&self, member: &MemberView, is_up: bool) -> MayStop {
@@ -585,19 +578,16 @@ impl Health<'_> {
 }
 
 fn outage(topic: &str, text: impl Into<String>) -> Finding {
-    Finding {
-        stops_grants: true,
-        ..warning(topic, text.into(), &[])
-    }
+    let mut finding = warning(topic, text.into(), &[]);
+    finding.stops_grants = true;
+    finding
 }
 
 fn warning(topic: &str, text: String, members: &[&MemberView]) -> Finding {
-    Finding {
-        topic: topic.to_owned(),
-        text,
-        stops_grants: false,
-        members: members.iter().map(|member| member.node_id).collect(),
-    }
+    let mut finding = Finding::default();
+    (finding.topic, finding.text) = (topic.to_owned(), text);
+    finding.members = members.iter().map(|member| member.node_id).collect();
+    finding
 }
 
 fn select<'a>(

@@ -1,7 +1,7 @@
+use lock_api::{ClusterResponse, NodeId, Verdict};
 use serde_json::{Value, json};
 
-use super::{MemberFacts, NodeFacts, Verdict};
-use crate::{ClusterResponse, NodeId};
+use super::{MemberFacts, NodeFacts};
 
 type Change = fn(&mut ClusterResponse, &mut NodeFacts);
 
@@ -23,14 +23,14 @@ fn assess(members: &str, change: Change) -> Verdict {
     let working = voters().filter(|it| it["reachable"] == true && it["sickness"].is_null());
     let cluster = json!({
         "cluster_id": "c0ffee00000000000000000000000000", "answered_by": id('a'), "term": 3, "members": members,
-        "leader": {"node_id": id('a'), "name": "a"}, "may_fail": working.count().checked_sub(crate::majority_of(voters().count())),
+        "leader": {"node_id": id('a'), "name": "a"}, "may_fail": working.count().checked_sub(lock_api::majority_of(voters().count())),
     });
     let (mut cluster, mut facts) = (
         serde_json::from_value(cluster).unwrap(),
         NodeFacts::default(),
     );
     change(&mut cluster, &mut facts);
-    Verdict::new(&cluster, &facts)
+    super::assess(&cluster, &facts)
 }
 
 fn of(facts: &mut NodeFacts, member: u64) -> &mut MemberFacts {
