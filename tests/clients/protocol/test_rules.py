@@ -779,7 +779,7 @@ def test_refusal_after_a_lost_answer_does_not_hide_a_grant(user: User) -> None:
 
 def test_token_file_may_be_missing_while_it_is_replaced(user: User, tmp_path: Path) -> None:
     file = tmp_path / "token"
-    file.write_text("\ufefffirst", encoding="utf-16-le")
+    file.write_text("\ufefffirst", encoding="utf-8")
     user.open(healthy, token_file=str(file))
     user.hold()
     file.unlink()
