@@ -132,7 +132,6 @@ impl Transition<'_> {
         if !repeated {
             cluster.id = cluster_id;
             self.table.token_counter = self.table.token_counter.max(token_floor);
-            self.table.remember_first_token();
             // The positions of the old cluster's events mean nothing in the new cluster.
             self.table.events.clear();
             self.table.forgotten_events = self.table.last_position;
@@ -140,6 +139,8 @@ impl Transition<'_> {
             for id in leases {
                 self.end_lease(id, LeaseEnd::Restored, true);
             }
+            // Until here, the earlier first token tells which holds are from before model version 8.
+            self.table.remember_first_token();
             for lock in &self.table.locks_with_passing_delays() {
                 self.table.end_delay(lock);
             }

@@ -382,9 +382,7 @@ impl<'a> Transition<'a> {
             let (delay, principal) = (Delay { until, reason }, lease.principal.as_ref());
             self.table
                 .delay_lock(lock, hold.mode.limit(), delay, principal);
-            if how != LeaseEnd::Restored {
-                self.table.remember_old_delay(hold.token, until);
-            }
+            self.table.remember_old_delay(hold.token, until);
             if !self.table.is_past(until) {
                 self.record_change(Subject::Delay(lock.clone()));
             }

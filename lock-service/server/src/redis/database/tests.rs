@@ -2,7 +2,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use lock_model::{LockChange, ModelVersion, ONLY_BEFORE_VERSION_8, Operation, Value};
+use lock_model::{
+    ClusterId, FencingToken, LockChange, ModelVersion, ONLY_BEFORE_VERSION_8, Operation, Value,
+};
 use tempfile::TempDir;
 
 use super::*;
@@ -41,14 +43,14 @@ impl Upgrading {
     }
 
     /// Acquires a key as an old release did for a client in any database.
-    async fn acquire_old(&self, name: &str, ttl_ms: u64) {
+    async fn acquire_old(&self, name: &str, ttl_ms: Option<u64>) {
         let keys = BTreeSet::from([Key::new(Database::FIRST, name.as_bytes()).unwrap()]);
         let see = |table: &LockTable| SeenKeys::read(table, &keys);
         let acquire = |_: &SeenKeys| {
             let mut decision = Decision::only(());
             decision.changes = vec![Some(LockChange::Grant {
                 lease: new_redis_lease(),
-                ttl_ms: Some(ttl_ms),
+                ttl_ms,
                 value: Value::new("me").unwrap(),
             })];
             decision
@@ -60,6 +62,19 @@ impl Upgrading {
 
     async fn raise(&self) {
         raise_old_model(self.service.node().clone()).await;
+    }
+
+    /// Does what `palisaded restore` does, without the wait.
+    async fn restore(&self) {
+        let model_version = ModelVersion::LATEST;
+        self.propose(Operation::RaiseModelVersion { model_version })
+            .await;
+        self.propose(Operation::Restore {
+            cluster_id: ClusterId([2; 16]),
+            token_floor: FencingToken(0),
+            hold_ms: 0,
+        })
+        .await;
     }
 
     async fn force_release(&self, name: &str) {
@@ -115,7 +130,7 @@ fn new_gives_each_key_its_own_lock() {
 #[tokio::test]
 async fn old_lock_is_in_all_databases_until_it_is_free() {
     let node = Upgrading::start().await;
-    node.acquire_old("job", 600_000).await;
+    node.acquire_old("job", Some(600_000)).await;
     node.raise().await;
     node.expect("SELECT 1; SET job you NX", "+OK $-1").await;
     node.expect("SELECT 1; GET job; PEXPIRE job 600000", "+OK $2 me :1")
@@ -138,8 +153,8 @@ async fn old_lock_is_in_all_databases_until_it_is_free() {
 #[tokio::test]
 async fn forced_old_lock_stays_blocked_in_all_databases() {
     let node = Upgrading::start().await;
-    node.acquire_old("before", 600_000).await;
-    node.acquire_old("after", 700_000).await;
+    node.acquire_old("before", Some(600_000)).await;
+    node.acquire_old("after", Some(700_000)).await;
     node.force_release("before").await;
     node.raise().await;
     node.expect("SELECT 1; SET before you NX", "+OK $-1").await;
@@ -150,6 +165,23 @@ async fn forced_old_lock_stays_blocked_in_all_databases() {
     node.expect("SET new you NX; SELECT 1; SET new you NX", "$-1 +OK +OK")
         .await;
     node.stop().await;
+}
+
+#[tokio::test]
+async fn restore_blocks_only_an_old_endless_lock_in_all_databases() {
+    for (is_old, reply) in [(true, "+OK $-1"), (false, "+OK +OK")] {
+        let node = Upgrading::start().await;
+        if is_old {
+            node.acquire_old("job", None).await;
+        } else {
+            node.raise().await;
+            node.expect("SET job me NX", "+OK").await;
+        }
+        node.restore().await;
+        node.expect("SET job you NX", "$-1").await;
+        node.expect("SELECT 3; SET job you NX", reply).await;
+        node.stop().await;
+    }
 }
 
 #[tokio::test]
