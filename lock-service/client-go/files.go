@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -155,15 +156,21 @@ func splitCertificates(text string) ([][]byte, error) {
 	if len(parts) == 0 {
 		return nil, errors.New("has no PEM certificate")
 	}
+	ends := strings.Count(text, "END CERTIFICATE-") + strings.Count(text, "END CERTIFICATE -")
+	if ends > strings.Count(text, "BEGIN CERTIFICATE-") {
+		return nil, errors.New("has a PEM certificate without an intact BEGIN line")
+	}
 	return parts, nil
 }
+
+// Word processors turn hyphens into dashes.
+var markerPattern = regexp.MustCompile(`BEGIN .*CERTIFICATE[-\x{2013}\x{2014}]`)
 
 // resemblesMarker reports whether a line is meant to begin a certificate, and not a certificate request or a comment.
 func resemblesMarker(line string) bool {
 	line = strings.TrimSpace(line)
 	isComment := strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";") || strings.HasPrefix(line, "//")
-	return !isComment && strings.Contains(line, "BEGIN ") && strings.Contains(line, "CERTIFICATE") &&
-		!strings.Contains(line, "CERTIFICATE ")
+	return !isComment && markerPattern.MatchString(line)
 }
 
 // bearer is the client's access token. If the access token is in a file, the client reads the file for each request,

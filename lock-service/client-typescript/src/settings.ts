@@ -85,13 +85,17 @@ function splitCertificates(text: string, source: string): string[][] {
     }
   }
   if (parts.length === 0) throw new TypeError(`${source} has no PEM certificate`);
+  if (text.split(/END CERTIFICATE ?-/).length > text.split("BEGIN CERTIFICATE-").length) {
+    throw new TypeError(`${source} has a PEM certificate without an intact BEGIN line`);
+  }
   return parts;
 }
 
 /** Whether the line is meant to begin a certificate, and not a certificate request or a comment. */
 function resemblesMarker(line: string): boolean {
   const isComment = /^\s*(#|;|\/\/)/.test(line);
-  return !isComment && line.includes("BEGIN ") && line.includes("CERTIFICATE") && !line.includes("CERTIFICATE ");
+  // Word processors turn hyphens into dashes.
+  return !isComment && line.includes("BEGIN ") && /CERTIFICATE\p{Pd}/u.test(line);
 }
 
 /** Reads a client certificate and its key. Returns them in PEM, as options of `node:tls`. */

@@ -1,9 +1,10 @@
-//! Reads access tokens from files and texts. `tests/support/inputs/access-tokens.json` has the rules.
+//! Reads access tokens from files and texts, in all the forms in which editors, shells and other tools save them.
+//! `tests/support/inputs/access-tokens.json` has the rules.
 
 use std::io::{self, Read};
 use std::path::Path;
 
-use user_input::{InputFile, NotText, decode_text, trim_spaces};
+use user_input::{InputFile, NotText, decode_text, unquote};
 
 use crate::Error;
 
@@ -11,7 +12,6 @@ use crate::Error;
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 /// A part of a path with this length may be an access token, because file names are rarely so long.
 const TOKEN_LIKE_LENGTH: usize = 20;
-const QUOTES: [char; 2] = ['"', '\''];
 
 /// Why a text is no access token. A message shows no character of the text, except the code of an invisible one.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +23,7 @@ pub(crate) enum InvalidToken {
     #[error("the access token has the invisible character U+{:04X}; copy it again", u32::from(*.0))]
     InvisibleCharacter(char),
     #[error("write the access token without quotes")]
-    Quoted,
+    UnpairedQuote,
     #[error("write the access token without the word Bearer")]
     WithBearer,
     #[error("this is not an access token: it has line breaks or other invalid characters")]
@@ -36,7 +36,7 @@ impl From<InvalidToken> for io::Error {
     }
 }
 
-/// Reads the access token in a file. Ignores spaces, a byte-order mark and line breaks around it.
+/// Reads the access token in a file. Ignores spaces, quotes, a byte-order mark and line breaks around it.
 ///
 /// # Errors
 /// [`Error::SetUp`] if the file cannot be read or contains no access token. The error never quotes an access token.
@@ -71,7 +71,7 @@ pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
 
 /// Finds the access token in a text. Returns `None` if the text has only whitespace.
 pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, InvalidToken> {
-    let token = trim_spaces(text);
+    let token = unquote(text);
     let is_invisible = |c: &char| {
         let ranges = [
             '\u{80}'..='\u{a0}',
@@ -84,8 +84,8 @@ pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, InvalidToken> {
         Ok(None)
     } else if let Some(invisible) = token.chars().find(is_invisible) {
         Err(InvalidToken::InvisibleCharacter(invisible))
-    } else if token.starts_with(QUOTES) || token.ends_with(QUOTES) {
-        Err(InvalidToken::Quoted)
+    } else if token.trim_matches(['"', '\'']) != token {
+        Err(InvalidToken::UnpairedQuote)
     } else if token.to_ascii_lowercase().starts_with("bearer ") {
         Err(InvalidToken::WithBearer)
     } else if !token.bytes().all(|byte| matches!(byte, b' '..=b'~')) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use lock_api::DEFAULT_REQUEST_TIMEOUT_MS;
 use raft_core_shared::host_names::HostNames;
 use tokio_util::task::TaskTracker;
-use user_input::{SchemeSettings, trim_spaces, unquote};
+use user_input::{SchemeSettings, unquote};
 
 use crate::ca_file::{CaFile, Trust};
 use crate::connector::connector;
@@ -247,8 +247,7 @@ impl ClientBuilder {
         };
         if self.bearer_token.is_none() {
             let file = variable("PALISADE_TOKEN_FILE").map(|path| BearerToken::File(path.into()));
-            let given = environment("PALISADE_TOKEN").filter(|it| !trim_spaces(it).is_empty());
-            let text = || given.or_else(|| stored?.token.clone());
+            let text = || variable("PALISADE_TOKEN").or_else(|| stored?.token.clone());
             self.bearer_token = file.or_else(|| text().map(BearerToken::Text));
         }
         if self.authorities_pem.is_none() && self.authorities_file.is_none() {
@@ -264,7 +263,7 @@ impl ClientBuilder {
     fn endpoints_with_schemes(&self) -> Result<Vec<Endpoint>, Error> {
         let mut names = self.gateway.headers.iter().map(|(name, _)| name);
         let has_token = match &self.bearer_token {
-            Some(BearerToken::Text(text)) => !trim_spaces(text).is_empty(),
+            Some(BearerToken::Text(text)) => !unquote(text).is_empty(),
             Some(BearerToken::File(_)) => true,
             None => false,
         };

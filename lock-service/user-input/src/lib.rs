@@ -28,6 +28,4 @@ pub use raft_core_shared::reloadable::{Contents, Reload, Reloadable};
 pub use replacement::{NewMode, Replacement, close_to_others, follow_links};
 pub use scheme::{MissingScheme, SchemeSettings};
 pub use shell::{shell_operand, shell_word};
-pub use text::{
-    NotText, UnreplacedTilde, decode_text, path, prefix, split_list, trim_spaces, unquote,
-};
+pub use text::{NotText, UnreplacedTilde, decode_text, path, prefix, split_list, unquote};

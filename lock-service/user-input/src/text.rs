@@ -41,8 +41,7 @@ pub fn unquote(text: &str) -> &str {
     trim_spaces(inside('"').or_else(|| inside('\'')).unwrap_or(text))
 }
 
-/// Removes white space and a byte-order mark around a value.
-pub fn trim_spaces(text: &str) -> &str {
+fn trim_spaces(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || c == BYTE_ORDER_MARK)
 }
 

@@ -56,7 +56,7 @@ pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Inva
     match found {
         _ if expected == 0 && text.contains("BEGIN PKCS7") => Err(InvalidPem::Pkcs7),
         _ if expected == 0 => Err(InvalidPem::NoCertificate),
-        Ok(found) if found.len() == expected => Ok(found),
+        Ok(found) if found.len() == expected && !has_lost_begin(&text) => Ok(found),
         _ => Err(InvalidPem::Damaged),
     }
 }
@@ -93,10 +93,10 @@ fn pem_text(content: &[u8]) -> Result<String, InvalidPem> {
 fn count_certificates(text: &str) -> Result<usize, InvalidPem> {
     let is_marker = |line: &&str| {
         let is_comment = |sign| line.trim_start().starts_with(sign);
-        // With a space after it, the word belongs to a certificate request, or to a heading.
+        // Word processors turn hyphens into dashes.
+        let ends = ["CERTIFICATE-", "CERTIFICATE\u{2013}", "CERTIFICATE\u{2014}"];
         line.contains("BEGIN ")
-            && line.contains("CERTIFICATE")
-            && !line.contains("CERTIFICATE ")
+            && ends.iter().any(|end| line.contains(end))
             && !["#", ";", "//"].into_iter().any(is_comment)
     };
     let mut count = 0;
@@ -109,6 +109,12 @@ fn count_certificates(text: &str) -> Result<usize, InvalidPem> {
         }
     }
     Ok(count)
+}
+
+/// Whether a certificate ends that has no intact first marker. A certificate that is commented out has both.
+fn has_lost_begin(text: &str) -> bool {
+    let count = |marker| text.matches(marker).count();
+    count("END CERTIFICATE-") + count("END CERTIFICATE -") > count("BEGIN CERTIFICATE-")
 }
 
 /// The cryptography of all TLS connections.

@@ -201,13 +201,16 @@ def _split_certificates(content: bytes, source: str) -> list[str]:
                 certificates[-1] += f"\n{line}"
     if not certificates:
         raise ValueError(f"{source} has no PEM certificate")
+    if text.count("END CERTIFICATE-") + text.count("END CERTIFICATE -") > text.count("BEGIN CERTIFICATE-"):
+        raise ValueError(f"{source} has a PEM certificate without an intact BEGIN line")
     return certificates
 
 
 def _resembles_marker(line: str) -> bool:
     """Whether the line is meant to begin a certificate, and not a certificate request or a comment."""
     is_comment = line.lstrip().startswith(("#", ";", "//"))
-    return not is_comment and "BEGIN " in line and "CERTIFICATE" in line and "CERTIFICATE " not in line
+    # Word processors turn hyphens into dashes, which are escaped here.
+    return not is_comment and "BEGIN " in line and ("CERTIFICATE-" in line or r"CERTIFICATE\xe2\x80" in line)
 
 
 def load_client_certificate(

@@ -79,12 +79,16 @@ final class Trust {
         if (parts.isEmpty()) {
             throw new IllegalArgumentException(source + " has no PEM certificate");
         }
+        if (text.split("END CERTIFICATE ?-", -1).length > text.split("BEGIN CERTIFICATE-", -1).length) {
+            throw new IllegalArgumentException(source + " has a PEM certificate without an intact BEGIN line");
+        }
         return parts;
     }
 
     /** Whether the line is meant to begin a certificate, and not a certificate request or a comment. */
     private static boolean resemblesMarker(String line) {
         boolean isComment = line.matches("(?s)\\s*(#|;|//).*");
-        return !isComment && line.contains("BEGIN ") && line.contains("CERTIFICATE") && !line.contains("CERTIFICATE ");
+        // Word processors turn hyphens into dashes.
+        return !isComment && line.contains("BEGIN ") && line.matches("(?s).*CERTIFICATE\\p{Pd}.*");
     }
 }
