@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_model::{Command, ModelVersion, Operation};
+use lock_model::{Command, ModelVersion, Operation, Response};
 use raft_core::Node;
 
 use crate::replica::machine::LockMachine;
@@ -30,14 +30,21 @@ pub async fn raise_old_model(node: Arc<Node<LockMachine>>) {
             && node.read_barrier(deadline).await.is_ok()
             && let Some(old) = old_version()
         {
-            match node.propose(&raise, deadline).await {
-                Ok(_) => tracing::warn!(
+            match node
+                .propose(&raise, deadline)
+                .await
+                .map(|it| it.response.response)
+            {
+                Ok(Response::ModelVersionRaised {
+                    repeated: false, ..
+                }) => tracing::warn!(
                     target: "audit",
                     from = u32::from(old),
-                    to = version().map(u32::from),
+                    to = u32::from(LOWEST_SERVED),
                     "increased the model version, because this release does not serve with older rules"
                 ),
-                Err(error) => tracing::debug!(%error, "cannot increase the model version"),
+                // Another node was first, or the next round retries.
+                outcome => tracing::debug!(?outcome, "did not increase the model version"),
             }
         }
         tokio::time::sleep(PAUSE).await;
