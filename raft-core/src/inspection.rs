@@ -126,7 +126,7 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
         let too_old = MachineFailure::check_version(version, M::COMMAND_VERSION).err();
         seen.problems.extend(too_old.map(|it| it.to_string()));
     }
-    list_divergence(directory, Some(Build::of::<M>()), &mut seen)?;
+    list_divergence(directory, Build::of::<M>(), &mut seen)?;
     Ok(seen)
 }
 
@@ -134,15 +134,12 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
 /// can still be made from such a directory.
 pub(crate) fn list_divergence(
     directory: &Path,
-    build: Option<Build>,
+    build: Build,
     seen: &mut Inspection,
 ) -> Result<(), StartError> {
     let (_, identity) = Identity::peek(directory)?;
-    let of_build = build.map(|build| diverged_builds::reason(directory, build.code));
-    let reasons = identity
-        .diverged
-        .into_iter()
-        .chain(of_build.transpose()?.flatten());
+    let of_build = diverged_builds::reason(directory, build.code)?;
+    let reasons = identity.diverged.into_iter().chain(of_build);
     seen.problems
         .extend(reasons.map(|why| divergence_message(&why)));
     Ok(())

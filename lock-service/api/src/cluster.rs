@@ -107,7 +107,7 @@ open_enum! {
         KeepsCrashing = "keeps_crashing",
         /// Clients reject its HTTPS certificate.
         CertificateInvalid = "certificate_invalid",
-        /// It could not serve again after a restart. Since 0.7.0, a finding with the topic `files` reports this instead.
+        /// Never sent: a finding with the topic `files` reports a member that could not restart.
         CannotRestart = "cannot_restart",
     }
 }
@@ -201,7 +201,7 @@ pub struct ClusterResponse {
     pub cluster_id: ClusterId,
     /// The responding node.
     pub answered_by: NodeId,
-    /// The responding node's version of `palisaded`. Absent before 0.2.0.
+    /// The responding node's version of `palisaded`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// The leader; `null` if the responding node knows none.
@@ -227,7 +227,7 @@ pub struct ClusterResponse {
     /// `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_fail: Option<u32>,
-    /// Health status: whether the cluster grants locks, and what is wrong with it. Absent before 0.4.0.
+    /// Health status: whether the cluster grants locks, and what is wrong with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
     /// Voters and learners, including unreachable ones.
@@ -252,9 +252,9 @@ pub struct NodeResponse {
     /// A hash of the access tokens in the node's own file. Nodes with the same access tokens have the same hash. Absent
     /// if the node has no such file.
     pub auth_file_hash: Option<String>,
-    /// The slowest of the node's last three syncs, in milliseconds. Absent before 0.4.0.
+    /// The slowest of the node's last three syncs, in milliseconds.
     pub sync_ms: Option<u64>,
-    /// The memory that the node's lock table uses. Absent before 0.4.0.
+    /// The memory that the node's lock table uses.
     pub memory_bytes: Option<u64>,
     /// The memory that its lock table may use; absent if there is no limit.
     pub memory_limit_bytes: Option<u64>,

@@ -295,7 +295,7 @@ pub struct RecordedHold {
     pub follows_missed_run: Option<bool>,
 }
 
-/// Whether a job is on schedule, at the wall-clock time of the response. Nodes before 0.4.0 send none of this.
+/// Whether a job is on schedule, at the wall-clock time of the response.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]

@@ -184,7 +184,7 @@ pub struct LeaseView {
     /// Name of its owner.
     pub owner: Option<Owner>,
     /// Name of the access token that created the lease; empty if there was none. Only an administrator's access token
-    /// for all locks sees this field. Older nodes omit it.
+    /// for all locks sees this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_token_name: Option<String>,
     /// Keys and values that were set when the lease was created.

@@ -101,7 +101,7 @@ pub struct Quota {
     pub tombstones_max: u64,
     /// Entries in lock queues. A request that waits for three locks has three entries.
     pub queue_places_max: u64,
-    /// Queue entries, plus locks that are held or blocked. This limit applies since model version 4.
+    /// Queue entries, plus locks that are held or blocked.
     #[serde(default)]
     pub locks_max: u64,
 }
@@ -120,7 +120,7 @@ pub struct ChangeQuotaRequest {
     /// Entries in lock queues.
     #[serde(default, deserialize_with = "optional")]
     pub queue_places_max: Option<u64>,
-    /// Queue entries, plus locks that are held or blocked. This limit needs model version 4.
+    /// Queue entries, plus locks that are held or blocked.
     #[serde(default, deserialize_with = "optional")]
     pub locks_max: Option<u64>,
 }

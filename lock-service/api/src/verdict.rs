@@ -11,7 +11,7 @@ use crate::NodeId;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// The node that computed the health status. Absent before 0.5.0.
+    /// The node that computed the health status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_by: Option<NodeId>,
     /// Whether a new lock can be granted. The wait after a restore is ignored.

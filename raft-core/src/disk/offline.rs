@@ -63,7 +63,7 @@ pub fn verify<M: DiskStateMachine>(
     if let Some(Err(error)) = opened.map(|opened| opened.freeze()?(&mut io::sink())) {
         seen.problems.push(error.to_string());
     }
-    list_divergence(directory, Some(build_of::<M>()), &mut seen)?;
+    list_divergence(directory, build_of::<M>(), &mut seen)?;
     Ok(seen)
 }
 

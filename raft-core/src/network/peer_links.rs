@@ -162,8 +162,8 @@ impl PeerLinks {
         }
     }
 
-    /// Calls a member on a new connection. Use it for requests that older builds do not know, because they close the
-    /// connection.
+    /// Calls a member on a new connection. Use it for a request whose answer takes long, or that an older build may not
+    /// know: such a build closes the connection.
     pub async fn call_apart(
         &self,
         member: NodeId,

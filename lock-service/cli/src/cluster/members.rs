@@ -228,13 +228,9 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let verdict = health::verdict(&cluster)?;
     let (voters, healthy) = (verdict.voters, verdict.working_voters);
     let mut members = cluster.members.iter();
-    // A member with a broken certificate or configuration file still votes, and has its data.
+    // A member with a broken certificate still votes, and has its data.
     let is_intact = |it: &MemberView| {
-        it.is_working()
-            || matches!(
-                it.sickness,
-                Some(MemberSickness::CertificateInvalid | MemberSickness::CannotRestart)
-            )
+        it.is_working() || it.sickness == Some(MemberSickness::CertificateInvalid)
     };
     let Some(member) = members.find(|it| it.node_id == id && it.voter && is_intact(it)) else {
         return Ok(());

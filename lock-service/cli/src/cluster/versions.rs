@@ -39,7 +39,7 @@ pub(super) async fn ask_members<'a>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Groups the members by version, as in `0.7.0 on a; 0.6.0 on b, c`.
+/// Groups the members by version, as in `0.9.0 on a; 0.8.0 on b, c`.
 pub(super) fn describe(versions: &[(String, &str)]) -> String {
     let distinct = versions.iter().map(|(version, _)| version).unique();
     let mut groups = distinct.map(|version| {

@@ -90,7 +90,7 @@ fn check_file(file: File, may_be_empty: bool) -> anyhow::Result<FileTokens> {
 /// Hashes the entries. Their order does not change the result.
 fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
     let entries = entries.iter().map(|entry| {
-        // The grant of the role `backup` is left out, so that the hash is the same as in 0.6.0.
+        // The grant of the role `backup` is left out, so that the hash is the same as on nodes of 0.8.0.
         let grants = entry.grants.iter().filter(|_| !entry.reads_backups);
         let prefixes = Vec::from_iter(grants.clone().map(|grant| grant.prefix.as_str()));
         let role = grants.map(|grant| grant.role.into()).next();

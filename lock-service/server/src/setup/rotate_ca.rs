@@ -143,7 +143,7 @@ fn how_to_hand_out(purpose: Purpose, cluster: &Cluster, file: &Path) -> String {
             text
         }
         Purpose::Http => "Replace the CA file of all clients with this file, also that of Prometheus and the backup job. \
-                          Palisade's clients need no restart, unless they are from 0.7.0 or earlier. If you have used \
+                          Palisade's clients need no restart. If you have used \
                           `palisade login`, run it again, and restart the applications that use the login.\n"
             .to_owned(),
     }

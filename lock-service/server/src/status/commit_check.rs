@@ -96,7 +96,7 @@ impl Checked {
     /// What `node` has failed to do with the entry.
     fn lateness(&self, node: NodeId) -> Option<Sickness> {
         let progress = &self.view.reports.get(&node)?.progress;
-        // A member's log also has entries that are not synced yet. Older leaders report nothing better.
+        // A member's log also has entries that are not synced yet. Without the leader's report, there is nothing better.
         let seen = self
             .view
             .leaders_health()

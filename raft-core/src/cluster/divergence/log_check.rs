@@ -149,7 +149,6 @@ impl Divergence {
         loop {
             match peers.call_apart(leader, &request, ASK_TIMEOUT).await {
                 Ok(Reply::Entry(entry)) => return entry,
-                // An older build closes the connection.
                 Ok(_) | Err(CallError::Lost) => return LeadersEntry::Unknown,
                 Err(error) => tracing::debug!(%error, "cannot compare the log with the leader's"),
             }
