@@ -79,13 +79,14 @@ pub fn private_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, InvalidPem>
     })
 }
 
-/// Comments may be in any 8-bit encoding.
+/// Comments may be in any 8-bit encoding. The parser takes no tab at the end of a marker.
 fn pem_text(content: &[u8]) -> Result<String, InvalidPem> {
     if content.contains(&0) {
         return Err(InvalidPem::Binary);
     }
     let text = String::from_utf8_lossy(content);
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let lines = text.trim_start_matches('\u{feff}').lines();
+    Ok(Vec::from_iter(lines.map(str::trim_end)).join("\n"))
 }
 
 /// Counts the certificates that a person sees in the text. The parser silently skips one whose marker does not begin its
