@@ -56,10 +56,9 @@ impl MembershipCoordinator {
             Ok(()) => return Ok(()),
             Err(MembershipError::OldBuild {
                 node, understood, ..
-            }) => (Some(node), understood),
-            Err(_) => (None, None),
+            }) => (node, understood),
+            Err(_) => return Err(ProposeError::NotProposed),
         };
-        let node = node.ok_or(ProposeError::NotProposed)?;
         let member = self.status().membership.members.remove(&node);
         let error = ProposeError::NotUnderstood {
             version,

@@ -61,9 +61,9 @@ async fn ask_leader_directly(
     connection: &Connection,
 ) -> Option<ClusterResponse> {
     let (leader, verdict) = (find_leader(seen)?, seen.verdict.as_ref()?);
-    let is_from_leader = verdict.made_by.unwrap_or(seen.answered_by) == leader.node_id;
+    let is_from_leader = verdict.made_by == Some(leader.node_id);
     // The leader must not hide what only this follower finds.
-    let knows_more = verdict.made_by.is_some() && seen.members.iter().all(|it| it.reachable);
+    let knows_more = seen.members.iter().all(|it| it.reachable);
     if is_from_leader || knows_more || !verdict.can_grant {
         return None;
     }

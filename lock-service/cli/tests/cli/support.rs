@@ -57,7 +57,8 @@ pub fn cluster_of(names: &[&str]) -> Value {
     json!({
         "cluster_id": "c0".repeat(16), "answered_by": id(names[0]), "term": 3,
         "leader": {"node_id": id(names[0]), "name": names[0]}, "members": members.collect::<Value>(),
-        "verdict": {"can_grant": true, "may_fail": (names.len() - 1) / 2, "voters": names.len(),
+        "verdict": {"made_by": id(names[0]), "can_grant": true,
+                    "may_fail": (names.len() - 1) / 2, "voters": names.len(),
                     "working_voters": names.len(), "findings": [], "stops": []},
     })
 }

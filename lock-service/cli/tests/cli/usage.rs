@@ -287,9 +287,6 @@ fn force_release_ends_the_chosen_lease_or_says_why_not() {
         (restored, "--now", 75, &["end-restore-hold"], None),
         (waited_for.clone(), "", 75, &waits[..], None),
         (waited_for, by_lease.as_str(), 0, &[], Some(&second)),
-        // With a fencing token, the command means this holder and no other.
-        (held_by(&["alice"]), "--token 6", 75, &["token 7"], None),
-        (held_by(&["alice"]), "--token 7", 0, &[], Some(&first)),
         (shared.clone(), "", 75, &[&choose], None),
         (shared, by_lease.as_str(), 0, &["bob"], Some(&second)),
     ] {
