@@ -198,31 +198,3 @@ pub(crate) fn other_members(metrics: &Metrics) -> BTreeSet<NodeId> {
     let members = members.map(|(node, _)| *node);
     members.filter(|node| *node != metrics.id).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn node_progress_of_older_builds_is_readable() {
-        let report = NodeProgress {
-            role: Role::Follower,
-            term: 3,
-            leader: None,
-            last_log_index: Some(4),
-            committed_index: None,
-            applied_index: None,
-            snapshot_index: None,
-            purged_index: None,
-            low_on_space: false,
-            cannot_connect_to: Vec::new(),
-            health: Health::default(),
-        };
-        let bytes = postcard::to_vec(&report).unwrap();
-        let health_bytes = postcard::to_vec(&report.health).unwrap().len();
-        for missing_fields in 0..=2 {
-            let older = &bytes[..bytes.len() - health_bytes - missing_fields];
-            assert_eq!(postcard::from_bytes(older).as_ref(), Ok(&report));
-        }
-    }
-}

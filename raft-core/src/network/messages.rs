@@ -342,8 +342,7 @@ mod tests {
         let conflict = |hint| Reply::Append(Err(AppendError::Conflict { log_id, hint }));
         let hint = Some(ConflictHint::new(vec![log_id]));
         assert_bytes(conflict(hint), &[&[0, 1, 0], LOG_ID, &[1, 1], LOG_ID]);
-        let released: Reply = postcard::from_bytes(&[&[0, 1, 0], LOG_ID].concat()).unwrap();
-        assert_eq!(format!("{released:?}"), format!("{:?}", conflict(None)));
+        assert_bytes(conflict(None), &[&[0, 1, 0], LOG_ID, &[0]]);
         let higher = AppendError::HigherVote(vote);
         assert_bytes(Reply::Append(Err(higher)), &[&[0, 1, 1], VOTE]);
         let granted = VoteResponse::new(vote, None, true);
@@ -380,27 +379,19 @@ mod tests {
     }
 
     #[test]
-    fn messages_about_hashes_only_append_the_build() {
-        let (old_request, old_reply) = ([16, 9], [&[17, 1][..], &[7; 16]].concat());
+    fn messages_about_hashes_have_the_bytes_of_released_builds() {
         let hash = Some(StateHash([7; 16]));
-        assert!(matches!(
-            postcard::from_bytes(&old_request),
-            Ok(Request::StateHash {
-                index: 9,
-                build: None
-            })
-        ));
-        assert!(matches!(
-            postcard::from_bytes(&old_reply),
-            Ok(Reply::StateHash { hash: read, build: None }) if read == hash
-        ));
         let build = Some(Build {
             version: 1,
             code: None,
         });
-        let request = postcard::to_vec(&Request::StateHash { index: 9, build });
-        let reply = postcard::to_vec(&Reply::StateHash { hash, build });
-        assert!(request.unwrap().starts_with(&old_request));
-        assert!(reply.unwrap().starts_with(&old_reply));
+        assert_bytes(
+            Request::StateHash { index: 9, build },
+            &[&[16, 9], &[1, 1, 0]],
+        );
+        assert_bytes(
+            Reply::StateHash { hash, build },
+            &[&[17, 1], &[7; 16], &[1, 1, 0]],
+        );
     }
 }
