@@ -18,7 +18,14 @@ class RestoresTest {
                 : Json.number(request.body(), "wait_ms") == 0 ? Answer.problem(503, "held_back", true)
                 : Answer.problem(409, "lease_ended", false)); var client = nodes.client().build()) {
             FencedLock lock = client.lock("a").throughOutages().asLock();
-            var error = assertThrows(UnavailableException.class, lock::tryLock);
+            // On a busy machine, an attempt can time out, and may then have been applied. So wait for a call without one.
+            UnavailableException error;
+            long began;
+            int calls = 0;
+            do {
+                began = System.nanoTime();
+                error = assertThrows(UnavailableException.class, lock::tryLock);
+            } while (System.nanoTime() - began >= MILLISECONDS.toNanos(Call.ATTEMPT_TIMEOUT) && ++calls < 20);
             assertTrue(error.getMessage().contains("scripted (held_back)"), error.getMessage());
             assertFalse(error.maybeApplied());
             assertThrows(UnavailableException.class, () -> lock.tryLock(900, MILLISECONDS));
