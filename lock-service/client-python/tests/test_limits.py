@@ -15,7 +15,7 @@ from unittest import mock
 import palisade
 import test_testing
 from cluster import PATIENCE, eventually
-from palisade import _keeper, _names
+from palisade import _background, _keeper, _names
 from palisade.testing import FakeCluster
 
 setUpModule = test_testing.setUpModule
@@ -34,6 +34,12 @@ def no_more_threads() -> Iterator[None]:
 def renew(lock: palisade.Lock) -> None:
     first, lock._lease.renew_at = lock._lease.deadline, 0
     eventually("it is renewed", lambda: lock._lease.deadline > first)
+
+
+def fork() -> None:
+    with warnings.catch_warnings(action="ignore"):
+        child = os.fork() or os._exit(0)
+    os.waitpid(child, 0)
 
 
 class ThreadLimit(unittest.TestCase):
@@ -102,10 +108,24 @@ class ThreadLimit(unittest.TestCase):
 
     def test_lock_is_renewed_after_a_fork(self) -> None:
         with self.client.lock("a", ttl=600) as lock, no_more_threads():
-            with warnings.catch_warnings(action="ignore"):
-                child = os.fork() or os._exit(0)
-            os.waitpid(child, 0)
+            fork()
             renew(lock)
+
+    def test_lock_is_renewed_after_a_fork_that_comes_before_its_threads_run(self) -> None:
+        def run_late(*arguments: Any) -> None:
+            has_forked.wait(PATIENCE)
+            run(*arguments)
+
+        run, has_forked = _background.Resident._run, threading.Event()
+        self.addCleanup(has_forked.set)
+        with mock.patch.object(_background.Resident, "_run", run_late):
+            lock = self.client.lock("a", ttl=600).acquire()
+        with no_more_threads():
+            fork()
+            has_forked.set()
+            lock.check()
+            renew(lock)
+        lock.release()
 
     def test_loss_is_reported_if_the_threads_cannot_start_again_after_a_fork(self) -> None:
         losses: list[object] = []

@@ -99,20 +99,31 @@ class Resident:
         # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
         self._mutex = _thread.allocate_lock()
         self.is_running = self._mutex.locked
+        # Has an item until the thread that was started last has reached the mutex.
+        self._starting: list[bool] = []
 
     def ensure(self) -> bool:
         """Call this after `is_needed` has become true. Returns False if the thread cannot be started."""
-        return self.is_running() or start(self._run, is_long=lambda: not pause.is_on)
+        if self.is_running():
+            return True
+        starting = [True]
+        if start(functools.partial(self._run, starting), is_long=lambda: not pause.is_on):
+            self._starting = starting
+            return True
+        # In this order, a thread that takes the mutex just now is not missed.
+        return bool(self._starting) or self.is_running()
 
-    def _run(self) -> None:
+    def _run(self, starting: list[bool]) -> None:
         while self._mutex.acquire(blocking=False):
             try:
+                starting.clear()
                 self._loop()
             finally:
                 self._mutex.release()
             # Check after the release, because `ensure` starts no thread while the mutex is locked.
             if not self._is_needed():
                 return
+        starting.clear()
 
 
 class Reserve:
