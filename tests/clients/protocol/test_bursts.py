@@ -88,6 +88,7 @@ def test_lost_response_does_not_fail_a_burst_that_outlasts_the_request_timeout(u
     assert any(count_errors(timeout) == 0 for timeout in (2, 5, 12))
 
 
+@pytest.mark.idle_machine
 def test_all_locks_of_a_burst_are_held_until_a_burst_of_releases_frees_them(user: User) -> None:
     """Both bursts outlast the request timeout."""
 
