@@ -74,6 +74,8 @@ impl Nemesis {
             // The leader may lose any node that is at the other end of a disturbed link.
             Fault::HoldPeerLinks
             | Fault::SlowLinks
+            | Fault::ThinLinks
+            | Fault::LossyLinks
             | Fault::SlowDisks
             | Fault::SmallMessagesOnly
             | Fault::StopBehindSlowLinks

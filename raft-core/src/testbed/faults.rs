@@ -29,6 +29,10 @@ pub enum Fault {
     /// Holds back what a node exchanges with clients, so requests arrive after their clients have given up.
     HoldClientLinks,
     SlowLinks,
+    /// The links between a node and its peers carry 256 kbit/s to 8 Mbit/s.
+    ThinLinks,
+    /// The links between a node and its peers lose up to 5% of the packets.
+    LossyLinks,
     SmallMessagesOnly,
     ResetConnections,
     Pause,
@@ -109,6 +113,16 @@ impl Testbed {
                 let links = in_any_direction(random::one_of(&[to_clients, to_peers]));
                 let delay = Disturbance::Delays(random::millis_of_any_scale(10..800));
                 self.disturb(links, delay, duration).await;
+            }
+            Fault::ThinLinks => {
+                let thin = Disturbance::Carries(random::one_of(&[256, 1_000, 8_000]));
+                self.disturb(in_any_direction(to_peers), thin, duration)
+                    .await;
+            }
+            Fault::LossyLinks => {
+                let lossy = Disturbance::Loses(random::one_of(&[5, 20, 50]));
+                self.disturb(in_any_direction(to_peers), lossy, duration)
+                    .await;
             }
             Fault::SmallMessagesOnly => {
                 self.disturb(

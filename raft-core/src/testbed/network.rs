@@ -2,6 +2,9 @@
 //! link only delays them, and each connection continues at a moment of its own, as after TCP's retransmissions. The
 //! end of a connection then arrives a round trip after its data.
 //!
+//! A link of limited bandwidth has one queue for all its connections, so a large transfer delays the others. Packet loss
+//! delays single packets, and reduces what a connection has in flight.
+//!
 //! The network also plays the kernels: it accepts connections for a paused process, and delivers what a process has
 //! written before it ended. Buffers have no limit, and there are no keepalive probes.
 
@@ -18,13 +21,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
 use super::clock::{note, now};
-use super::random;
+use super::random::{self, chance};
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The limits for the latency of an undisturbed link, if the hosts are in one room, and if they are far apart.
 pub const NEAR_MS: u64 = 4;
 pub const FAR_MS: u64 = 30;
+/// The data and the headers of a full packet.
+const PACKET_BYTES: usize = 1_448;
+const HEADER_BYTES: usize = 66;
+/// What one connection puts into the queue of a thin link, before TCP would lose packets.
+const QUEUED_BYTES: usize = 128 << 10;
+/// TCP needs this many later packets to notice a loss within a round trip. Otherwise it waits for its timer.
+const DUPLICATE_ACKS: usize = 3;
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
@@ -47,6 +58,10 @@ pub enum Disturbance {
     Delays(Duration),
     /// A write of more bytes blocks its connection, as with a wrong MTU.
     PassesOnly(usize),
+    /// The bandwidth, in kbit/s.
+    Carries(u64),
+    /// Loses this many packets of a thousand.
+    Loses(u32),
 }
 
 /// Identifies one direction of a connection: even from the host that has opened it, and one more for the way back.
@@ -54,6 +69,8 @@ type PipeId = u64;
 
 struct Pipe {
     link: Link,
+    /// Packets that wait for room in the congestion window. `None` is the end of the data.
+    unsent: VecDeque<Option<Vec<u8>>>,
     /// Writes on their way, each with the moment of its arrival. `None` is the end of the data.
     in_flight: VecDeque<(Duration, Option<Vec<u8>>)>,
     /// Chosen in advance, because a process that is killed closes its sockets in an order that no seed determines.
@@ -75,6 +92,7 @@ impl Pipe {
     fn new(link: Link, latency_of_end: Duration) -> Self {
         Self {
             link,
+            unsent: VecDeque::new(),
             in_flight: VecDeque::new(),
             latency_of_end,
             continues_at: Duration::ZERO,
@@ -86,6 +104,33 @@ impl Pipe {
             resets_on_drop: false,
             has_lost_data: false,
             reader: None,
+        }
+    }
+
+    /// Puts as many packets on the link as the congestion window allows.
+    fn transmit(&mut self, links: &mut Links) {
+        if self.unsent.is_empty() {
+            return;
+        }
+        let window = links.packets_in_flight(self.link).unwrap_or(usize::MAX);
+        while self.in_flight.len() < window
+            && let Some(data) = self.unsent.pop_front()
+        {
+            let undisturbed = match data {
+                Some(_) => links.undisturbed_latency(),
+                None => self.latency_of_end,
+            };
+            let latency = links.latency(self.link, undisturbed);
+            let bytes = data.as_ref().map_or(0, Vec::len);
+            let mut arrival = links.enqueue(self.link, bytes) + latency;
+            // The end of the data draws no random number: see `latency_of_end`.
+            if data.is_some() && links.loss(self.link).is_some_and(chance) {
+                arrival += 2 * latency;
+                if self.unsent.len() < DUPLICATE_ACKS {
+                    arrival += RETRANSMISSION_TIMEOUT;
+                }
+            }
+            self.in_flight.push_back((arrival, data));
         }
     }
 
@@ -106,6 +151,8 @@ struct Links {
     disturbances: BTreeMap<u64, (Link, Disturbance)>,
     /// The limit for the latency of an undisturbed link.
     latency_ms: u64,
+    /// When the queue of each thin link will be empty.
+    busy_until: BTreeMap<Link, Duration>,
 }
 
 impl Default for Links {
@@ -113,6 +160,7 @@ impl Default for Links {
         Self {
             disturbances: BTreeMap::new(),
             latency_ms: NEAR_MS,
+            busy_until: BTreeMap::new(),
         }
     }
 }
@@ -130,8 +178,46 @@ impl Links {
             Disturbance::HoldsBack => true,
             Disturbance::HoldsBackRequests => is_request,
             Disturbance::PassesOnly(most) => bytes > most,
-            Disturbance::Delays(_) => false,
+            Disturbance::Delays(_) | Disturbance::Carries(_) | Disturbance::Loses(_) => false,
         })
+    }
+
+    fn kbit_per_second(&self, link: Link) -> Option<u64> {
+        let limits = self.of(link).filter_map(|disturbance| match disturbance {
+            Disturbance::Carries(limit) => Some(limit),
+            _ => None,
+        });
+        limits.min()
+    }
+
+    /// The probability that a packet is lost.
+    fn loss(&self, link: Link) -> Option<f64> {
+        let losses = self.of(link).filter_map(|disturbance| match disturbance {
+            Disturbance::Loses(per_mille) => Some(per_mille),
+            _ => None,
+        });
+        losses.max().map(|per_mille| f64::from(per_mille) / 1_000.0)
+    }
+
+    /// How many packets of a connection can be on their way. `None` if the link has no limit, and carries whole writes.
+    fn packets_in_flight(&self, link: Link) -> Option<usize> {
+        let queued = self
+            .kbit_per_second(link)
+            .map(|_| QUEUED_BYTES / PACKET_BYTES);
+        // TCP sends 1.22 / √loss packets in a round trip, and half of a round trip is the way back.
+        let lossy = self.loss(link).map(|it| (0.61 / it.sqrt()).ceil() as usize);
+        queued.into_iter().chain(lossy).min()
+    }
+
+    /// Returns when a packet will have left the link's queue.
+    fn enqueue(&mut self, link: Link, bytes: usize) -> Duration {
+        let Some(kbit_per_second) = self.kbit_per_second(link) else {
+            return now();
+        };
+        let micros = (bytes + HEADER_BYTES) as u64 * 8_000 / kbit_per_second;
+        let busy_until = self.busy_until.entry(link).or_default();
+        *busy_until = now().max(*busy_until) + Duration::from_micros(micros);
+        *busy_until
     }
 
     fn undisturbed_latency(&self) -> Duration {
@@ -171,9 +257,10 @@ impl State {
         let is_lost =
             self.links.is_blocked(pipe.link, id.is_multiple_of(2), 0) || now() < pipe.continues_at;
         if pipe.resets_on_drop && is_lost {
-            let before = pipe.in_flight.len();
+            let before = pipe.unsent.len() + pipe.in_flight.len();
+            pipe.unsent.retain(Option::is_none);
             pipe.in_flight.retain(|(_, data)| data.is_none());
-            pipe.has_lost_data = pipe.in_flight.len() < before;
+            pipe.has_lost_data = pipe.unsent.len() + pipe.in_flight.len() < before;
         }
     }
 
@@ -183,12 +270,14 @@ impl State {
             return Err(ErrorKind::BrokenPipe.into());
         }
         pipe.has_end_been_sent = data.is_none();
-        let undisturbed = match data {
-            Some(_) => self.links.undisturbed_latency(),
-            None => pipe.latency_of_end,
-        };
-        let arrival = now() + self.links.latency(pipe.link, undisturbed);
-        pipe.in_flight.push_back((arrival, data));
+        match data {
+            Some(data) if self.links.packets_in_flight(pipe.link).is_some() => {
+                let packets = data.chunks(PACKET_BYTES);
+                pipe.unsent.extend(packets.map(|it| Some(it.to_vec())));
+            }
+            data => pipe.unsent.push_back(data),
+        }
+        pipe.transmit(&mut self.links);
         self.busy_pipes.insert(id);
         Ok(())
     }
@@ -220,6 +309,7 @@ impl Network {
                 pipe.in_flight.pop_front();
                 pipe.wake_reader();
             }
+            pipe.transmit(&mut state.links);
             !pipe.in_flight.is_empty()
         });
     }
@@ -250,6 +340,7 @@ impl Network {
         for pipe in self.0.lock().pipes.values_mut() {
             if pipe.link.0 == host || pipe.link.1 == host {
                 pipe.is_reset = true;
+                pipe.unsent.clear();
                 pipe.in_flight.clear();
                 pipe.wake_reader();
             }
@@ -278,7 +369,8 @@ impl Network {
             }
             let undisturbed = self.0.lock().links.undisturbed_latency();
             let latency = self.0.lock().links.latency(link, undisturbed);
-            sleep(latency).await;
+            let queued = self.0.lock().links.enqueue(link, 0) - now();
+            sleep(queued + latency).await;
         }
         let state = &mut *self.0.lock();
         let id = state.new_id();
