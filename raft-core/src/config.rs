@@ -24,7 +24,8 @@ pub enum Start {
     /// takes place only if all nodes are empty and permit it: see [`Config::bootstrap_until`]. If the peers already
     /// have a cluster, this node joins that cluster.
     InitialPeers(Vec<String>),
-    /// Bootstrap a cluster with only this node.
+    /// Bootstrap a cluster with only this node. Fails with [`StartError::DataMissing`] if the node has belonged to a
+    /// cluster, unless [`Config::bootstrap_until`] permits a new one.
     Alone,
     /// Join a running cluster through any of these members, each `host:port`. The node is added as
     /// a learner and becomes a voter once it has caught up, unless [`Config::stay_learner`] is set.

@@ -2,6 +2,7 @@
 //! for the settings matches on the variants, and gives its own advice.
 
 use std::io;
+use std::path::PathBuf;
 
 use crate::error::DataFault;
 use crate::machine::MachineFailure;
@@ -42,6 +43,20 @@ pub enum StartError {
          running one"
     )]
     EmptyDirectory,
+    /// The node would bootstrap a cluster alone, but it has [recorded](crate::Config::recorded_cluster) an earlier one.
+    #[error(
+        "the data directory is empty, but this node was a member of cluster {cluster}, and a new cluster would lose \
+         everything that it has committed. If the disk is not mounted, mount it. If the data is lost, use `Start::Join` \
+         while other members run, or restore a backup. To start again from nothing, delete the directory {}",
+        record.display()
+    )]
+    #[non_exhaustive]
+    DataMissing {
+        /// The id of the earlier cluster, as text.
+        cluster: String,
+        /// The directory with the record, beside the data directory.
+        record: PathBuf,
+    },
     /// [`Start::InitialPeers`](crate::Start::InitialPeers) lacks this node.
     #[error(
         "this node advertises the peer address {address}, which is not among the initial peers ({}); list it, or set \

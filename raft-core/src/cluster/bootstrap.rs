@@ -234,6 +234,7 @@ impl BootstrapState {
                 self.join().await
             }
             Start::Alone => {
+                self.permission.check_alone(now())?;
                 self.agree(with_random_cluster_id(vec![self.me.clone()]))
                     .await
             }
@@ -591,7 +592,8 @@ pub struct Bootstrapped {
 /// [`Node::open`](crate::Node::open) and [`Start::Existing`](crate::Start::Existing). Other nodes can then join.
 ///
 /// # Errors
-/// [`StartError::Configuration`] if the directory belongs to a cluster.
+/// [`StartError::Configuration`] if the directory belongs to a cluster. [`StartError::DataMissing`] if it is empty, but
+/// the node has recorded a cluster beside it.
 ///
 /// # Cancellation
 /// A dropped call may still create the cluster.
@@ -599,8 +601,12 @@ pub async fn bootstrap_alone(
     data_directory: impl Into<PathBuf>,
     member: Member,
 ) -> Result<Bootstrapped, StartError> {
-    let path = data_directory.into();
+    let config = Config::new(data_directory, member, Start::Alone);
     run_blocking(move || {
+        if !config.has_cluster()? {
+            BootstrapPermission::read(&config).check_alone(now())?;
+        }
+        let path = config.data_directory;
         let mut directory = DataDirectory::open(&path)?;
         if let Some(cluster) = directory.identity().cluster() {
             return Err(StartError::Configuration(format!(
@@ -610,7 +616,7 @@ pub async fn bootstrap_alone(
             )));
         }
         let node = directory.identity().node;
-        let bootstrap = with_random_cluster_id(vec![InitialMember::new(node, member)]);
+        let bootstrap = with_random_cluster_id(vec![InitialMember::new(node, config.member)]);
         let cluster = bootstrap.cluster;
         directory.change(|identity| identity.bootstrap = Some(bootstrap))?;
         Ok(Bootstrapped { node, cluster })
@@ -646,7 +652,10 @@ impl Config {
             Start::Existing if self.remembered_peers().is_none_or(|peers| peers.is_empty()) => {
                 Err(StartError::EmptyDirectory)
             }
-            Start::Existing | Start::Alone => Ok(None),
+            Start::Existing => Ok(None),
+            Start::Alone => BootstrapPermission::read(self)
+                .check_alone(now())
+                .map(|()| None),
             Start::InitialPeers(peers) => {
                 check_initial_peers(peers, own_address)?;
                 Ok(BootstrapPermission::read(self).refusal(now()))

@@ -9,6 +9,8 @@
 //!   remains if the data disk is missing, replaced or erased.
 //! - No node has permission after `bootstrap_until`. This covers new machines, which have no record.
 //!
+//! A node that bootstraps alone needs this permission only if it has a record.
+//!
 //! The folder also has the peer addresses of the other members, because the lists in the settings go stale when members
 //! are replaced. A node without data asks these members, too. The addresses count
 //! only until somebody changes the peers in the settings, for example to use the machine for another cluster.
@@ -24,6 +26,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Start};
+use crate::failure::StartError;
 use crate::storage::durable_fs;
 use crate::types::ClusterId;
 
@@ -151,6 +154,17 @@ impl BootstrapPermission {
         ))
     }
 
+    /// Fails if this node may not begin a cluster alone. Unlike an initial peer, it has nobody to wait for.
+    pub fn check_alone(&self, now: SystemTime) -> Result<(), StartError> {
+        match &self.earlier_cluster {
+            Some(cluster) if self.refusal(now).is_some() => Err(StartError::DataMissing {
+                cluster: cluster.clone(),
+                record: self.folder(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// Records the cluster of this node and the peer addresses of the other members. Blocking.
     pub fn remember(&self, cluster: ClusterId, others: BTreeSet<String>) {
         let cluster = cluster.to_string();
@@ -178,10 +192,10 @@ impl BootstrapPermission {
                 "keep the setting `bootstrap_until`: only this setting prevents a new cluster if the disks of all \
                  nodes are missing, because {why}"
             ),
-            (Start::Existing, _) => tracing::warn!(
+            (Start::Existing | Start::Alone, _) => tracing::warn!(
                 "if this node's disk were missing, nothing would prevent the bootstrap of a second cluster, because {why}"
             ),
-            _ => tracing::debug!("{why}"),
+            (Start::Join(_), _) => tracing::debug!("{why}"),
         }
     }
 }
@@ -263,6 +277,8 @@ mod tests {
             let found = (refusal.is_some(), later.members().is_some());
             let case = format!("{recorded_days:?}, {peers}, {days:?}");
             assert_eq!(found, (is_refused, knows_members), "{case}");
+            let alone = later.check_alone(SystemTime::UNIX_EPOCH);
+            assert_eq!(alone.is_err(), is_refused, "{case}");
 
             fs::write(later.folder().join(MEMBERS), "corrupt").unwrap();
             let refusal = read(peers, days).refusal(SystemTime::UNIX_EPOCH);

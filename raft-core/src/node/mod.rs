@@ -121,7 +121,8 @@ impl<M: StateMachine> Node<M> {
     /// limit. To stop waiting, drop the future. A later start continues from the same point.
     ///
     /// A node records its cluster in the folder `NAME.cluster` beside the data directory `NAME`. If only the data is
-    /// gone, it waits for that cluster, and logs why. To start again from nothing, delete both on all nodes.
+    /// gone, it waits for that cluster and logs why, or fails if it would bootstrap alone. To start again from nothing,
+    /// delete both on all nodes.
     ///
     /// # Errors
     /// Each situation in which somebody must act has its own variant of [`StartError`], or a

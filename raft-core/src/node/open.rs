@@ -98,6 +98,7 @@ pub(super) async fn open(
     let dialer = Dialer::with_timing(node, Some(cluster), channel, applier.timing.clone());
     let marker = check_for_original(config, &dialer, node, &memberships).await?;
     tasks.spawn("clone marker", marker.run());
+    bootstrap.record_if_alone(cluster).await?;
 
     Ok(Opened {
         identity: NodeIdentity { node, cluster },

@@ -6,6 +6,7 @@ mod bad_commands;
 mod bad_snapshots;
 mod changed_states;
 mod command_versions;
+mod defaults;
 mod disk;
 mod ids;
 mod leadership;

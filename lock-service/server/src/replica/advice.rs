@@ -34,6 +34,12 @@ pub fn explain_error(error: &StartError) -> String {
             `palisade members remove`, and give it --join. Do not run `palisaded init` then, because that makes a \
             second cluster"
             .to_owned(),
+        StartError::DataMissing { cluster, record, .. } => format!(
+            "this would bootstrap a second cluster, which grants locks that are still held: the data directory is empty, \
+             but this node was a member of cluster {cluster}. If its volume is not mounted, mount it. If its data is \
+             lost, restore a backup. To start a new cluster anyway, stop all lock holders and delete the directory {}",
+            record.display()
+        ),
         StartError::OwnAddressNotListed { address, peers } => format!(
             "this node advertises the peer address {address}, which is not among the initial peers ({}); list it, or \
              set --advertise-peer to the listed address",

@@ -502,20 +502,12 @@ pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
             data_dir.components().as_path().display()
         )));
     }
-    let existing = Config::new(data_dir, member.clone(), Start::Existing);
-    if let Some(cluster) = existing.recorded_cluster()
-        // With data, `bootstrap_alone` has the better error.
-        && matches!(existing.check(), Err(StartError::EmptyDirectory))
-    {
-        return Err(ServeError::Settings(anyhow!(
-            "`init` would bootstrap a second cluster, which grants locks that are still held: the data directory {0} is \
-             empty, but this node was a member of cluster {cluster}. If its volume is not mounted, mount it. If its data \
-             is lost, restore a backup. To start a new cluster anyway, stop all lock holders and delete the directory \
-             {0}.cluster",
-            data_dir.components().as_path().display()
-        )));
-    }
-    let founded = raft_core::bootstrap_alone(data_dir, member).await?;
+    let founded = match raft_core::bootstrap_alone(data_dir, member).await {
+        Err(missing @ StartError::DataMissing { .. }) => {
+            return Err(ServeError::Settings(anyhow!(explain_error(&missing))));
+        }
+        founded => founded?,
+    };
     tracing::info!(
         node = %founded.node,
         cluster = %founded.cluster,

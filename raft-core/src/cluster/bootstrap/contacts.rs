@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{BootstrapState, CALL_TIMEOUT};
 use crate::cluster::bootstrap_permission::{BootstrapPermission, peers_in_settings};
-use crate::config::Config;
+use crate::config::{Config, Start};
 use crate::failure::{StartError, run_blocking};
 use crate::network::{Dialer, LogThrottle, Reply, Request};
 use crate::types::ClusterId;
@@ -60,8 +60,7 @@ impl Config {
     }
 
     /// Returns the id of the cluster that this node has recorded beside its data directory, as text for a message. If
-    /// it is set and the data directory is empty, a disk is probably missing. Check this before you use
-    /// [`Start::Alone`](crate::Start::Alone) or [`bootstrap_alone`](crate::bootstrap_alone), which do not. Blocking.
+    /// it is set and the data directory is empty, a disk is probably missing. Blocking.
     pub fn recorded_cluster(&self) -> Option<String> {
         BootstrapPermission::read(self).earlier_cluster
     }
@@ -107,6 +106,21 @@ impl BootstrapState {
         let mut seen = BTreeSet::from([self.me.peer_address.clone()]);
         let addresses = addresses.into_iter();
         addresses.filter(|it| seen.insert(it.clone())).collect()
+    }
+
+    /// With [`Start::Alone`], only the record prevents a second bootstrap. So it must exist before the first write, which
+    /// [`follow_members`](Self::follow_members) does not guarantee.
+    pub async fn record_if_alone(self: &Arc<Self>, cluster: ClusterId) -> Result<(), StartError> {
+        if self.config.start != Start::Alone {
+            return Ok(());
+        }
+        let state = self.clone();
+        run_blocking(move || {
+            let others = state.permission.members().unwrap_or_default();
+            state.permission.remember(cluster, others);
+            Ok(())
+        })
+        .await
     }
 
     /// Call this regularly while this node is a member, with the peer addresses of the other members. Records them
