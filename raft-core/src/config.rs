@@ -1,6 +1,7 @@
 //! Settings of a node. None of them may change what a state machine's `apply` returns.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -84,6 +85,9 @@ pub struct Config {
     pub max_in_flight_bytes: usize,
     /// How connections between peers are protected. Plaintext by default.
     pub security: PeerSecurity,
+    /// Lets a node without TLS listen on other addresses than loopback. Set it only if the network is trusted, or
+    /// encrypted in another way. Otherwise such a node fails with [`StartError::ExposedPlaintext`].
+    pub allow_remote_plaintext: bool,
 
     /// If set, a node that joins stays a learner until somebody promotes it.
     pub stay_learner: bool,
@@ -110,9 +114,19 @@ impl Config {
             max_in_flight_proposals: 4096,
             max_in_flight_bytes: 16 << 20,
             security: PeerSecurity::Plaintext,
+            allow_remote_plaintext: false,
             stay_learner: false,
             tracer: None,
         }
+    }
+
+    /// Fails if other machines could change the state through a listener at `address`, and nobody has allowed that.
+    pub(crate) fn check_exposure(&self, address: SocketAddr) -> Result<(), StartError> {
+        let is_local = address.ip().to_canonical().is_loopback();
+        if self.security == PeerSecurity::Plaintext && !is_local && !self.allow_remote_plaintext {
+            return Err(StartError::ExposedPlaintext { address });
+        }
+        Ok(())
     }
 
     /// Converts these settings to the settings of openraft.
@@ -165,8 +179,8 @@ pub enum SyncPolicy {
 /// How peers' connections are protected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PeerSecurity {
-    /// Unprotected: anyone who reaches the peer port can read and change the replicated state. Use it on loopback, and
-    /// on networks that are trusted or encrypted in another way.
+    /// Unprotected: anyone who reaches the peer port can read and change the replicated state. So the node listens
+    /// only on loopback, unless [`Config::allow_remote_plaintext`] is set.
     #[default]
     Plaintext,
     /// TLS 1.3. Both sides present a certificate and check the other's against the same CA.
@@ -214,6 +228,36 @@ impl fmt::Debug for Pem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_plaintext_is_confined_to_loopback() {
+        let plaintext = Config::new("", Member::default(), Start::Alone);
+        let (mut allowed, mut tls) = (plaintext.clone(), plaintext.clone());
+        allowed.allow_remote_plaintext = true;
+        let [certificate, key, ca] = ["crt", "key", "ca"].map(|file| Pem::File(file.into()));
+        tls.security = PeerSecurity::MutualTls(MutualTls {
+            certificate,
+            key,
+            ca,
+        });
+        for (address, is_local) in [
+            ("127.0.0.1:1", true),
+            ("127.8.9.10:1", true),
+            ("[::1]:1", true),
+            ("[::ffff:127.0.0.1]:1", true),
+            ("0.0.0.0:1", false),
+            ("[::]:1", false),
+            ("192.0.2.1:1", false),
+            ("[::ffff:192.0.2.1]:1", false),
+        ] {
+            let accepts = |config: &Config| config.check_exposure(address.parse().unwrap()).is_ok();
+            assert_eq!(
+                [&plaintext, &allowed, &tls].map(accepts),
+                [is_local, true, true],
+                "{address}"
+            );
+        }
+    }
 
     #[test]
     fn pem_does_not_print_its_text() {

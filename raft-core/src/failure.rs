@@ -2,6 +2,7 @@
 //! for the settings matches on the variants, and gives its own advice.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::error::DataFault;
@@ -56,6 +57,17 @@ pub enum StartError {
         cluster: String,
         /// The directory with the record, beside the data directory.
         record: PathBuf,
+    },
+    /// The peers have no TLS, and the listener is not on loopback.
+    #[error(
+        "this node listens for peers on {address} without TLS, so anyone who can reach it could read and change the \
+         state. Set `Config::security` to mutual TLS, listen on loopback, or set `Config::allow_remote_plaintext` if \
+         the network is trusted"
+    )]
+    #[non_exhaustive]
+    ExposedPlaintext {
+        /// The listener's address.
+        address: SocketAddr,
     },
     /// [`Start::InitialPeers`](crate::Start::InitialPeers) lacks this node.
     #[error(

@@ -76,7 +76,7 @@ pub struct Settings {
     /// The directory with ca.crt, NAME.crt and NAME.key, for mutual TLS between the nodes
     #[arg(long, required_unless_present = "plaintext")]
     tls: Option<PathBuf>,
-    /// Do not protect the connections between the nodes
+    /// Do not protect the connections between the nodes. Only for a trusted network
     #[arg(long, conflicts_with = "tls")]
     plaintext: bool,
 }
@@ -155,6 +155,7 @@ pub async fn configure(settings: Settings) -> Result<(Config, TcpListener, TcpLi
     if let Some(directory) = settings.tls {
         config.security = mutual_tls(&directory, &settings.name);
     }
+    config.allow_remote_plaintext = settings.plaintext;
     Ok((config, for_peers, for_clients))
 }
 

@@ -51,6 +51,9 @@ pub(super) async fn open(
     listener: Listener,
     machine: Machine,
 ) -> Result<Opened, StartError> {
+    if let Listener::Tcp(listener) = &listener {
+        config.check_exposure(listener.local_addr()?)?;
+    }
     let mut tasks = NamedTasks::default();
 
     // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.

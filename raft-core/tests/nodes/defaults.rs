@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use raft_core::{Start, StartError, bootstrap_alone};
+use raft_core::{Node, Start, StartError, bootstrap_alone};
+use tokio::net::TcpSocket;
 
 use crate::support::*;
 
@@ -45,4 +46,27 @@ async fn node_without_its_disk_does_not_bootstrap_alone_again() {
     fs::remove_dir_all(record).unwrap();
     let node = place.start::<List<Plain>>().await;
     assert_eq!(numbers(&node).await, [0; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plaintext_on_all_addresses_needs_an_opt_in() {
+    let place = Place::new("n0", Start::Alone);
+    let mut config = place.config.clone();
+    let open = async |config| {
+        let socket = TcpSocket::new_v4().unwrap();
+        // Keeps other machines away from this test.
+        socket.bind_device(Some(b"lo")).unwrap();
+        socket.bind(([0, 0, 0, 0], 0).into()).unwrap();
+        let listener = socket.listen(16).unwrap();
+        in_time(Node::open(config, listener, List::<Plain>::default(), ())).await
+    };
+    let error = open(config.clone()).await.err().expect("it is rejected");
+    assert!(
+        matches!(error, StartError::ExposedPlaintext { .. }),
+        "{error}"
+    );
+    assert!(!config.data_directory.exists());
+
+    config.allow_remote_plaintext = true;
+    stop(open(config).await.unwrap()).await;
 }

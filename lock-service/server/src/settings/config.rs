@@ -464,6 +464,7 @@ impl ServeArgs {
         // Pass the settings of the Raft node on to `raft-core`.
         let mut node = Config::new(data_dir, member, start);
         node.security = security;
+        node.allow_remote_plaintext = settings.insecure == Some(true);
         node.bootstrap_until = settings.bootstrap_until;
         // Without a setting, the library's default remains.
         macro_rules! set {
