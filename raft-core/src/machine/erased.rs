@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::io::{self, Read};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
@@ -59,18 +59,10 @@ pub(crate) fn decode_unless_skipped<C: DeserializeOwned>(
             entry,
             message: describe_decoding_error(error).to_owned(),
         })?;
-    // This cannot stop the node: a program that has removed a last field still has such commands in its log.
+    // Another build has read these bytes, so without them this node would reach another state.
     if !unread.is_empty() {
-        static REPORTED: Once = Once::new();
-        REPORTED.call_once(|| {
-            tracing::error!(
-                entry.index,
-                entry.ordinal,
-                "this build ignores trailing bytes of a command, so its state may diverge from that of the \
-                 build that wrote it. Add an enum variant instead of changing the fields of an existing one. \
-                 This is logged only once"
-            );
-        });
+        let bytes = unread.len();
+        return Err(MachineFailure::TrailingBytes { entry, bytes });
     }
     Ok(Some(command))
 }
@@ -196,28 +188,4 @@ fn encode_if_understood<M: StateMachine>(
         .filter(|command| M::version_of(command) <= version)
         .map(|command| encode_readable(&command).map_err(io::Error::other))
         .transpose()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::tests::Register;
-
-    #[test]
-    fn decode_command_accepts_and_reports_bytes_that_are_left_over() {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
-        let entry = EntryContext {
-            index: 4,
-            ordinal: 0,
-            term: 1,
-            stamp: 0,
-        };
-        let decoded = tracing::subscriber::with_default(subscriber.finish(), || {
-            decode_command(&Register::default(), entry, &[7, 1])
-        });
-        assert_eq!(decoded, Ok(Some(7)));
-        let logged = std::fs::read_to_string(log.path()).unwrap();
-        assert!(logged.contains("ignores trailing bytes"), "{logged}");
-    }
 }

@@ -48,6 +48,20 @@ pub enum MachineFailure {
         /// The error of the decoder.
         message: String,
     },
+    /// The log has a command with more bytes than this build decodes, because another build has more fields in it.
+    #[error(
+        "the command at {} has {bytes} more bytes than this build reads, so applying it would make the nodes \
+         diverge. If a newer build has added a field, run that build, and in future add a variant instead. If this \
+         build has removed an unused last field, implement `ignores_trailing_bytes`",
+        place(entry)
+    )]
+    #[non_exhaustive]
+    TrailingBytes {
+        /// The command's position in the log.
+        entry: EntryContext,
+        /// How many bytes are left over.
+        bytes: usize,
+    },
     /// [`after_election`](crate::StateMachine::after_election) panicked, or its command cannot be read back. As the
     /// leader, this node could propose nothing.
     #[error("the first command of this leader's term cannot be made: {0}")]
@@ -100,7 +114,8 @@ impl MachineFailure {
         match self {
             Self::Panicked { entry, .. }
             | Self::Failed { entry, .. }
-            | Self::Unreadable { entry, .. } => Some(*entry),
+            | Self::Unreadable { entry, .. }
+            | Self::TrailingBytes { entry, .. } => Some(*entry),
             Self::AfterElection(_)
             | Self::OldBuild { .. }
             | Self::Restore(_)

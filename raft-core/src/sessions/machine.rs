@@ -261,8 +261,10 @@ fn repeat_response<R: DeserializeOwned>(command: &AppliedCommand) -> SessionResp
     command
         .response
         .clone()
-        .and_then(|bytes| {
-            postcard::from_bytes(&bytes).map_err(|error| describe_decoding_error(error).to_owned())
+        .and_then(|bytes| match postcard::take_from_bytes(&bytes) {
+            Ok((response, [])) => Ok(response),
+            Ok(_) => Err("it has more fields than this build reads".to_owned()),
+            Err(error) => Err(describe_decoding_error(error).to_owned()),
         })
         .map_or_else(
             |cause| {

@@ -191,6 +191,24 @@ fn apply_reports_a_response_that_cannot_be_read_back() {
 }
 
 #[test]
+fn retry_does_not_misread_a_response_with_more_fields() {
+    let (session, sequence) = (SessionId(1), 1);
+    let command = || SessionCommand::in_session(CommandId { session, sequence }, ());
+    let mut table = SessionTable::default();
+    table.open(session, 1);
+    let rows = vec![(1u8, 2u8), (3, 4)];
+    table.apply(command(), |()| Ok::<_, ()>(rows)).unwrap();
+    let retry = table.apply(command(), |()| Err::<Vec<u8>, _>("applied twice"));
+    assert!(
+        matches!(
+            retry,
+            Ok(SessionResponse::Refused(SessionError::ResponseLost(_)))
+        ),
+        "{retry:?}"
+    );
+}
+
+#[test]
 fn session_id_is_its_text_in_json() {
     let id = SessionId(u128::MAX - 1);
     let json = serde_json::to_value(id).unwrap();

@@ -145,6 +145,42 @@ async fn is_skipped_gets_past_a_command_that_nobody_can_read() {
     assert_eq!(verified.unwrap().problems, [""; 0]);
 }
 
+/// [`Plain`] with a field appended to its command.
+struct Multiplying;
+
+impl Build for Multiplying {
+    type Command = (u64, u64);
+
+    fn number((number, times): Self::Command) -> Result<u64, MachineError> {
+        Ok(number * times)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_build_stops_at_an_appended_field_and_continues_after_its_upgrade() {
+    let first = Place::new("n0", Start::Alone);
+    let mut second = Place::new("n1", Start::Join(vec![first.address()]));
+    second.config.stay_learner = true;
+    let new = first.start::<List<Multiplying>>().await;
+    let old = second.start::<List<Plain>>().await;
+    let index = new.propose(&(10, 3), deadline()).await.unwrap().index;
+
+    let applied = old.wait_applied(index, deadline()).await;
+    assert!(applied.is_err(), "{:?}", old.read(|list| list.0.clone()));
+    let failure = in_time(old.wait_for_failure()).await;
+    let NodeFailure::Machine(MachineFailure::TrailingBytes { entry, bytes, .. }) = failure else {
+        panic!("{failure}");
+    };
+    assert_eq!((entry.index, bytes), (index, 1));
+    assert_eq!(old.read(|list| list.0.len()), 0);
+    stop(old).await;
+    let problems = second.problems::<List<Plain>>().await;
+    assert!(problems.contains("1 more bytes"), "{problems}");
+
+    let upgraded = second.start::<List<Multiplying>>().await;
+    assert_eq!(numbers(&upgraded).await, [30]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_explains_a_panic_in_freeze() {
     let place = Place::new("n0", Start::Alone);
