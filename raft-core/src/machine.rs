@@ -156,6 +156,15 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
         false
     }
 
+    /// Whether to apply the command at `entry` although bytes follow its last field. `false` by default: the node then
+    /// stops with [`MachineFailure::TrailingBytes`], because the build that wrote them may reach another state.
+    ///
+    /// Return `true` only if an earlier build had a last field that `apply` never used, and if possible only for the
+    /// indexes at which that build ran.
+    fn ignores_trailing_bytes(&self, _entry: EntryContext) -> bool {
+        false
+    }
+
     /// Gets the encoding of a command that is skipped, so that [`Sessions`](crate::Sessions) can refuse its retries.
     #[doc(hidden)]
     fn note_skipped(&mut self, _command: &[u8]) {}

@@ -73,7 +73,8 @@ impl<M: DiskStateMachine> Batch<'_, M> {
     ) -> Result<Option<ErasedResponse>, MachineFailure> {
         let sessions = &mut self.ledger.sessions;
         let is_skipped = self.machine.is_skipped(entry);
-        let Some(command) = decode_unless_skipped(is_skipped, entry, encoded)? else {
+        let ignores_rest = || self.machine.ignores_trailing_bytes(entry);
+        let Some(command) = decode_unless_skipped(is_skipped, ignores_rest, entry, encoded)? else {
             sessions.note_skipped(encoded);
             return Ok(None);
         };

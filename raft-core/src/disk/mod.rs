@@ -105,6 +105,11 @@ pub trait DiskStateMachine: Send + Sync + Sized + 'static {
         false
     }
 
+    /// See [`StateMachine::ignores_trailing_bytes`](crate::StateMachine::ignores_trailing_bytes).
+    fn ignores_trailing_bytes(&self, _entry: EntryContext) -> bool {
+        false
+    }
+
     /// See [`StateMachine::priority`](crate::StateMachine::priority).
     fn priority(_command: &Self::Command) -> Priority {
         Priority::Normal

@@ -42,11 +42,13 @@ pub(crate) fn decode_command<M: StateMachine>(
     entry: EntryContext,
     command: &[u8],
 ) -> Result<Option<M::Command>, MachineFailure> {
-    decode_unless_skipped(machine.is_skipped(entry), entry, command)
+    let ignores_rest = || machine.ignores_trailing_bytes(entry);
+    decode_unless_skipped(machine.is_skipped(entry), ignores_rest, entry, command)
 }
 
 pub(crate) fn decode_unless_skipped<C: DeserializeOwned>(
     is_skipped: bool,
+    ignores_trailing_bytes: impl FnOnce() -> bool,
     entry: EntryContext,
     command: &[u8],
 ) -> Result<Option<C>, MachineFailure> {
@@ -60,7 +62,7 @@ pub(crate) fn decode_unless_skipped<C: DeserializeOwned>(
             message: describe_decoding_error(error).to_owned(),
         })?;
     // Another build has read these bytes, so without them this node would reach another state.
-    if !unread.is_empty() {
+    if !unread.is_empty() && !ignores_trailing_bytes() {
         let bytes = unread.len();
         return Err(MachineFailure::TrailingBytes { entry, bytes });
     }

@@ -308,6 +308,10 @@ where
         self.machine.is_skipped(entry)
     }
 
+    fn ignores_trailing_bytes(&self, entry: EntryContext) -> bool {
+        self.machine.ignores_trailing_bytes(entry)
+    }
+
     fn note_skipped(&mut self, command: &[u8]) {
         self.table.note_skipped(command);
     }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use futures::FutureExt;
 use futures::future::select_all;
 use raft_core::{
-    EntryContext, MachineError, MachineFailure, NodeFailure, ProposeError, Start, verify,
+    EntryContext, MachineError, MachineFailure, NodeFailure, ProposeError, Sessions, Start, verify,
 };
 use serde_json::{Value, json};
 
@@ -179,6 +179,31 @@ async fn old_build_stops_at_an_appended_field_and_continues_after_its_upgrade() 
 
     let upgraded = second.start::<List<Multiplying>>().await;
     assert_eq!(numbers(&upgraded).await, [30]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ignores_trailing_bytes_replays_commands_with_a_removed_field() {
+    struct Shortened;
+    impl Build for Shortened {
+        type Command = u64;
+        const IGNORES_TRAILING_BYTES: bool = true;
+
+        fn number(number: u64) -> Result<u64, MachineError> {
+            Ok(number)
+        }
+    }
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Sessions<List<Multiplying>>>().await;
+    node.propose_without_session((10, 1), deadline())
+        .await
+        .unwrap();
+    stop(node).await;
+
+    let reason = place.failure::<Sessions<List<Plain>>>().await;
+    assert!(reason.contains("`ignores_trailing_bytes`"), "{reason}");
+    let node = place.start::<Sessions<List<Shortened>>>().await;
+    node.propose_without_session(11, deadline()).await.unwrap();
+    assert_eq!(node.read(|list| list.0.clone()), [10, 11]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

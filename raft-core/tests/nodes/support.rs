@@ -66,6 +66,7 @@ pub async fn take_snapshot(node: &RaftNode) {
 pub trait Build: Send + Sync + 'static {
     type Command: Serialize + DeserializeOwned + Send;
     const COMMAND_VERSION: u32 = 1;
+    const IGNORES_TRAILING_BYTES: bool = false;
 
     fn number(command: Self::Command) -> Result<u64, MachineError>;
 
@@ -108,6 +109,10 @@ impl<B: Build> StateMachine for List<B> {
 
     fn is_skipped(&self, entry: EntryContext) -> bool {
         B::is_skipped(entry)
+    }
+
+    fn ignores_trailing_bytes(&self, _: EntryContext) -> bool {
+        B::IGNORES_TRAILING_BYTES
     }
 
     fn after_election(&self) -> Option<B::Command> {
