@@ -42,7 +42,7 @@ const PACKAGES: &[(&str, &str)] = &[
 ];
 
 /// The layers of `raft-core`, from the top. A module may import the modules that follow it in this list.
-const RAFT_CORE: &str = "testbed released disk sessions node cluster liveness consensus network inspection storage config \
+const RAFT_CORE: &str = "testbed released retry disk sessions node cluster liveness consensus network inspection storage config \
                          status timing metrics failure machine membership types trace runtime simulated_host error";
 
 /// This module supports tests and may import every other module, so it is not checked.

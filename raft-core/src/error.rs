@@ -1,5 +1,5 @@
 //! The errors of this crate. Each variant tells the caller what it may conclude, such as whether a proposal was
-//! applied.
+//! applied. [`RetryAdvice`](crate::RetryAdvice) says whether to retry.
 
 use std::fmt::Display;
 use std::io;

@@ -179,6 +179,7 @@ mod membership;
 pub mod metrics;
 mod network;
 mod node;
+mod retry;
 mod runtime;
 mod sessions;
 #[doc(hidden)]
@@ -218,6 +219,7 @@ pub use network::{
 };
 pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
+pub use retry::{Retry, RetryAdvice};
 // For the background tasks of programs in this workspace.
 #[doc(hidden)]
 pub use runtime::NamedTasks;

@@ -5,7 +5,10 @@ use std::io;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use raft_core::{BackupError, MembershipError, ProposeError, ReadError, SessionError, WaitError};
+use raft_core::{
+    BackupError, MembershipError, ProposeError, ReadError, Retry, RetryAdvice, SessionError,
+    WaitError,
+};
 
 pub type Answer<T = ()> = Result<T, Failure>;
 
@@ -19,6 +22,15 @@ impl Failure {
     pub fn bad_request(why: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, why)
     }
+
+    fn of_call(error: impl RetryAdvice, if_permanent: StatusCode) -> Self {
+        let status = match error.retry() {
+            Retry::Safe => StatusCode::SERVICE_UNAVAILABLE,
+            Retry::IfIdempotent => StatusCode::GATEWAY_TIMEOUT,
+            Retry::Never => if_permanent,
+        };
+        Self::new(status, error)
+    }
 }
 
 impl IntoResponse for Failure {
@@ -29,59 +41,48 @@ impl IntoResponse for Failure {
 
 impl From<ProposeError> for Failure {
     fn from(error: ProposeError) -> Self {
-        let status = match error {
-            ProposeError::Unknown => StatusCode::GATEWAY_TIMEOUT,
-            // After every other error, the command is not applied and never will be.
-            _ => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        Self::new(status, error)
+        Self::of_call(error, StatusCode::UNPROCESSABLE_ENTITY)
     }
 }
 
 impl From<SessionError> for Failure {
     fn from(error: SessionError) -> Self {
-        let status = match error {
-            SessionError::Propose(error) => return error.into(),
-            // Not applied now. Nobody can tell any more whether an earlier try was applied.
-            SessionError::Expired | SessionError::Superseded { .. } => StatusCode::GONE,
-            SessionError::Skipped => StatusCode::UNPROCESSABLE_ENTITY,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        Self::new(status, error)
+        match error {
+            SessionError::Propose(error) => error.into(),
+            SessionError::Skipped => Self::new(StatusCode::UNPROCESSABLE_ENTITY, error),
+            // Not applied now, but an earlier attempt may have been.
+            _ => Self::of_call(error, StatusCode::GONE),
+        }
     }
 }
 
 impl From<MembershipError> for Failure {
     fn from(error: MembershipError) -> Self {
-        let status = match error {
-            MembershipError::Unknown => StatusCode::GATEWAY_TIMEOUT,
-            MembershipError::NoLeader => StatusCode::SERVICE_UNAVAILABLE,
-            MembershipError::UnknownMember { .. } => StatusCode::NOT_FOUND,
-            _ => StatusCode::CONFLICT,
-        };
-        Self::new(status, error)
+        match error {
+            MembershipError::UnknownMember { .. } => Self::new(StatusCode::NOT_FOUND, error),
+            _ => Self::of_call(error, StatusCode::CONFLICT),
+        }
     }
 }
 
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
+        Self::of_call(error, StatusCode::INTERNAL_SERVER_ERROR)
     }
 }
 
 impl From<WaitError> for Failure {
     fn from(error: WaitError) -> Self {
-        let status = match error {
-            WaitError::TimedOut => StatusCode::REQUEST_TIMEOUT,
-            _ => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        Self::new(status, error)
+        match error {
+            WaitError::TimedOut => Self::new(StatusCode::REQUEST_TIMEOUT, error),
+            _ => Self::of_call(error, StatusCode::INTERNAL_SERVER_ERROR),
+        }
     }
 }
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
+        Self::of_call(error, StatusCode::INTERNAL_SERVER_ERROR)
     }
 }
 

@@ -11,6 +11,7 @@ mod disk;
 mod ids;
 mod leadership;
 mod place;
+mod retry;
 mod rollback;
 mod sessions;
 mod small_disk;

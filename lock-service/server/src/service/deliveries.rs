@@ -11,7 +11,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use lock_model::{Command, Delivery, DeliveryState, LeaseId, LockTable, Operation};
 use parking_lot::Mutex;
-use raft_core::ProposeError;
+use raft_core::{Retry, RetryAdvice};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -135,11 +135,11 @@ impl Service {
         let deadline_in = |limit| deadline.min(Instant::now() + limit);
         // A retry is safe: a late or repeated report closes only its own deliveries.
         while let Err(error) = self.node.propose(&command, deadline_in(limit)).await {
-            if Instant::now() + RETRY_PAUSE > deadline {
+            if error.retry() == Retry::Never || Instant::now() + RETRY_PAUSE > deadline {
                 tracing::info!(%error, "cannot tell the cluster that clients have disconnected");
                 return;
             }
-            if matches!(error, ProposeError::Unknown) {
+            if error.retry() == Retry::IfIdempotent {
                 limit = REPORT_TIMEOUT.min(2 * limit);
             }
             sleep(RETRY_PAUSE).await;

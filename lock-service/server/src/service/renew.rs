@@ -5,7 +5,7 @@ use std::time::{Duration, Instant as StdInstant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_model::{Command, EntryOutcome, LeaseId, Operation, Principal, Renewal, Response};
-use raft_core::{NodeId, ProposeError};
+use raft_core::{NodeId, ProposeError, Retry, RetryAdvice};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heavy::CommandTurn;
@@ -93,7 +93,8 @@ where
         match next {
             Ok(Some(Ok(outcome))) => return Ok(outcome),
             Ok(Some(Err(error))) => {
-                if failure != ProposeError::Unknown {
+                // A later rejection says nothing about an attempt whose outcome is unknown.
+                if failure.retry() != Retry::IfIdempotent {
                     failure = error;
                 }
                 if proposals.is_empty() && Instant::now() + ERROR_PAUSE >= until {
