@@ -11,6 +11,7 @@
 
 #![cfg(test)]
 
+mod examples;
 mod links;
 mod newcomer;
 mod page;

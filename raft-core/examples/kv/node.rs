@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use axum::Router;
+use axum::extract::State;
 use clap::Parser;
 use raft_core::{Node, Sessions};
 
@@ -14,6 +15,7 @@ use crate::store::Store;
 
 /// `Sessions` wraps the store, and recognises commands that a client sends again.
 pub type KvNode = Node<Sessions<Store>>;
+pub type App = State<Arc<KvNode>>;
 pub type Routes = Router<Arc<KvNode>>;
 
 /// Does what the command line says.

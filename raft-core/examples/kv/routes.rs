@@ -1,7 +1,6 @@
 //! The HTTP API. Every route works on every node, because the library forwards to the leader what the leader must do.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
@@ -13,14 +12,12 @@ use serde_json::{Value, json};
 
 use crate::admin;
 use crate::failure::{Answer, Failure};
-use crate::node::{KvNode, Routes};
+use crate::node::{App, KvNode, Routes};
 use crate::server::{deadline, unix_ms};
 use crate::store::{Command, Item, MAX_VALUE_BYTES, Outcome};
 
 const MAX_KEY_BYTES: usize = 256;
 const MAX_BODY_BYTES: usize = 1 << 20;
-
-pub type App = State<Arc<KvNode>>;
 
 pub fn routes() -> Routes {
     Router::new()

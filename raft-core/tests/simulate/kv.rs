@@ -2,7 +2,7 @@
 
 #[path = "../../examples/kv/store.rs"]
 mod v1;
-#[path = "../../examples/kv-2/store.rs"]
+#[path = "../../examples/kv/store_2.rs"]
 mod v2;
 
 use raft_core::simulation::{Random, Scenario, Simulation};

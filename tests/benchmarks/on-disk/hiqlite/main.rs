@@ -1,7 +1,7 @@
 //! Measures hiqlite as `benchmark --on-disk` measures raft-core: three nodes in this process, with the same table, statement
 //! and load. Its log is synced before each acknowledgement, as ours is. The argument is the seconds of each measurement.
 
-#[path = "../../../../raft-core/examples/benchmark/writes.rs"]
+#[path = "../../../../raft-core/benchmark/writes.rs"]
 mod writes;
 
 use std::net::TcpListener;

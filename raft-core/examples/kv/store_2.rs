@@ -1,4 +1,4 @@
-//! Version 2 of `../kv/store.rs`, with counters beside the keys. `diff` shows what an upgrade changes.
+//! Version 2 of `store.rs`, with counters beside the keys. `diff` shows what an upgrade changes.
 //!
 //! Every node applies the same commands in the same order, and must reach the same state. So nothing here reads a
 //! clock. Times arrive inside the commands.

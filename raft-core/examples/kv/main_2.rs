@@ -1,19 +1,14 @@
-//! Version 2 of the example `kv`, which adds counters. `../kv/README.md` upgrades a running cluster to it.
+//! Version 2 of the example `kv`, which adds counters. README.md upgrades a running cluster to it.
 //!
-//! `store.rs` and the routes in this file are new. The other files are those of version 1.
+//! `store_2.rs` and the routes in this file are new. The other files are those of version 1.
 
-#[path = "../kv/admin.rs"]
 mod admin;
-#[path = "../kv/expiry.rs"]
 mod expiry;
-#[path = "../kv/failure.rs"]
 mod failure;
-#[path = "../kv/node.rs"]
 mod node;
-#[path = "../kv/routes.rs"]
 mod routes;
-#[path = "../kv/server.rs"]
 mod server;
+#[path = "store_2.rs"]
 mod store;
 
 use axum::Json;
@@ -23,7 +18,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::failure::Answer;
-use crate::routes::{App, Key, Once, write};
+use crate::node::App;
+use crate::routes::{Key, Once, write};
 use crate::server::deadline;
 use crate::store::Command;
 

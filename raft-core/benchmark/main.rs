@@ -3,15 +3,15 @@
 //! The nodes run in this process and talk over loopback, without TLS. They sync their logs, all to the same disk.
 #![expect(clippy::print_stdout, reason = "the figures are its output")]
 
-#[path = "../sqlite/commands.rs"]
+#[path = "../examples/sqlite/commands.rs"]
 mod commands;
 mod join;
-#[path = "../kv/store.rs"]
+#[path = "../examples/kv/store.rs"]
 mod kv;
 mod nodes;
-#[path = "../rocksdb/store.rs"]
+#[path = "../examples/rocksdb/store.rs"]
 mod rocksdb;
-#[path = "../sqlite/store.rs"]
+#[path = "../examples/sqlite/store.rs"]
 mod sqlite;
 mod state;
 mod writes;
