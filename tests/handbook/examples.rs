@@ -1,7 +1,7 @@
 //! Copies each example of raft-core into a new project, with the commands under "Copy it" in its README.
 //!
-//! The projects start from our lock file, so they need no network. They share a target directory of their own, which
-//! stays for the next run.
+//! The projects share a target directory of their own, and start from our lock file. So only the first run compiles
+//! the dependencies.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -18,14 +18,16 @@ const NEW_PROJECT: &str = r#"
     cargo new --vcs none "copy-of-$1"
     cd "copy-of-$1"
     mkdir .cargo && echo 'env.ROCKSDB_LIB_DIR = "/usr/lib"' >.cargo/config.toml
-    cp ../palisade-source/Cargo.lock .
     cargo add --path ../palisade-source/raft-core"#;
+
+const COMPILE: &str = "cp ../palisade-source/Cargo.lock .; cargo check";
 
 fn examples() -> PathBuf {
     root().join("raft-core/examples")
 }
 
 #[test]
+#[ignore = "it needs the registry: `make test-internals` runs it"]
 fn each_directory_compiles_when_copied() {
     let folder = tempfile::tempdir().unwrap();
     symlink(root(), folder.path().join("palisade-source")).unwrap();
@@ -39,7 +41,7 @@ fn each_directory_compiles_when_copied() {
             panic!("no README.md says how to copy {}", directory.display());
         };
         let blocks = page::blocks(section).into_iter();
-        let mut commands = blocks.map(|block| block.text + "\ncargo check");
+        let mut commands = blocks.map(|block| format!("{}\n{COMPILE}", block.text));
         let output = Command::new("bash")
             .arg("-exc")
             .arg(format!("{NEW_PROJECT}\n{}", commands.join("\n")))
@@ -47,7 +49,6 @@ fn each_directory_compiles_when_copied() {
             .arg(directory.file_name().unwrap())
             .current_dir(&folder)
             .env("CARGO_TARGET_DIR", &target)
-            .env("CARGO_NET_OFFLINE", "true")
             .output()
             .unwrap();
         let printed = String::from_utf8_lossy(&output.stderr);
