@@ -6,7 +6,7 @@
 //! included are TLS and the limits of connections.
 //!
 //! ```text
-//! searches, search, progress           the random search: with faults, and with large sizes
+//! searches, search, progress, catch_up the random search: with faults, with large sizes, and with slow links
 //! scripts                              known sequences of faults
 //! scripted                             the cluster and the clients, as scripts see them
 //! campaign, run                        many seeds; one seed
@@ -23,6 +23,7 @@
 #![cfg(test)]
 
 mod campaign;
+mod catch_up;
 mod clones;
 mod faults;
 mod habits;

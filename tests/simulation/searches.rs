@@ -6,6 +6,7 @@ use futures::StreamExt;
 use test_support::properties::{cases, seed, seeds};
 
 use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds, test_seeds};
+use super::catch_up::{self, check_catch_up};
 use super::faults::Faults;
 use super::progress::{Plan, check_progress};
 use super::search::search;
@@ -15,6 +16,7 @@ const SEARCH: &str = "searches::service_keeps_its_promises_under_faults";
 /// The seeds of `make test-internals`.
 const QUICK: u32 = 10;
 const QUICK_PROGRESS: u32 = 2;
+const QUICK_CATCH_UP: u32 = 2;
 /// A campaign of at least this many seeds must reach every rare state, unless its faults are chosen.
 const CAMPAIGN: u64 = 20;
 /// A campaign that has missed a rare state runs up to this many further seeds.
@@ -68,6 +70,13 @@ async fn service_keeps_its_promises_under_faults() {
 fn leases_and_places_last_at_any_size() {
     test_seeds(seeds(QUICK_PROGRESS), async |world| {
         check_progress(world, Plan::random()).await
+    });
+}
+
+#[test]
+fn follower_catches_up_over_any_link() {
+    test_seeds(seeds(QUICK_CATCH_UP), async |world| {
+        check_catch_up(world, catch_up::Plan::random()).await
     });
 }
 

@@ -1,23 +1,64 @@
-//! Pipelines the appends to one follower.
+//! Cuts the appends to one follower to the size of its link, and pipelines them.
 
-use futures::{Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 
+use crate::storage::log::entry_size;
 use crate::types::TypeConfig;
 
 /// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, an
 /// entry would wait for the reply to the append that announces the previous commit.
 const APPEND_WINDOW: usize = 8;
+/// Smaller appends would cost the follower many syncs.
+const MIN_PIECE_BYTES: u64 = 16 << 10;
 
+type Append = AppendEntriesRequest<TypeConfig>;
 type AppendReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// Cuts each request between its entries, into pieces of about `window_bytes`. The follower stores and applies each piece, so
+/// a broken connection loses little of a slow transfer. openraft accepts any number of replies to a request.
+pub(crate) fn split_appends(
+    requests: impl Stream<Item = Append> + Send + Unpin + 'static,
+    window_bytes: impl Fn() -> u64 + Send + 'static,
+) -> impl Stream<Item = Append> + Send + 'static {
+    let state = (Box::pin(requests.peekable()), None::<Append>, window_bytes);
+    stream::unfold(state, |(mut requests, rest, window_bytes)| async move {
+        let mut piece = match rest {
+            // openraft has a new plan, or has only probed where the follower's log ends. It would send the rest again.
+            Some(_) if matches!(requests.as_mut().peek().now_or_never(), Some(None)) => {
+                return None;
+            }
+            Some(rest) => rest,
+            None => requests.next().await?,
+        };
+        let rest = split_off(&mut piece, window_bytes().max(MIN_PIECE_BYTES));
+        Some((piece, (requests, rest, window_bytes)))
+    })
+}
+
+/// Leaves the entries that begin within `limit` bytes in `request`, and returns the append of the others.
+fn split_off(request: &mut Append, limit: u64) -> Option<Append> {
+    let mut bytes = 0;
+    let last = request.entries.iter().position(|entry| {
+        bytes += entry_size(entry) as u64;
+        bytes >= limit
+    })?;
+    let entries = request.entries.split_off(last + 1);
+    (!entries.is_empty()).then(|| Append {
+        vote: request.vote,
+        prev_log_id: Some(request.entries[last].log_id),
+        entries,
+        leader_commit: request.leader_commit,
+    })
+}
 
 /// Sends openraft's requests, and returns the replies for openraft. `send` begins to send one request. Its first future
 /// ends when the next request may be sent, and returns the future of the reply.
 pub(crate) fn pipeline_appends<Sending, Replying>(
-    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    send: impl FnMut(AppendEntriesRequest<TypeConfig>) -> Sending + Send + 'static,
+    requests: impl Stream<Item = Append> + Send + 'static,
+    send: impl FnMut(Append) -> Sending + Send + 'static,
 ) -> BoxStream<'static, AppendReply>
 where
     Sending: Future<Output = Replying> + Send + 'static,

@@ -31,6 +31,7 @@ use super::messages::{
     Hello, MAGIC, Process, Rejection, Reply, Request, TOO_OLD, VERSION, Welcome,
 };
 use super::processes::{Permit, Processes};
+use super::receipts::{Outflow, SlowFrames};
 use super::spare_connections::SpareConnections;
 use super::tls;
 use crate::metrics::count_failed_connection;
@@ -84,6 +85,8 @@ struct Established {
     node: NodeId,
     stream: Stream,
     permit: Arc<Permit>,
+    /// Set if the peer sends receipts.
+    outflow: Option<Arc<Outflow>>,
 }
 
 /// Opens connections to other nodes, in the name of this node.
@@ -99,7 +102,9 @@ pub(crate) struct Dialer {
     pub detours: Arc<Detours>,
     pub timing: SharedTiming,
     pub processes: Arc<Processes>,
+    pub slow_frames: Arc<SlowFrames>,
     is_starting: bool,
+    wants_receipts: bool,
 }
 
 impl Dialer {
@@ -125,7 +130,17 @@ impl Dialer {
             detours: Arc::default(),
             processes: Arc::new(Processes::new(timing.clone())),
             timing,
+            slow_frames: Arc::default(),
             is_starting: false,
+            wants_receipts: false,
+        }
+    }
+
+    /// Returns a dialer whose connections get receipts.
+    pub(super) fn for_replication(&self) -> Self {
+        Self {
+            wants_receipts: true,
+            ..self.clone()
         }
     }
 
@@ -290,6 +305,7 @@ impl Dialer {
             process: self.processes.own(),
             is_starting: self.is_starting,
             may_readmit: matches!(route, Route::Address(to) if self.processes.may_readmit(to)),
+            wants_receipts: self.wants_receipts,
         };
         stream.write.write_all(&frame::encode(0, &hello)?).await?;
         stream.write.flush().await?;
@@ -308,12 +324,18 @@ impl Dialer {
             }
         };
         match welcome {
-            Welcome::Accepted { node, process } if to.is_none_or(|to| to == node) => {
+            Welcome::Accepted {
+                node,
+                process,
+                sends_receipts,
+            } if to.is_none_or(|to| to == node) => {
                 let permit = admit(process).map_err(io::Error::other)?;
                 Ok(Established {
                     node,
                     stream,
                     permit,
+                    outflow: sends_receipts
+                        .then(|| Arc::new(Outflow::new(node, self.slow_frames.clone()))),
                 })
             }
             Welcome::Accepted { node, .. } => Err(io::Error::other(format!(
@@ -349,6 +371,8 @@ struct Calls {
     unanswered: usize,
     /// Since when this node has waited for the next reply. `None` if no request is unanswered.
     waiting_since: Option<Instant>,
+    /// The size of all frames so far.
+    queued_bytes: u64,
 }
 
 impl Calls {
@@ -391,6 +415,7 @@ pub(crate) struct Connection {
     next: AtomicU64,
     /// Weak, so that a lost connection does not count as open.
     permit: Weak<Permit>,
+    outflow: Option<Arc<Outflow>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -399,12 +424,32 @@ pub(crate) struct PendingReply {
     number: u64,
     calls: Arc<Mutex<Calls>>,
     reply: oneshot::Receiver<Reply>,
+    outflow: Option<Arc<Outflow>>,
+    /// Where the request ends in the connection's bytes.
+    end: u64,
 }
 
 impl PendingReply {
     /// Waits for the reply; `None` if the connection is lost. Cancellation safe.
     pub async fn wait(&mut self) -> Option<Reply> {
         (&mut self.reply).await.ok()
+    }
+
+    /// Waits as long as the request is arriving at the peer, and then for the reply. Fails after `silence` without either.
+    pub async fn wait_while_moving(mut self, silence: Duration) -> Result<Reply, CallError> {
+        let stalled = async {
+            if let Some(outflow) = &self.outflow
+                && !outflow.until_received(self.end, silence).await
+            {
+                return;
+            }
+            sleep(silence).await;
+        };
+        tokio::select! {
+            biased;
+            reply = &mut self.reply => reply.map_err(|_| CallError::Lost),
+            () = stalled => Err(CallError::TimedOut(silence)),
+        }
     }
 }
 
@@ -423,6 +468,7 @@ impl Connection {
             node,
             stream,
             permit,
+            outflow,
         } = established;
         let weak_permit = Arc::downgrade(&permit);
         let Stream {
@@ -433,13 +479,21 @@ impl Connection {
             ..Calls::default()
         }));
         let (frames, queue) = mpsc::channel(WRITE_QUEUE);
-        let waiting = calls.clone();
+        let (waiting, receipts) = (calls.clone(), outflow.clone());
+        let write = match outflow.clone() {
+            Some(outflow) => outflow.pace(write),
+            None => write,
+        };
         let task = tokio::spawn(async move {
             let reader = async {
                 let mut buffer = Vec::new();
                 loop {
                     let reply =
                         frame::read::<Reply>(&mut read, &mut buffer, MAX_FRAME_BYTES).await?;
+                    if let (Reply::Receipt { bytes }, Some(outflow)) = (&reply.body, &receipts) {
+                        outflow.record_receipt(*bytes);
+                        continue;
+                    }
                     let waiter = waiting.lock().take_waiter(reply.number, &reply.body);
                     if let Some(waiter) = waiter {
                         // The caller may have given up.
@@ -462,6 +516,7 @@ impl Connection {
             calls,
             next: AtomicU64::new(1),
             permit: weak_permit,
+            outflow,
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -471,6 +526,13 @@ impl Connection {
         let calls = self.calls.lock();
         let is_recent = |since: Instant| since.elapsed() < limit;
         calls.waiting.is_some() && calls.waiting_since.is_none_or(is_recent)
+    }
+
+    /// How many bytes may be on their way now.
+    pub fn window_bytes(&self) -> u64 {
+        self.outflow
+            .as_ref()
+            .map_or(u64::MAX, |it| it.window_bytes())
     }
 
     /// Sends a request that the peer always answers. Requests are written in the order in which they are queued here.
@@ -520,20 +582,23 @@ impl Connection {
         let lost = || CallError::NotSent(io::ErrorKind::ConnectionAborted.into());
         let permit = self.frames.reserve().await.map_err(|_| lost())?;
         let (done, reply) = oneshot::channel();
-        {
-            let mut calls = self.calls.lock();
-            let waiting = calls.waiting.as_mut().ok_or_else(lost)?;
-            waiting.insert(number, done);
-            if expects_reply {
-                calls.unanswered += 1;
-                calls.waiting_since.get_or_insert_with(Instant::now);
-            }
+        let mut calls = self.calls.lock();
+        let waiting = calls.waiting.as_mut().ok_or_else(lost)?;
+        waiting.insert(number, done);
+        if expects_reply {
+            calls.unanswered += 1;
+            calls.waiting_since.get_or_insert_with(Instant::now);
         }
+        calls.queued_bytes += frame.len() as u64;
+        let end = calls.queued_bytes;
+        drop(calls);
         permit.send(frame);
         Ok(PendingReply {
             number,
             calls: self.calls.clone(),
             reply,
+            outflow: self.outflow.clone(),
+            end,
         })
     }
 
@@ -552,8 +617,19 @@ impl Connection {
         called.unwrap_or(Err(CallError::TimedOut(limit)))
     }
 
+    /// Like [`call`](Self::call), with [`PendingReply::wait_while_moving`].
+    pub async fn call_while_moving(
+        &self,
+        request: &Request,
+        silence: Duration,
+    ) -> Result<Reply, CallError> {
+        let sent = timeout(silence, self.send(request)).await;
+        let answer = sent.unwrap_or(Err(CallError::TimedOut(silence)))?;
+        answer.wait_while_moving(silence).await
+    }
+
     /// Like [`call`](Self::call), for work whose time grows with the state. Waits as long as the peer responds to status
-    /// requests on this connection, each within `silence`.
+    /// requests on this connection, each with [`Self::call_while_moving`].
     pub async fn call_while_responsive(
         &self,
         request: &Request,
@@ -562,7 +638,7 @@ impl Connection {
         let unresponsive = async {
             loop {
                 sleep(silence / STATUS_REQUESTS_PER_SILENCE).await;
-                if let Err(error) = self.call(&Request::Status, silence).await {
+                if let Err(error) = self.call_while_moving(&Request::Status, silence).await {
                     return error;
                 }
             }

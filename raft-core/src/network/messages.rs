@@ -33,6 +33,9 @@ pub(super) struct Hello {
     pub is_starting: bool,
     /// Whether the caller leads a quorum without the called member, and has dialled its address.
     pub may_readmit: bool,
+    /// Whether the caller wants a [`Reply::Receipt`] for what it sends.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub wants_receipts: bool,
 }
 
 /// A random number that a node chooses at each start.
@@ -78,6 +81,8 @@ pub(super) enum Welcome {
     Accepted {
         node: NodeId,
         process: Process,
+        #[serde(deserialize_with = "default_if_absent")]
+        sends_receipts: bool,
     },
     Refused {
         why: String,
@@ -235,6 +240,10 @@ pub(crate) enum Reply {
     Noted,
     CommandVersion(u32),
     Answer(Bytes),
+    /// Belongs to no request. The sender has read this many further bytes of the connection.
+    Receipt {
+        bytes: u64,
+    },
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! order, other requests concurrently. Every call ends if the peer stops responding. The memory of a connection is limited: before the
 //! handshake, the limit is a few kilobytes.
 //!
+//! Replication adapts to the bandwidth of its link, and never times out while bytes arrive: see `receipts`.
 //! Two members can talk as long as one of them can open connections to the other: see `spare_connections`.
 //! A node uses only one process for each node id: see `processes`.
 
@@ -24,6 +25,7 @@ mod messages;
 mod peer_links;
 mod processes;
 mod raft_network;
+mod receipts;
 mod server;
 mod silence;
 mod snapshot_chunks;
@@ -34,6 +36,7 @@ mod spare_keeper;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod window;
 
 pub use certificate_chain::{certificate_validity, chain_validity};
 pub use certificate_files::{certificates_with_key, read_certificate_file};

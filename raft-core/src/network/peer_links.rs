@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::{CallError, Connection, Dialer};
 use super::messages::{ForwardedProposal, Reply, Request};
+use super::receipts::SlowFrames;
 use crate::error::ProposeError;
 use crate::status::NodeProgress;
 use crate::timing::Timing;
@@ -103,6 +104,10 @@ impl PeerLinks {
 
     pub fn timing(&self) -> Timing {
         self.dialer.timing.get()
+    }
+
+    pub fn slow_frames(&self) -> &SlowFrames {
+        &self.dialer.slow_frames
     }
 
     /// How long `member` has for a reply.
@@ -200,6 +205,14 @@ impl PeerLinks {
         let link = links.entry(node);
         link.or_insert_with(|| Arc::new(self.new_link(node, address)))
             .clone()
+    }
+
+    /// Creates a link for appends and snapshots.
+    pub(super) fn new_replication_link(&self, node: NodeId, address: &str) -> PeerLink {
+        PeerLink {
+            dialer: self.dialer.for_replication(),
+            ..self.new_link(node, address)
+        }
     }
 
     /// Creates a link that is not shared with other callers.

@@ -14,7 +14,7 @@ use openraft::raft::{
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::append_stream::pipeline_appends;
+use super::append_stream::{pipeline_appends, split_appends};
 use super::connection::{CallError, Connection, PendingReply};
 use super::log_throttle::LogThrottle;
 use super::lost_entries::LostEntries;
@@ -58,7 +58,7 @@ impl RaftNetworkFactory<C> for NetworkFactory {
         Network {
             target,
             shared: self.links.shared_link(target, &node.peer_address),
-            replication: self.links.new_link(target, &node.peer_address),
+            replication: self.links.new_replication_link(target, &node.peer_address),
             factory: self.clone(),
             session: 0,
             snapshot_pause: SNAPSHOT_PAUSE.0,
@@ -162,6 +162,8 @@ impl RaftNetworkV2<C> for Network {
             let session = self.session;
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
             let (silence, links) = (self.factory.silence.clone(), self.factory.links.clone());
+            let measured = connection.clone();
+            let input = split_appends(input, move || measured.window_bytes());
             let replies = pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
                 let term = request.vote.leader_id().term;
@@ -267,11 +269,9 @@ async fn append_reply(
     sent: Result<PendingReply, CallError>,
     limit: Duration,
 ) -> RpcResult<AppendResult<C>> {
-    let mut answer = sent.map_err(rpc_error)?;
-    match timeout(limit, answer.wait()).await {
-        Ok(Some(Reply::Append(result))) => Ok(result),
-        Ok(Some(other)) => Err(unexpected_reply(other)),
-        Ok(None) => Err(rpc_error(CallError::Lost)),
-        Err(_) => Err(rpc_error(CallError::TimedOut(limit))),
+    let answer = sent.map_err(rpc_error)?;
+    match answer.wait_while_moving(limit).await.map_err(rpc_error)? {
+        Reply::Append(result) => Ok(result),
+        other => Err(unexpected_reply(other)),
     }
 }

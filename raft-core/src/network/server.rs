@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use derive_more::From;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use tokio_util::io::InspectReader;
 
 use super::channel::{Channel, ReadHalf, Stream};
 use super::connection::{Dialer, write_frames};
@@ -24,6 +25,7 @@ use super::frame::{self, MAX_FRAME_BYTES, MAX_NON_MEMBER_BYTES, Received};
 use super::log_throttle::LogThrottle;
 use super::messages::{Hello, MAGIC, Rejection, Reply, Request, TOO_OLD, VERSION, Welcome};
 use super::processes::{Permit, Processes};
+use super::receipts::{Inflow, SlowFrames};
 use crate::simulated_host::{SimulatedHost, Socket};
 use crate::types::{ClusterId, NodeId};
 
@@ -87,6 +89,7 @@ impl Acceptor {
             node: dialer.me,
             cluster: dialer.cluster,
             processes: dialer.processes.clone(),
+            slow_frames: dialer.slow_frames.clone(),
             channel: self.channel.clone(),
             log_throttle: self.log_throttle.clone(),
         }
@@ -233,6 +236,8 @@ pub(crate) struct Caller {
     pub(super) is_spare: bool,
     pub(super) stream: Stream,
     permit: Arc<Permit>,
+    /// Set if the caller wants receipts.
+    inflow: Option<Arc<Inflow>>,
 }
 
 impl Caller {
@@ -249,16 +254,23 @@ impl Caller {
                 MAX_NON_MEMBER_BYTES
             },
             memory: Arc::new(Semaphore::new(MAX_MEMORY_BYTES)),
+            inflow: self.inflow.clone(),
         };
+        let replies = Replies(replies);
+        let receipts = self.inflow.map(|inflow| {
+            let replies = replies.clone();
+            async move { inflow.send_receipts(replies).await }
+        });
         let (write, permit) = (self.stream.write, self.permit);
         let writer = async move {
             tokio::select! {
                 biased;
                 () = permit.revoked.cancelled() => Ok(()),
+                Some(ended) = OptionFuture::from(receipts) => ended,
                 ended = write_frames(write, queue, || false) => ended,
             }
         };
-        (requests, Replies(replies), writer)
+        (requests, replies, writer)
     }
 }
 
@@ -267,13 +279,20 @@ pub(crate) struct Requests {
     buffer: Vec<u8>,
     max_frame_bytes: usize,
     memory: Arc<Semaphore>,
+    inflow: Option<Arc<Inflow>>,
 }
 
 impl Requests {
     /// Reads the next request, and waits until it fits into the connection's memory limit. Drop the returned permit
     /// when the request no longer uses memory. Not cancellation safe.
     pub async fn next(&mut self) -> io::Result<(Received<Request>, OwnedSemaphorePermit)> {
-        let received = frame::read(&mut self.read, &mut self.buffer, self.max_frame_bytes).await?;
+        let mut began = None;
+        let mut read = InspectReader::new(&mut self.read, |bytes| {
+            if let Some(inflow) = &self.inflow {
+                inflow.record_read(bytes.len() as u64, *began.get_or_insert_with(Instant::now));
+            }
+        });
+        let received = frame::read(&mut read, &mut self.buffer, self.max_frame_bytes).await?;
         let bytes = received.bytes.max(MIN_REQUEST_BYTES) as u32;
         let memory = self.memory.clone().acquire_many_owned(bytes).await;
         Ok((received, memory.map_err(io::Error::other)?))
@@ -335,6 +354,7 @@ pub(super) struct Handshaker {
     node: NodeId,
     cluster: Option<ClusterId>,
     processes: Arc<Processes>,
+    slow_frames: Arc<SlowFrames>,
     channel: Channel,
     log_throttle: Arc<LogThrottle>,
 }
@@ -393,6 +413,7 @@ impl Handshaker {
             Ok(_) => Welcome::Accepted {
                 node: self.node,
                 process,
+                sends_receipts: hello.wants_receipts,
             },
             Err((why, rejection)) => Welcome::Refused {
                 why: why.clone(),
@@ -407,6 +428,9 @@ impl Handshaker {
                 from: hello.from,
                 is_member: hello.cluster.is_some(),
                 is_spare: hello.is_spare,
+                inflow: hello
+                    .wants_receipts
+                    .then(|| Arc::new(Inflow::new(self.slow_frames.clone()))),
             }),
             Err((why, _)) => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,

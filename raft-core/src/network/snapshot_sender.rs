@@ -17,9 +17,8 @@ use crate::runtime::blocking;
 use crate::storage::snapshots::SnapshotData;
 use crate::types::{NodeId, Vote};
 
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Followers of 0.7.0 and older respond to nothing while they install a snapshot.
-const SILENCE_DURING_INSTALLATION: Duration = Duration::from_secs(600);
+/// A transfer fails if the follower neither receives bytes nor responds for this long.
+const SILENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
@@ -60,7 +59,7 @@ pub(super) async fn send_snapshot(
     let failure = match sent {
         Ok(()) => {
             let end = Request::SnapshotEnd { vote };
-            let reply = connection.call_while_responsive(&end, SILENCE_DURING_INSTALLATION);
+            let reply = connection.call_while_responsive(&end, SILENCE);
             match reply.await? {
                 Reply::SnapshotInstalled { vote } => {
                     progress.finish();
@@ -90,9 +89,9 @@ async fn send_chunks(
 ) -> Result<(), SendError> {
     let send_part = async |part: Request| {
         let reply = if is_on_disk {
-            connection.call_while_responsive(&part, CHUNK_TIMEOUT).await
+            connection.call_while_responsive(&part, SILENCE).await
         } else {
-            connection.call(&part, CHUNK_TIMEOUT).await
+            connection.call_while_moving(&part, SILENCE).await
         };
         match reply? {
             Reply::SnapshotContinue => Ok(()),

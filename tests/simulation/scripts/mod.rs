@@ -21,4 +21,5 @@ mod one_way;
 mod redis_port;
 mod restore;
 mod rollback;
+mod slow_links;
 mod slow_nodes;

@@ -28,8 +28,11 @@ pub(super) struct Checks<'a> {
     timing: Timing,
     log: Stall<u64>,
     snapshot: Stall<u64>,
-    apply: Stall<(Option<LogId>, u64)>,
+    apply: Stall<(Option<LogId>, u64, Option<u64>)>,
     commit: Stall<(u64, Option<u64>)>,
+    slow_frames: Stall<u64>,
+    /// On the leader: whether a voter that lags has recently stored entries.
+    voter_catches_up: bool,
     members: BTreeMap<NodeId, Stall<(u64, Option<u64>)>>,
     /// The members about whose sickness the log has a line.
     reported_members: BTreeSet<NodeId>,
@@ -44,6 +47,8 @@ impl<'a> Checks<'a> {
             snapshot: Stall::default(),
             apply: Stall::default(),
             commit: Stall::default(),
+            slow_frames: Stall::default(),
+            voter_catches_up: false,
             members: BTreeMap::new(),
             reported_members: BTreeSet::new(),
         }
@@ -60,12 +65,17 @@ impl<'a> Checks<'a> {
             log_hangs,
             snapshot_hangs: snapshot_hangs || self.watch.snapshots.has_failed_copy(),
             is_stuck: self.check_apply(&metrics),
-            commits_nothing: self.check_commits(status, leads),
+            commits_nothing: self.check_commits(&metrics, status, leads),
             sync_ms: status.progress.health.sync_ms,
             needed_election_timeout_ms: self.check_delay(status),
             members: self.check_members(&metrics, &before),
         };
-        log_changes(&health, status, &self.watch.snapshots);
+        log_changes(
+            &health,
+            status,
+            &self.watch.snapshots,
+            self.voter_catches_up,
+        );
         self.watch.findings.lock().health = health;
         let view = self.watch.view(self.watch.status());
         self.watch.update_distances(&view);
@@ -124,21 +134,29 @@ impl<'a> Checks<'a> {
         let batch_age = self.watch.batches.oldest_age();
         let is_busy = !batch_age.is_zero() && batch_age < LONGEST_BATCH;
         let has_work = expected.max(metrics.local_committed) > metrics.last_applied && !is_busy;
-        // A node that writes a received snapshot applies nothing, but makes progress.
-        let progress = (metrics.last_applied, self.watch.snapshots.writes.finished());
+        // A node that receives a snapshot or a large entry applies nothing, but makes progress.
+        let has_applied_all = metrics.local_committed <= metrics.last_applied;
+        let received = has_applied_all.then(|| self.watch.links.slow_frames().steps_received());
+        let written = self.watch.snapshots.writes.finished();
+        let progress = (metrics.last_applied, written, received);
         let stall = self.apply.check(has_work, progress, INTERVAL);
         gauge!(names::APPLY_STALL_SECONDS).set(stall);
         stall >= self.timing.replication_timeout
     }
 
-    /// Returns whether this node leads with a quorum, and has stalled in committing its entries.
-    fn check_commits(&mut self, status: &Status, leads: bool) -> bool {
+    /// Returns whether this node leads with a quorum, and has stalled in committing its entries. While a large entry is
+    /// on its way to a voter, it has not: the next leader would have to send it again.
+    fn check_commits(&mut self, metrics: &Metrics, status: &Status, leads: bool) -> bool {
         let own = &status.progress;
         let has_work = leads && own.last_log_index > own.committed_index;
         let progress = (own.term, own.committed_index);
         let stall = self.commit.check(has_work, progress, INTERVAL);
         gauge!(names::COMMIT_STALL_SECONDS).set(stall);
-        stall >= self.timing.replication_timeout
+        let voters = status.membership.voters.iter().flatten();
+        let needed = voters.filter(|node| stored_index(metrics, **node) <= own.committed_index);
+        let steps = needed.map(|node| self.watch.links.slow_frames().steps_sent_to(*node));
+        let unmoved = self.slow_frames.check(has_work, steps.sum(), INTERVAL);
+        stall.min(unmoved) >= self.timing.replication_timeout
     }
 
     /// On the leader, returns what it sees of each member.
@@ -148,6 +166,7 @@ impl<'a> Checks<'a> {
         let mut stalls = std::mem::take(&mut self.members);
         let reported_members = std::mem::take(&mut self.reported_members);
         let mut members = Vec::new();
+        self.voter_catches_up = false;
         for member in status.members.iter().filter(|_| own.role == Role::Leader) {
             let node = member.node;
             let stored_index = stored_index(metrics, node);
@@ -157,6 +176,9 @@ impl<'a> Checks<'a> {
             self.members.insert(node, stall);
             let has_stalled = lasted >= self.watch.timing.for_member(node).replication_timeout;
             let report = view.reports.get(&node).filter(|_| node != status.node);
+            self.voter_catches_up |= stored_index < own.committed_index
+                && !has_stalled
+                && status.membership.goal().contains(&node);
             let sickness = report.and_then(|report| report.progress.health.sickness());
             if let Some(sickness) = sickness {
                 self.reported_members.insert(node);
@@ -178,7 +200,7 @@ impl<'a> Checks<'a> {
 }
 
 /// Writes one line when a sickness begins, and one when the last has ended.
-fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore) {
+fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore, voter_catches_up: bool) {
     let before = &status.progress.health;
     if now.log_hangs && !before.log_hangs {
         tracing::error!(
@@ -193,10 +215,14 @@ fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore) {
         );
     }
     if now.commits_nothing && !before.commits_nothing && !now.log_hangs {
-        tracing::error!(
-            "this leader commits nothing, although a quorum acknowledges its heartbeats; check whether the network \
-             drops large packets (MTU), and the disks of the other nodes"
-        );
+        if voter_catches_up {
+            tracing::warn!("this leader commits nothing until a voter that lags has caught up");
+        } else {
+            tracing::error!(
+                "this leader commits nothing, although a quorum acknowledges its heartbeats; check whether the \
+                 network drops large packets (MTU), and the disks of the other nodes"
+            );
+        }
     }
     if now.is_stuck && !before.is_stuck && !now.log_hangs {
         if !snapshots.restoring.is_empty() {

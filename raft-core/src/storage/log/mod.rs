@@ -63,6 +63,7 @@ use crate::types::format::HasFormat;
 use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 pub(crate) use recovery::{DATABASE, Examined, MARK, check_snapshot, examine, with_remedy};
 use tail::Tail;
+pub(crate) use tail::size as entry_size;
 use wal_extension::WalExtension;
 pub(crate) use writer::Backlog;
 use writer::{Job, Writer};

@@ -13,7 +13,7 @@ use crate::types::Entry;
 const MAX_TAIL_BYTES: usize = 16 << 20;
 
 /// The approximate size of an entry, in memory or in a network frame.
-pub(super) fn size(entry: &Entry) -> usize {
+pub(crate) fn size(entry: &Entry) -> usize {
     64 + match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.command.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 256,

@@ -646,9 +646,7 @@ fn describe_trouble(member: &MemberView, facts: &NodeFacts) -> Option<String> {
         Some(MemberSickness::DropsLargePackets) => {
             "has a network link that drops large packets: check its MTU"
         }
-        Some(MemberSickness::CommitsNothing) => {
-            "is the leader, but commits nothing: check whether the network drops large packets"
-        }
+        Some(MemberSickness::CommitsNothing) => "is the leader, but commits nothing: see its log",
         Some(MemberSickness::Behind) => {
             "lags behind the leader's log: unless it is catching up, check its disk and network"
         }
