@@ -13,10 +13,15 @@ use std::{mem, thread};
 
 use raft_core::SnapshotWriter;
 use raft_core::disk::{Batch, DiskError, DiskStateMachine};
-use rocksdb::{DB, IteratorMode, Options, PrefixRange, ReadOptions, Snapshot, WriteBatch};
+use rocksdb::{
+    ColumnFamily, DB, IteratorMode, LogLevel, Options, PrefixRange, ReadOptions, Snapshot,
+    WriteBatch,
+};
 
 use super::commands::{Command, Outcome};
 
+/// Each call names the column family, because a call without `_cf` uses the default one, whatever this name is.
+const FAMILY: &str = "default";
 const ITEM: &[u8] = b"i";
 const PART: &[u8] = b"c";
 /// `restore` writes the rows in batches of this size, and a copy passes through a buffer of this size.
@@ -33,12 +38,19 @@ impl Store {
 
     pub fn open_with(mut options: Options, directory: &Path) -> Result<Self, DiskError> {
         options.create_if_missing(true);
-        let db = Arc::new(DB::open(&options, directory)?);
+        options.create_missing_column_families(true);
+        // RocksDB writes its own messages to a file on the same disk. If that is full, a build with assertions, such as
+        // Debian's, aborts the process instead of returning the error.
+        options.set_log_level(LogLevel::Fatal);
+        let families = [(FAMILY, options.clone())];
+        let db = Arc::new(DB::open_cf_with_opts(&options, directory, families)?);
         Ok(Self { db })
     }
 
     pub fn value(&self, key: &str) -> Result<Option<String>, DiskError> {
-        let value = self.db.get([ITEM, key.as_bytes()].concat())?;
+        let value = self
+            .db
+            .get_cf(family(&self.db)?, [ITEM, key.as_bytes()].concat())?;
         Ok(value.map(String::from_utf8).transpose()?)
     }
 
@@ -60,12 +72,12 @@ impl Store {
             };
             Ok(Outcome::Done)
         })?;
-        let mut changes = WriteBatch::default();
+        let (family, mut changes) = (family(&self.db)?, WriteBatch::default());
         for (key, value) in changed {
-            changes.put([ITEM, key.as_bytes()].concat(), value);
+            changes.put_cf(family, [ITEM, key.as_bytes()].concat(), value);
         }
         for (number, bytes) in checkpoint {
-            changes.put([PART, &number.to_be_bytes()].concat(), bytes);
+            changes.put_cf(family, [PART, &number.to_be_bytes()].concat(), bytes);
         }
         Ok(changes)
     }
@@ -80,13 +92,15 @@ impl DiskStateMachine for Store {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        Ok(self.db.flush()?)
+        Ok(self.db.flush_cf(family(&self.db)?)?)
     }
 
     fn checkpoint(&self) -> Result<Vec<Vec<u8>>, DiskError> {
         let mut options = ReadOptions::default();
         options.set_iterate_range(PrefixRange(PART));
-        let rows = self.db.iterator_opt(IteratorMode::Start, options);
+        let rows = self
+            .db
+            .iterator_cf_opt(family(&self.db)?, options, IteratorMode::Start);
         rows.map(|row| Ok(row?.1.into())).collect()
     }
 
@@ -97,7 +111,7 @@ impl DiskStateMachine for Store {
         let reader = thread::spawn(move || {
             let snapshot = db.snapshot();
             frozen.send(())?;
-            write_rows(&snapshot, pipe)
+            write_rows(&snapshot, family(&db)?, pipe)
         });
         is_frozen.recv()?;
         Ok(Box::new(move |out| {
@@ -109,25 +123,38 @@ impl DiskStateMachine for Store {
 
     fn restore(snapshot: &mut dyn Read, directory: &Path) -> Result<(), DiskError> {
         let db = Self::open(directory)?.db;
+        let family = family(&db)?;
         let (mut snapshot, mut rows) = (BufReader::new(snapshot), WriteBatch::default());
         while !snapshot.fill_buf()?.is_empty() {
-            rows.put(read_field(&mut snapshot)?, read_field(&mut snapshot)?);
+            rows.put_cf(
+                family,
+                read_field(&mut snapshot)?,
+                read_field(&mut snapshot)?,
+            );
             if rows.size_in_bytes() >= BUFFER_BYTES {
                 db.write_without_wal(mem::take(&mut rows))?;
             }
         }
         db.write_without_wal(rows)?;
-        Ok(db.flush()?)
+        Ok(db.flush_cf(family)?)
     }
 }
 
+fn family(db: &DB) -> Result<&ColumnFamily, DiskError> {
+    Ok(db.cf_handle(FAMILY).ok_or("the column family is missing")?)
+}
+
 /// Writes each key and each value after its length.
-fn write_rows(snapshot: &Snapshot<'_>, out: impl Write) -> Result<(), DiskError> {
+fn write_rows(
+    snapshot: &Snapshot<'_>,
+    family: &ColumnFamily,
+    out: impl Write,
+) -> Result<(), DiskError> {
     let mut options = ReadOptions::default();
     // A copy must not push the rows that clients read out of the cache.
     options.fill_cache(false);
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
-    for row in snapshot.iterator_opt(IteratorMode::Start, options) {
+    for row in snapshot.iterator_cf_opt(family, options, IteratorMode::Start) {
         let (key, value) = row?;
         for field in [key, value] {
             out.write_all(&u32::try_from(field.len())?.to_le_bytes())?;
