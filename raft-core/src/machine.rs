@@ -8,6 +8,7 @@ mod erased;
 mod failure;
 mod skipped_fields;
 mod snapshot_errors;
+mod unread_bytes;
 
 use std::error::Error;
 use std::fmt::Display;
@@ -24,6 +25,7 @@ pub(crate) use self::erased::{
 pub use self::failure::MachineFailure;
 pub(crate) use self::failure::catch_panic;
 pub(crate) use self::snapshot_errors::{freeze_machine, guard_writer, restore_machine};
+pub(crate) use self::unread_bytes::read_completely;
 use crate::types::FIRST_COMMAND_VERSION;
 
 /// A command's position in the log, and the stamp that the leader gave to its entry.
@@ -215,7 +217,8 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 
     /// Builds the machine that `snapshot` describes. `self` is the machine that will be replaced: copy from it whatever
     /// is not part of the state, such as channels. Reads of `self` continue until the new machine replaces it. Fails if
-    /// the bytes are not a snapshot of this machine. The node then stops with [`MachineFailure::Restore`].
+    /// the bytes are not a snapshot of this machine. The node then stops with [`MachineFailure::Restore`], as it does if
+    /// this leaves bytes unread. Any read may be short.
     ///
     /// It must read the snapshots of all earlier builds that may have written one, or a backup.
     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self>;

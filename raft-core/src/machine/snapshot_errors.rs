@@ -5,14 +5,14 @@
 use std::io::{self, ErrorKind, Read, Write};
 
 use super::failure::{MachineFailure, catch_panic};
-use super::{SnapshotWriter, StateMachine};
+use super::{SnapshotWriter, StateMachine, read_completely};
 
 /// Calls [`StateMachine::restore`] with a snapshot whose checksum is right.
 pub(crate) fn restore_machine<M: StateMachine>(
     replaced: &M,
     snapshot: &mut dyn Read,
 ) -> io::Result<M> {
-    let restore = |file: &mut Watched<_>| replaced.restore(file);
+    let restore = |file: &mut Watched<_>| read_completely(file, |file| replaced.restore(file));
     blame(snapshot, "restore", MachineFailure::Restore, restore)
 }
 

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::violation::{Cause, Violation, catch, check};
-use crate::machine::{EntryContext, SnapshotWriter, StateMachine, encode_readable};
+use crate::machine::{
+    EntryContext, SnapshotWriter, StateMachine, encode_readable, read_completely,
+};
 use crate::node::MAX_COMMAND_BYTES;
 use crate::types::NodeId;
 use crate::types::encoding_errors::describe_decoding_error;
@@ -150,7 +152,7 @@ pub(super) fn snapshot<M: StateMachine>(machine: &M) -> Result<Vec<u8>, Violatio
 
 pub(super) fn restore<M: StateMachine>(replaced: &M, mut snapshot: &[u8]) -> Result<M, Violation> {
     check(Cause::Snapshot, "`restore`", || {
-        replaced.restore(&mut snapshot)
+        read_completely(&mut snapshot, |snapshot| replaced.restore(snapshot))
     })
 }
 

@@ -1,7 +1,7 @@
 //! Intact snapshots that the state machine cannot read.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
 use raft_core::{
     DataFault, EntryContext, MachineError, MachineFailure, NodeFailure, SnapshotWriter, Start,
@@ -108,4 +108,60 @@ async fn damaged_snapshot_is_not_blamed_on_restore() {
         matches!(error.data_fault(), Some(DataFault::Damaged(_))),
         "{error}"
     );
+}
+
+/// Writes one number a line. Only the corrected build reads more than the first two.
+#[derive(Default)]
+struct Lines<const IS_CORRECTED: bool>(Vec<u64>);
+
+impl<const IS_CORRECTED: bool> StateMachine for Lines<IS_CORRECTED> {
+    type Command = u64;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, number: u64) -> Result<(), MachineError> {
+        self.0.push(number);
+        Ok(())
+    }
+
+    fn freeze(&self) -> SnapshotWriter {
+        let numbers = self.0.clone();
+        Box::new(move |out| numbers.iter().try_for_each(|it| writeln!(out, "{it}")))
+    }
+
+    fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
+        let lines = BufReader::new(snapshot).lines();
+        let lines = lines.take(if IS_CORRECTED { usize::MAX } else { 2 });
+        let numbers = lines.map(|line| line?.parse().map_err(io::Error::other));
+        numbers.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_that_leaves_bytes_unread_is_rejected_for_every_kind_of_snapshot() {
+    let assert_unread = |error: &dyn std::fmt::Display| {
+        assert!(error.to_string().contains("snapshot unread"), "{error}");
+    };
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<Lines<false>>().await;
+    for number in 0..100 {
+        node.propose(&number, deadline()).await.unwrap();
+    }
+    take_snapshot(&node).await;
+    wait_for("a purge", || node.status().progress.purged_index.is_some()).await;
+
+    let backup = tempfile::NamedTempFile::new().unwrap();
+    let out = File::create(backup.path()).unwrap();
+    node.backup(out, 0, deadline()).await.unwrap();
+    assert_unread(&verify_backup(backup.path(), &Lines::<false>::default()).unwrap_err());
+
+    let follower = Place::new("n1", Start::Join(vec![place.address()]));
+    match follower.try_start::<Lines<false>>().await {
+        Ok(joined) => assert_unread(&in_time(joined.wait_for_failure()).await),
+        Err(error) => assert_unread(&error),
+    }
+    stop(node).await;
+
+    assert_unread(&place.try_start::<Lines<false>>().await.err().unwrap());
+    let node = place.start::<Lines<true>>().await;
+    assert_eq!(node.read(|lines| lines.0.len()), 100);
 }
