@@ -183,7 +183,7 @@ impl Applier {
         let applied_bytes = self.applied_bytes.clone();
         Arc::new(move || match &machine {
             _ if !snapshots.in_progress.is_empty() => Ok(None),
-            Machine::OnDisk(store) => store.bytes().map(Some),
+            Machine::OnDisk(store) => store.copy_bytes().map(Some),
             Machine::InMemory(_) => {
                 let parts = [&snapshots.expected_bytes, &applied_bytes];
                 Ok(Some(

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::corrupt_data;
@@ -85,12 +86,12 @@ pub(super) fn walk(
     }
 }
 
-/// The size of all files in `path`. Blocking.
+/// The size of all files in `path`, without their holes. Blocking.
 pub(super) fn bytes(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     walk(path, &mut |_, metadata| {
         bytes += if metadata.is_file() {
-            metadata.len()
+            metadata.len().min(512 * metadata.blocks())
         } else {
             0
         };

@@ -11,6 +11,7 @@ mod batch;
 #[cfg(feature = "simulation")]
 mod check;
 mod checkpoint;
+mod copy_size;
 mod directory;
 mod node;
 mod offline;
@@ -82,7 +83,7 @@ pub trait DiskStateMachine: Send + Sync + Sized + 'static {
     /// This need not be atomic or durable: the node syncs the files and opens them, and only then deletes the old ones.
     ///
     /// `snapshot` may still be arriving from the leader. If it is interrupted or corrupt, a read fails before its end, and
-    /// the node discards the directory.
+    /// the node discards the directory. Any read may be short. Leaving bytes unread counts as a failure.
     ///
     /// It must read the snapshots of all earlier builds that may have written one, or a backup.
     fn restore(snapshot: &mut dyn Read, directory: &Path) -> Result<(), DiskError>;

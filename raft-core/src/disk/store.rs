@@ -11,7 +11,9 @@ use bytes::Bytes;
 use openraft::{EntryPayload, LogIdOptionExt};
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
+use tokio_util::sync::CancellationToken;
 
+use super::copy_size::CopySize;
 use super::directory::{self, STATE};
 use super::opened::{Opened, Origin};
 use super::{DiskError, DiskStateMachine, received};
@@ -39,6 +41,8 @@ pub(super) struct Store<M> {
     pub readable: Arc<RwLock<Option<Arc<M>>>>,
     synced: Mutex<SnapshotMeta>,
     is_comparable: AtomicBool,
+    /// The last measurement, if it was completed.
+    copy_size: Mutex<Option<CopySize>>,
     /// A batch or a read can outlive its node, and must keep the next node from the files. This is the last field, so that
     /// the machine is closed first.
     lock: OnceLock<File>,
@@ -54,6 +58,7 @@ impl<M: DiskStateMachine> Store<M> {
             readable: Arc::default(),
             synced: Mutex::default(),
             is_comparable: AtomicBool::default(),
+            copy_size: Mutex::default(),
             lock: OnceLock::new(),
         }
     }
@@ -240,6 +245,7 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         let (mut slot, mut readable) = (self.opened.lock(), self.readable.blocking_write());
         let node = slot.take().ok_or_else(has_failed)?.ledger.node;
         *readable = None;
+        *self.copy_size.lock() = None;
         let copy = (copy.position, Origin::Leader);
         let opened = Opened::adopt(&self.open, files.path().to_owned(), node, copy)?;
         files.complete()?;
@@ -250,7 +256,23 @@ impl<M: DiskStateMachine> ErasedStore for Store<M> {
         Ok(())
     }
 
-    fn bytes(&self) -> io::Result<u64> {
+    fn file_bytes(&self) -> io::Result<u64> {
         directory::bytes(&self.state)
+    }
+
+    fn copy_bytes(&self) -> io::Result<u64> {
+        let (file_bytes, measured) = (self.file_bytes()?, *self.copy_size.lock());
+        Ok(measured.map_or(file_bytes, |size| size.estimate(file_bytes)))
+    }
+
+    fn measure_copy(&self, floor_bytes: u64, cancelled: &CancellationToken) -> io::Result<()> {
+        let snapshots = self.snapshots.get().ok_or_else(has_failed)?;
+        let _in_progress = snapshots.in_progress.begin();
+        // A copy from the leader needs the space more.
+        let is_wanted = || !cancelled.is_cancelled() && snapshots.restoring.is_empty();
+        let (frozen, _) = self.freeze()?;
+        let measured = CopySize::measure::<M>(&self.state, frozen, floor_bytes, &is_wanted);
+        *self.copy_size.lock() = measured.as_ref().ok().copied().flatten();
+        measured.map(drop)
     }
 }

@@ -43,7 +43,7 @@ impl Chunks {
 
     pub async fn of_machine(store: Arc<dyn ErasedStore>) -> io::Result<Self> {
         let measured = store.clone();
-        let total_bytes = blocking(move || measured.bytes()).await?;
+        let total_bytes = blocking(move || measured.copy_bytes()).await?;
         let copy = async {
             let (chunks, received) = mpsc::channel(1);
             // This ends with the copy, or at its first write after the stream was dropped.

@@ -129,6 +129,7 @@ impl Tasks {
                     config.data_directory,
                     config.free_space_floor_bytes,
                     self.snapshot_estimate,
+                    self.store.clone(),
                 ),
             ),
             // Exports the node's state as metrics, and logs its changes.

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
 
 use super::log::LogStore;
 use super::partial_directory::PartialDirectory;
@@ -47,5 +48,10 @@ pub(crate) trait ErasedStore: AnyMachine {
     /// Replaces the state by `copy`, atomically and durably.
     fn install(&self, copy: RestoredCopy) -> io::Result<()>;
     /// The size of the machine's files.
-    fn bytes(&self) -> io::Result<u64>;
+    fn file_bytes(&self) -> io::Result<u64>;
+    /// The space that a restored copy takes: that of the machine's files, unless `measure_copy` has found less.
+    fn copy_bytes(&self) -> io::Result<u64>;
+    /// Restores a copy beside the machine's files, notes its size, and deletes it. Gives up if less than `floor_bytes` are
+    /// free, or if `cancelled` is.
+    fn measure_copy(&self, floor_bytes: u64, cancelled: &CancellationToken) -> io::Result<()>;
 }

@@ -13,6 +13,7 @@ mod restarts;
 mod rocksdb_power_cuts;
 #[path = "../../../examples/rocksdb/store.rs"]
 mod rocksdb_store;
+mod space;
 #[path = "../../../examples/sqlite/store.rs"]
 mod store;
 mod victim;
