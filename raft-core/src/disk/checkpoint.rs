@@ -136,7 +136,7 @@ impl Ledger {
         if !parts.is_empty() && expected_sum != [ledger.sum_of_slots] {
             return Err(corrupt_data(
                 "the parts of the state machine's checkpoint do not belong together: it must store all parts of a batch \
-                 in one transaction, each in place of the earlier part with that number",
+                 in one transaction, each in place of the earlier part with that number, and keep the other parts",
             ));
         }
         ledger.sessions = SessionTable::tracking_changes(sessions);

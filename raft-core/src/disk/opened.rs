@@ -8,7 +8,7 @@ use super::batch::Batch;
 use super::checkpoint::Ledger;
 use super::{DiskError, DiskStateMachine, directory};
 use crate::error::{corrupt_data, with_context};
-use crate::machine::{MachineFailure, SnapshotWriter, catch_panic, guard_writer};
+use crate::machine::{MachineFailure, SnapshotWriter, catch_panic, guard_writer, read_completely};
 use crate::storage::durable_fs;
 use crate::storage::erased_store::Responses;
 use crate::storage::position::Position;
@@ -21,7 +21,7 @@ pub(super) type Open<'a, M> = &'a dyn Fn(&Path) -> Result<M, DiskError>;
 pub(super) struct Opened<M> {
     pub machine: Arc<M>,
     pub ledger: Ledger,
-    directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// Where a snapshot comes from.
@@ -45,7 +45,7 @@ fn call<T>(method: &'static str, work: impl FnOnce() -> Result<T, DiskError>) ->
     }
 }
 
-fn read_ledger<M: DiskStateMachine>(machine: &M) -> io::Result<Option<Ledger>> {
+pub(super) fn read_ledger<M: DiskStateMachine>(machine: &M) -> io::Result<Option<Ledger>> {
     let ledger = Ledger::from_parts(&call("checkpoint", || machine.checkpoint())?)?;
     if let Some(ledger) = &ledger {
         MachineFailure::check_version(ledger.position.command_version, M::COMMAND_VERSION)?;
@@ -155,7 +155,7 @@ impl<M: DiskStateMachine> Opened<M> {
 
     /// Makes the state durable, and checks that a restart would continue at its position.
     pub fn sync(&self) -> io::Result<()> {
-        call("sync", || self.machine.sync())?;
+        self.sync_machine()?;
         durable_fs::sync(&self.directory)?;
         let stored = read_ledger(&*self.machine)?.map(|ledger| (ledger.node, ledger.position));
         if stored != Some((self.ledger.node, self.ledger.position.clone())) {
@@ -167,6 +167,10 @@ impl<M: DiskStateMachine> Opened<M> {
             return Err(failure("checkpoint", why));
         }
         Ok(())
+    }
+
+    pub fn sync_machine(&self) -> io::Result<()> {
+        call("sync", || self.machine.sync())
     }
 
     pub fn freeze(&self) -> io::Result<SnapshotWriter> {
@@ -194,7 +198,8 @@ pub(super) fn restore_files<M: DiskStateMachine>(
     directory: &Path,
     snapshot: &mut dyn Read,
 ) -> io::Result<()> {
-    call("restore", || M::restore(snapshot, directory))?;
+    let restore = |snapshot: &mut dyn Read| M::restore(snapshot, directory);
+    call("restore", || read_completely(snapshot, restore))?;
     directory::sync_all(directory)
 }
 

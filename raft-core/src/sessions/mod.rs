@@ -17,7 +17,7 @@ use std::time::Instant;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-#[cfg(test)]
+#[cfg(any(test, feature = "simulation"))]
 pub(crate) use self::machine::Action;
 pub(crate) use self::machine::DEFAULT_LIMIT;
 pub use self::machine::{SessionCommand, SessionResponse, Sessions};

@@ -113,7 +113,7 @@ impl<const VERSION: u32> DiskStateMachine for Machine<VERSION> {
         let checkpoint = batch.apply_each(|_, command| self.execute(&transaction, command))?;
         let store = match self.switches.mistake {
             Mistake::StoresOnlyFirstCheckpoint => {
-                "INSERT OR IGNORE INTO raft_checkpoint VALUES (?1, ?2)"
+                "INSERT INTO raft_checkpoint SELECT ?1, ?2 WHERE NOT EXISTS (SELECT 1 FROM raft_checkpoint)"
             }
             _ => "REPLACE INTO raft_checkpoint VALUES (?1, ?2)",
         };

@@ -8,6 +8,7 @@ mod copies;
 mod machine;
 mod power_cuts;
 mod real_time;
+mod redb_store;
 mod replication;
 mod restarts;
 mod rocksdb_power_cuts;
@@ -16,6 +17,7 @@ mod rocksdb_store;
 mod space;
 #[path = "../../../examples/sqlite/store.rs"]
 mod store;
+mod unread_copies;
 mod victim;
 mod waiting;
 
