@@ -62,7 +62,7 @@
 /// 3. On the leader, [`consensus::leader_proposer`] passes the waiting commands to openraft as one entry. The entry gets one
 ///    *stamp* from the [`Stamper`], such as the time, so that the state machine needs no clock.
 /// 4. openraft appends the entry to [`storage::log`], and sends it to the followers through [`network::raft_network`] at the
-///    same time. On each node, one thread writes all queued entries with a single sync.
+///    same time, as fast as each link allows. On each node, one thread writes all queued entries with a single sync.
 /// 5. When a majority has synced the entry, it is committed. On every node, [`consensus::apply`] passes its commands to
 ///    [`StateMachine::apply`].
 /// 6. The node that made the proposal finds the id in [`consensus::pending`], and returns the response of its own state machine.
@@ -195,7 +195,7 @@ mod timing;
 mod trace;
 mod types;
 
-pub use cluster::backup::{BackupInfo, Restored, restore, verify_backup};
+pub use cluster::backup::{BackupInfo, Restored, import, restore, verify_backup};
 pub use cluster::bootstrap::{Bootstrapped, bootstrap_alone};
 pub use cluster::comparisons::StateComparison;
 pub use cluster::survivor::back_up_directory;

@@ -170,7 +170,7 @@ pub fn restore<M: StateMachine>(
     write_directory(
         directory,
         cluster,
-        &info,
+        info.members.iter().map(|(_, member)| member),
         entry.index,
         M::COMMAND_VERSION,
         freeze_machine(&state),
@@ -181,16 +181,43 @@ pub fn restore<M: StateMachine>(
     })
 }
 
-pub(crate) fn write_directory(
+/// Creates a data directory from a state that no cluster has, such as one that your program has loaded from its old storage.
+/// The node that starts there is the only member of a **new** cluster, which other nodes can join. Blocking.
+///
+/// The log continues after `last_index`. If the state or its clients have kept an [`EntryContext::index`], for example as an
+/// id, pass at least the highest. Otherwise pass 0.
+///
+/// # Errors
+/// [`StartError::Configuration`] if the directory is not empty.
+pub fn import<M: StateMachine>(
+    state: &M,
+    last_index: u64,
+    directory: &Path,
+) -> Result<ClusterId, StartError> {
+    let (cluster, index) = (ClusterId(rand::random()), imported_index(last_index)?);
+    let state = freeze_machine(state);
+    write_directory(directory, cluster, [], index, M::COMMAND_VERSION, state)?;
+    Ok(cluster)
+}
+
+/// Leaves half of all indexes to the new cluster.
+pub(crate) fn imported_index(last_index: u64) -> Result<u64, StartError> {
+    let why = || StartError::Configuration(format!("the last index {last_index} is too high"));
+    (last_index < u64::MAX / 2)
+        .then(|| last_index + 1)
+        .ok_or_else(why)
+}
+
+/// The new node stops if it finds another cluster at an address of `old_members`.
+pub(crate) fn write_directory<'a>(
     directory: &Path,
     cluster: ClusterId,
-    backup: &BackupInfo,
+    old_members: impl IntoIterator<Item = &'a Member>,
     index: u64,
     command_version: u32,
     state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), StartError> {
-    let members = backup.members.iter();
-    let addresses: Vec<_> = members.map(|(_, it)| it.peer_address.as_str()).collect();
+    let addresses = Vec::from_iter(old_members.into_iter().map(|it| it.peer_address.as_str()));
     DataDirectory::create_restored(directory, cluster, &addresses, |folder, node| {
         let last = Some(LogId::new(0.into(), index));
         // Name and addresses are unknown until the node starts.

@@ -89,6 +89,8 @@ pub(super) struct Ledger {
     /// By the number of the slot.
     checksums: BTreeMap<u32, u32>,
     sum_of_slots: u32,
+    /// The slots that the next checkpoint has to include.
+    unstored: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Ledger {
@@ -102,7 +104,27 @@ impl Ledger {
             empty_slots: Vec::new(),
             checksums: BTreeMap::new(),
             sum_of_slots: 0,
+            unstored: BTreeMap::new(),
         }
+    }
+
+    /// Returns a ledger without sessions, whose first checkpoint replaces all these unusable parts. It keeps their position,
+    /// if that is readable.
+    pub fn overwriting(node: NodeId, parts: &[Vec<u8>]) -> io::Result<Self> {
+        let mut ledger = Self::new(node);
+        // Slots are numbered without gaps, which gives the numbers of those that are unreadable.
+        let mut last_slot = u32::try_from(parts.len()).map_err(io::Error::other)?;
+        for (part, _) in parts.iter().filter_map(|part| Part::decode(part).ok()) {
+            match part {
+                Part::Head { position, .. } => ledger.position = position,
+                Part::Slot { number, .. } => last_slot = last_slot.max(number),
+            }
+        }
+        for number in 1..=last_slot {
+            ledger.set_slot(number, None)?;
+            ledger.empty_slots.push(number);
+        }
+        Ok(ledger)
     }
 
     /// Returns `None` if there are no parts.
@@ -148,19 +170,12 @@ impl Ledger {
         let mut changed = self.sessions.take_changes();
         // Empty the slots first, so that the number of slots stays within the limit of sessions.
         changed.sort_by_key(|(_, session)| session.is_some());
-        let mut parts = BTreeMap::new();
         for (id, session) in changed {
-            let Some(number) = self.assign_slot(id, session.is_some()) else {
-                continue;
-            };
-            let (bytes, checksum) = Part::Slot { number, session }.encode()?;
-            let replaced = self.checksums.insert(number, checksum).unwrap_or(0);
-            self.sum_of_slots = self
-                .sum_of_slots
-                .wrapping_sub(replaced)
-                .wrapping_add(checksum);
-            parts.insert(number, bytes);
+            if let Some(number) = self.assign_slot(id, session.is_some()) {
+                self.set_slot(number, session)?;
+            }
         }
+        let mut parts = std::mem::take(&mut self.unstored);
         let head = Part::Head {
             node: self.node,
             position: self.position.clone(),
@@ -171,6 +186,17 @@ impl Ledger {
             changed: parts.into_iter().collect(),
             crashes: self.crashes,
         }))
+    }
+
+    fn set_slot(&mut self, number: u32, session: Option<(u64, Session)>) -> io::Result<()> {
+        let (bytes, checksum) = Part::Slot { number, session }.encode()?;
+        let replaced = self.checksums.insert(number, checksum).unwrap_or(0);
+        self.sum_of_slots = self
+            .sum_of_slots
+            .wrapping_sub(replaced)
+            .wrapping_add(checksum);
+        self.unstored.insert(number, bytes);
+        Ok(())
     }
 
     /// Returns the slot to write for a session. `None` if the session has ended before it had one.

@@ -13,6 +13,7 @@ mod check;
 mod checkpoint;
 mod copy_size;
 mod directory;
+mod import;
 mod node;
 mod offline;
 mod opened;
@@ -30,6 +31,7 @@ pub use self::batch::Batch;
 #[cfg(feature = "simulation")]
 pub use self::check::check_machine;
 pub use self::checkpoint::Checkpoint;
+pub use self::import::import;
 pub use self::node::DiskNode;
 pub use self::offline::{back_up_directory, restore, verify, verify_backup};
 use crate::machine::{EntryContext, Priority, SnapshotWriter};

@@ -33,7 +33,8 @@ pub fn restore<M: DiskStateMachine>(
     let index = backup::next_index(backup, &info)?;
     let copy = |out: &mut dyn Write| io::copy(&mut state, out).map(drop);
     let cluster = ClusterId(rand::random());
-    backup::write_directory(directory, cluster, &info, index, M::COMMAND_VERSION, copy)?;
+    let members = info.members.iter().map(|(_, member)| member);
+    backup::write_directory(directory, cluster, members, index, M::COMMAND_VERSION, copy)?;
     Ok(Restored {
         cluster,
         backup: info,

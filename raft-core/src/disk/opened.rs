@@ -131,7 +131,20 @@ impl<M: DiskStateMachine> Opened<M> {
         Self::new(machine, ledger, directory).store_checkpoint()
     }
 
-    fn store_checkpoint(mut self) -> io::Result<Self> {
+    /// Opens files without reading their checkpoint. The ledger is that of a new machine.
+    pub fn without_checkpoint(open: Open<'_, M>, directory: &Path) -> io::Result<Self> {
+        let (machine, ledger) = (
+            call("open", || open(directory))?,
+            Ledger::new(NodeId::default()),
+        );
+        Ok(Self::new(machine, ledger, directory.to_owned()))
+    }
+
+    pub fn checkpoint_parts(&self) -> io::Result<Vec<Vec<u8>>> {
+        call("checkpoint", || self.machine.checkpoint())
+    }
+
+    pub fn store_checkpoint(mut self) -> io::Result<Self> {
         self.apply(&[])?;
         self.sync()?;
         Ok(self)

@@ -9,6 +9,7 @@ mod command_versions;
 mod defaults;
 mod disk;
 mod ids;
+mod imports;
 mod leadership;
 mod place;
 mod retry;

@@ -5,6 +5,7 @@ mod check;
 #[path = "../../../examples/sqlite/commands.rs"]
 mod commands;
 mod copies;
+mod imports;
 mod machine;
 mod power_cuts;
 mod real_time;
