@@ -154,7 +154,6 @@ test-internals: programs
 	cargo test $(cargo_options) --no-fail-fast --doc
 	cargo test $(cargo_options) --no-fail-fast --example=fenced_file --example=test_your_code
 	$(test_programs) -- $(long_simulations)
-	$(test_programs) -- --ignored examples::each_directory
 	"$$(scripts/python-client-env python3 $$(cat tests/console/requirements.txt))" -B -m pytest -q -p no:cacheprovider tests/summary
 	python3 -B tests/compatibility/test_check_interfaces.py
 

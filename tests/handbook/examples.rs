@@ -27,7 +27,7 @@ fn examples() -> PathBuf {
 }
 
 #[test]
-#[ignore = "it needs the registry: `make test-internals` runs it"]
+#[ignore = "it compiles for minutes: the campaign `examples` runs it"]
 fn each_directory_compiles_when_copied() {
     let folder = tempfile::tempdir().unwrap();
     symlink(root(), folder.path().join("palisade-source")).unwrap();
