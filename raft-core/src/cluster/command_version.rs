@@ -123,7 +123,8 @@ impl MembershipCoordinator {
             let (term, _changing) = coordinator.confirm(version).await?;
             let is_raised = version <= coordinator.command_version()
                 || coordinator.commit_version(version, term).await;
-            is_raised.then_some(()).ok_or(MembershipError::NoLeader)
+            // The next leader can still commit the entry.
+            is_raised.then_some(()).ok_or(MembershipError::Unknown)
         });
         match timeout_at(deadline, raising).await {
             Ok(Ok(raised)) => raised,
