@@ -13,6 +13,7 @@ use crate::cluster::backup::{imported_index, write_directory};
 use crate::error::with_context;
 use crate::failure::StartError;
 use crate::storage::directory_lock::lock_shared;
+use crate::storage::partial_directory;
 use crate::types::{ClusterId, NodeId};
 
 /// Creates a data directory from the directory `files`, like [`crate::import`]. Use it for a database that was never
@@ -37,7 +38,17 @@ pub fn import<M: DiskStateMachine>(
     if !real_path.is_dir() {
         return Err(reject("is a file; name the directory that contains it"));
     }
-    let state = real_path.parent().filter(|parent| parent.ends_with(STATE));
+    if partial_directory::is_partial(&real_path)? {
+        return Err(reject(
+            "has only a part of a copy that the node was receiving; import the directory beside it that has a lower index",
+        ));
+    }
+    // `state` itself may be a symbolic link.
+    let given_path = std::path::absolute(files)?;
+    let mut parents = [&given_path, &real_path]
+        .into_iter()
+        .filter_map(|it| it.parent());
+    let state = parents.find(|parent| parent.ends_with(STATE));
     let lock_of_node = state.map(lock_shared).transpose()?.flatten();
 
     let scratch = TempDir::new()?;

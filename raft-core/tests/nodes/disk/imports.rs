@@ -108,11 +108,21 @@ async fn wrong_paths_are_rejected_and_create_no_empty_cluster() {
         misnamed.path().join("old.db"),
     )
     .unwrap();
+    let (partial, linked) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    fs::create_dir(partial.path().join("900")).unwrap();
+    fs::write(partial.path().join("900.partial"), "").unwrap();
+    let moved = linked.path().join("elsewhere");
+    fs::create_dir_all(moved.join("0")).unwrap();
+    std::os::unix::fs::symlink(&moved, linked.path().join("state")).unwrap();
+    let lock = fs::File::create(moved.join("lock")).unwrap();
+    lock.lock().unwrap();
     for (source, last_index, words) in [
         (&*files.path().join("missing"), 0, "No such file"),
         (&files.path().join("store.db"), 0, "name the directory"),
         (misnamed.path(), 0, "has no data"),
         (&data.join("state/0"), 0, "in use"),
+        (&linked.path().join("state/0"), 0, "in use"),
+        (&partial.path().join("900"), 0, "only a part"),
         (files.path(), u64::MAX, "too high"),
     ] {
         let error = import(source, last_index).err().unwrap().to_string();
