@@ -1,6 +1,6 @@
 //! Cuts the appends to one follower to the size of its link, and pipelines them.
 
-use futures::{FutureExt, Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, stream};
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
@@ -19,22 +19,27 @@ type AppendReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Cuts each request between its entries, into pieces of about `window_bytes`. The follower stores and applies each piece, so
 /// a broken connection loses little of a slow transfer. openraft accepts any number of replies to a request.
+///
+/// If the follower has not acknowledged where the stream begins, openraft only probes its log. It then sends everything after
+/// the first piece again, so the stream ends with that piece.
 pub(crate) fn split_appends(
     requests: impl Stream<Item = Append> + Send + Unpin + 'static,
     window_bytes: impl Fn() -> u64 + Send + 'static,
+    is_probe: impl FnOnce(&Append) -> bool + Send + 'static,
 ) -> impl Stream<Item = Append> + Send + 'static {
-    let state = (Box::pin(requests.peekable()), None::<Append>, window_bytes);
-    stream::unfold(state, |(mut requests, rest, window_bytes)| async move {
+    let start = Some((requests, None::<Append>, window_bytes, Some(is_probe)));
+    stream::unfold(start, |state| async move {
+        let (mut requests, rest, window_bytes, mut is_probe) = state?;
         let mut piece = match rest {
-            // openraft has a new plan, or has only probed where the follower's log ends. It would send the rest again.
-            Some(_) if matches!(requests.as_mut().peek().now_or_never(), Some(None)) => {
-                return None;
-            }
             Some(rest) => rest,
             None => requests.next().await?,
         };
         let rest = split_off(&mut piece, window_bytes().max(MIN_PIECE_BYTES));
-        Some((piece, (requests, rest, window_bytes)))
+        let ends = is_probe
+            .take()
+            .is_some_and(|it| rest.is_some() && it(&piece));
+        let next = (!ends).then_some((requests, rest, window_bytes, is_probe));
+        Some((piece, next))
     })
 }
 

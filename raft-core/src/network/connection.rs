@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -425,8 +426,8 @@ pub(crate) struct PendingReply {
     calls: Arc<Mutex<Calls>>,
     reply: oneshot::Receiver<Reply>,
     outflow: Option<Arc<Outflow>>,
-    /// Where the request ends in the connection's bytes.
-    end: u64,
+    /// Where the request is in the connection's bytes.
+    bytes: Range<u64>,
 }
 
 impl PendingReply {
@@ -439,7 +440,7 @@ impl PendingReply {
     pub async fn wait_while_moving(mut self, silence: Duration) -> Result<Reply, CallError> {
         let stalled = async {
             if let Some(outflow) = &self.outflow
-                && !outflow.until_received(self.end, silence).await
+                && !outflow.until_received(self.bytes.clone(), silence).await
             {
                 return;
             }
@@ -589,8 +590,8 @@ impl Connection {
             calls.unanswered += 1;
             calls.waiting_since.get_or_insert_with(Instant::now);
         }
-        calls.queued_bytes += frame.len() as u64;
-        let end = calls.queued_bytes;
+        let bytes = calls.queued_bytes..calls.queued_bytes + frame.len() as u64;
+        calls.queued_bytes = bytes.end;
         drop(calls);
         permit.send(frame);
         Ok(PendingReply {
@@ -598,7 +599,7 @@ impl Connection {
             calls: self.calls.clone(),
             reply,
             outflow: self.outflow.clone(),
-            end,
+            bytes,
         })
     }
 

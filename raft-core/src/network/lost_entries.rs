@@ -24,19 +24,24 @@ pub(crate) struct LostEntries {
 }
 
 impl LostEntries {
+    /// Whether `follower` has acknowledged the entry at `index` to the leader of `term`.
+    pub fn has_acknowledged(&self, follower: NodeId, term: u64, index: u64) -> bool {
+        let has_it = |(then, highest): &(u64, u64)| *then == term && index <= *highest;
+        self.acknowledged.lock().get(&follower).is_some_and(has_it)
+    }
+
     /// Looks at a follower's reply to an append that this node has sent as the leader of `term`. Returns whether it
     /// shows a loss. openraft must not get such a reply, because a debug build would panic.
     pub fn observe(&self, follower: NodeId, term: u64, reply: &AppendResult<TypeConfig>) -> bool {
-        let mut acknowledged = self.acknowledged.lock();
         match reply {
             Ok(Some(matching)) => {
+                let mut acknowledged = self.acknowledged.lock();
                 let highest = acknowledged.entry(follower).or_default();
                 *highest = (term, matching.index).max(*highest);
             }
             Err(AppendError::Conflict { log_id, .. }) => {
                 let index = log_id.index;
-                let had_it = |(then, highest): &(u64, u64)| *then == term && index <= *highest;
-                if acknowledged.get(&follower).is_some_and(had_it) {
+                if self.has_acknowledged(follower, term, index) {
                     let loss = Loss {
                         follower,
                         term,

@@ -162,8 +162,12 @@ impl RaftNetworkV2<C> for Network {
             let session = self.session;
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
             let (silence, links) = (self.factory.silence.clone(), self.factory.links.clone());
-            let measured = connection.clone();
-            let input = split_appends(input, move || measured.window_bytes());
+            let (measured, known) = (connection.clone(), lost_entries.clone());
+            let is_probe = move |first: &AppendEntriesRequest<C>| {
+                let (term, before) = (first.vote.leader_id().term, first.prev_log_id);
+                !before.is_some_and(|it| known.has_acknowledged(follower, term, it.index))
+            };
+            let input = split_appends(input, move || measured.window_bytes(), is_probe);
             let replies = pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
                 let term = request.vote.leader_id().term;

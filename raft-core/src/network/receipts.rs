@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,13 +21,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::channel::WriteHalf;
 use super::messages::Reply;
 use super::server::Replies;
-use super::window::{RECEIPT_BYTES, Window};
+use super::window::{RECEIPT_BYTES, RECEIPT_INTERVAL, Window};
 use crate::types::NodeId;
 
-/// The shortest time between two receipts, so that they cost a fast link almost nothing.
-const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
-/// A frame is slow if it is still on its way after this time.
-const SLOW_FRAME: Duration = Duration::from_millis(500);
+/// A frame is slow if it is still arriving this long after its first bytes. That is half the time after which replication has
+/// stalled.
+const SLOW_FRAME: Duration = Duration::from_millis(1_500);
 
 /// Counts each step of a slow frame, such as a large entry on a thin link. That progress shows in no log index.
 ///
@@ -77,19 +77,23 @@ impl Outflow {
         self.receipts.notify_waiters();
     }
 
-    /// Returns when the first `end` bytes of the connection have arrived, except for a rest that causes no receipt.
-    /// Returns `false` if no receipt comes for `silence` before that.
-    pub async fn until_received(&self, end: u64, silence: Duration) -> bool {
-        let began = Instant::now();
+    /// Returns when these bytes of the connection have arrived, except for a rest that causes no receipt. Returns `false`
+    /// if no receipt comes for `silence` before that.
+    pub async fn until_received(&self, frame: Range<u64>, silence: Duration) -> bool {
+        let mut began = None;
         loop {
             let receipt = self.receipts.notified();
-            if self.window.lock().received() + RECEIPT_BYTES > end {
+            let received = self.window.lock().received();
+            if received + RECEIPT_BYTES > frame.end {
                 return true;
+            }
+            if received > frame.start {
+                began.get_or_insert_with(Instant::now);
             }
             if timeout(silence, receipt).await.is_err() {
                 return false;
             }
-            if began.elapsed() >= SLOW_FRAME {
+            if began.is_some_and(|began| began.elapsed() >= SLOW_FRAME) {
                 *self.slow_frames.sent.lock().entry(self.to).or_default() += 1;
             }
         }

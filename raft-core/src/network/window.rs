@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 /// The receiver sends a receipt when it has read at least this many further bytes.
 pub(super) const RECEIPT_BYTES: u64 = 1 << 10;
+/// The shortest time between two receipts, so that they cost a fast link almost nothing.
+pub(super) const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
 /// About what a new TCP connection sends at once.
 const INITIAL_BYTES: u64 = 16 << 10;
 /// A write is at most this part of the window, because TLS delivers it only as a whole.
@@ -105,8 +107,10 @@ impl Window {
         let (Some(write), Some(link)) = (self.writes.front(), &mut self.link) else {
             return;
         };
-        let delay = (now - write.at).max(Duration::from_micros(1));
-        let rate = (self.received - write.received_before) as f64 / delay.as_secs_f64();
+        let delay = now - write.at;
+        // A shorter time says nothing about the bandwidth, because a traffic shaper lets small bursts pass at once.
+        let time = delay.max(RECEIPT_INTERVAL);
+        let rate = (self.received - write.received_before) as f64 / time.as_secs_f64();
         link.round_trip = link.round_trip.min(delay);
         if delay <= horizon(link.round_trip) {
             // A lower rate only shows that there was little to send.
@@ -207,6 +211,14 @@ mod tests {
             assert!(used > 0.85, "{case}");
             assert!(queued < ms(400) + 3 * round_trip, "{case}");
         }
+    }
+
+    #[test]
+    fn small_burst_that_passes_at_once_does_not_open_the_window() {
+        let (mut window, now) = (Window::default(), Instant::now());
+        window.record_write(4_000, now);
+        window.record_receipt(4_000, now + Duration::from_micros(300));
+        assert!(window.bytes() < 2 * INITIAL_BYTES, "{window:?}");
     }
 
     #[test]

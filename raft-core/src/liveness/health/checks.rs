@@ -31,7 +31,7 @@ pub(super) struct Checks<'a> {
     apply: Stall<(Option<LogId>, u64, Option<u64>)>,
     commit: Stall<(u64, Option<u64>)>,
     slow_frames: Stall<u64>,
-    /// On the leader: whether a voter that lags has recently stored entries.
+    /// On the leader: whether a voter that lags has recently stored entries, or is getting a snapshot.
     voter_catches_up: bool,
     members: BTreeMap<NodeId, Stall<(u64, Option<u64>)>>,
     /// The members about whose sickness the log has a line.
@@ -176,8 +176,9 @@ impl<'a> Checks<'a> {
             self.members.insert(node, stall);
             let has_stalled = lasted >= self.watch.timing.for_member(node).replication_timeout;
             let report = view.reports.get(&node).filter(|_| node != status.node);
+            let gets_snapshot = report.is_some() && stored_index < own.purged_index;
             self.voter_catches_up |= stored_index < own.committed_index
-                && !has_stalled
+                && (!has_stalled || gets_snapshot)
                 && status.membership.goal().contains(&node);
             let sickness = report.and_then(|report| report.progress.health.sickness());
             if let Some(sickness) = sickness {
