@@ -30,6 +30,11 @@ pub trait SimulatedHost: Send + Sync {
     /// Waits until the disk can write and sync one batch of the log.
     fn wait_for_disk(&self) -> BoxFuture<'_, ()>;
 
+    /// Waits as long as a machine in memory needs for one entry, beyond the call of its `apply`.
+    fn wait_for_apply(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// The seed of one random choice.
     fn seed(&self) -> u64 {
         rand::random()

@@ -31,6 +31,7 @@ use crate::machine::{
 };
 use crate::metrics::APPLY_SECONDS;
 use crate::runtime::blocking;
+use crate::simulated_host;
 use crate::storage::erased_store::ErasedStore;
 use crate::storage::log::LogStore;
 use crate::storage::position::{Position, Work};
@@ -200,6 +201,9 @@ impl Applier {
         match self.machine.clone() {
             Machine::InMemory(machine) => {
                 while let Some(item) = entries.next().await {
+                    if let Some(host) = simulated_host::current() {
+                        host.wait_for_apply().await;
+                    }
                     let apply = |entry, command: &[u8]| machine.apply(entry, command);
                     let freeze = || machine.freeze_for_comparison();
                     self.apply_entry(item?, Instant::now(), apply, freeze)?;

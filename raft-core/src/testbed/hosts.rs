@@ -1,6 +1,7 @@
 //! The machines on which nodes run, and the loop that lets the clients, the nodes and the network take turns.
 //!
-//! A node starts as in production. Its sockets, its signals and the timing of its disk are simulated. Its files are real.
+//! A node starts as in production. Its sockets, its signals and the timing of its disk and of its state machine are
+//! simulated. Its files are real.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -57,6 +58,8 @@ pub enum Disk {
 pub struct HostState {
     pub wanted: Wanted,
     pub disk: Disk,
+    /// How long the state machine needs for each entry, after the node has replayed its log.
+    pub apply_time: Duration,
     pub has_process: bool,
     /// Whether the address in its settings is routed to another machine, so that it only has outgoing connections.
     pub is_clone: bool,
@@ -232,6 +235,17 @@ impl SimulatedHost for NodeHost {
             sleep(sync).await;
             while disk() == Disk::Hangs {
                 sleep(TICK).await;
+            }
+        })
+    }
+
+    fn wait_for_apply(&self) -> BoxFuture<'_, ()> {
+        let host = self.testbed.host(self.node);
+        let has_started = host.raft.as_ref().is_some_and(|it| it.strong_count() > 0);
+        let apply_time = host.apply_time;
+        Box::pin(async move {
+            if has_started && !apply_time.is_zero() {
+                sleep(apply_time).await;
             }
         })
     }

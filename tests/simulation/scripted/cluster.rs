@@ -6,6 +6,7 @@ use std::time::Duration;
 use itertools::Itertools;
 use lock_api::path;
 use lock_service::simulated::ServeArgs;
+use raft_core::NodeProgress;
 use raft_core::testbed::clock::TICK;
 use raft_core::testbed::clock::note;
 use raft_core::testbed::faults::{links_to_peers, reversed};
@@ -115,6 +116,11 @@ impl Cluster {
     pub async fn leader_after(&self, old: usize) -> usize {
         let new = async || self.world.testbed.leader().filter(|leader| *leader != old);
         eventually("another node leads", new).await
+    }
+
+    /// What a node would report, even if it cannot serve. `None` unless it has started.
+    pub fn progress(&self, node: usize) -> Option<NodeProgress> {
+        Some(self.world.raft(node)?.status().progress)
     }
 
     pub async fn node_id(&self, node: usize) -> Value {
@@ -249,6 +255,12 @@ impl Cluster {
     pub fn set_disk(&self, node: usize, disk: Disk) {
         note(format_args!("script: disk of n{node} {disk:?}"));
         self.world.host(node).disk = disk;
+    }
+
+    /// Lets the node need this long to apply each entry.
+    pub fn set_apply_time(&self, node: usize, time: Duration) {
+        note(format_args!("script: n{node} applies an entry in {time:?}"));
+        self.world.host(node).apply_time = time;
     }
 
     /// Disturbs what a node sends to its two peers, until the result is dropped.

@@ -1,6 +1,7 @@
 //! Known sequences of faults, by subject. `scripted` says how to write one.
 
 mod availability;
+mod backlogs;
 mod clones;
 mod dead_clients;
 mod delayed_requests;
