@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use lock_api::TokenHash;
+use parking_lot::Mutex;
 use raft_core::testbed::clock::note;
 use raft_core::testbed::faults::Fault;
 use raft_core::testbed::random::{self, chance};
@@ -46,6 +47,8 @@ pub struct Nemesis {
     world: Arc<World>,
     /// The nodes that faults choose from.
     targets: Vec<usize>,
+    /// The faults that are running, each with its node.
+    pub running: Mutex<Vec<(Fault, usize)>>,
     administrator: HttpClient,
     /// The name of the clients' access token.
     user: String,
@@ -63,6 +66,7 @@ impl Nemesis {
             owners_of_fields: FIELDS.map(|field| Administrator::new(world.clone(), field)),
             world,
             targets,
+            running: Mutex::default(),
             user: String::new(),
         }
     }
@@ -77,6 +81,7 @@ impl Nemesis {
             | Fault::ThinLinks
             | Fault::LossyLinks
             | Fault::SlowDisks
+            | Fault::SlowApplying
             | Fault::SmallMessagesOnly
             | Fault::StopBehindSlowLinks
             | Fault::PauseMajority
@@ -84,14 +89,24 @@ impl Nemesis {
             _ => vec![node],
         };
         let testbed = &self.world.testbed;
-        self.excuse(&troubled, testbed.inject(fault, node, random_duration()))
+        // A backlog does harm only if it lasts beyond the next change of the leader.
+        let duration = random_duration() * if fault == Fault::SlowApplying { 5 } else { 1 };
+        self.running.lock().push((fault, node));
+        self.excuse(&troubled, testbed.inject(fault, node, duration))
             .await;
+        self.record_end(fault, node);
         // If the node still leads when its links recover, it may lose a peer that reconnects late.
         if matches!(fault, Fault::Isolate | Fault::HoldRepliesToLeader)
             && testbed.leader() == Some(node)
         {
             self.excuse(&NODES, async {}).await;
         }
+    }
+
+    fn record_end(&self, fault: Fault, node: usize) {
+        let mut running = self.running.lock();
+        let position = running.iter().position(|it| *it == (fault, node));
+        running.remove(position.unwrap());
     }
 
     /// Tells the oracle that the waiters at these nodes may be overtaken during `trouble`.

@@ -13,7 +13,7 @@
 //! faults, clones                       what goes wrong in the random search
 //! lock_client, session_client,         the clients, which tell the oracle what they were told
 //! redis_client, job_client,
-//! reader, settings
+//! reader, settings, stalls
 //! http, redis, habits                  what the clients share
 //! node                                 `palisaded` on a simulated host
 //! world, oracle, queue_order, runs      what all share; the promises
@@ -45,6 +45,7 @@ mod search;
 mod searches;
 mod session_client;
 mod settings;
+mod stalls;
 mod system_calls;
 mod world;
 

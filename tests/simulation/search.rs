@@ -23,6 +23,7 @@ use super::lock_client::{LOCKS, LockClient};
 use super::reader::read_fences;
 use super::redis_client::{self, RedisClient};
 use super::session_client::{self, SessionClient};
+use super::stalls::watch_writes;
 use super::world::{NODES, World, initial_settings};
 
 /// The numbers of the clients of each kind.
@@ -133,12 +134,19 @@ async fn drive(world: &Arc<World>, faults: Faults) {
         }
     };
     // The administrator works beside one or two other faults.
-    tokio::join!(
-        intervene,
-        partition,
-        inject(true),
-        inject(random::chance(0.4))
-    );
+    let trouble = async {
+        tokio::join!(
+            intervene,
+            partition,
+            inject(true),
+            inject(random::chance(0.4))
+        )
+    };
+    tokio::select! {
+        biased;
+        _ = trouble => {}
+        () = watch_writes(world, &nemesis), if !faults.has_clone => {}
+    }
 
     sleep(SETTLE_TIME).await;
     if habits.is_quiet {

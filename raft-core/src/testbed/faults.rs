@@ -47,6 +47,8 @@ pub enum Fault {
     HangingDisk,
     /// The syncs of each node take up to a second.
     SlowDisks,
+    /// A node stores entries as fast as ever, but needs up to half a second to apply each.
+    SlowApplying,
 }
 
 /// The links from `node` to its peers.
@@ -159,6 +161,11 @@ impl Testbed {
                 self.host(node).disk = Disk::Hangs;
                 sleep(duration).await;
                 self.host(node).disk = Disk::Fast;
+            }
+            Fault::SlowApplying => {
+                self.host(node).apply_time = random::millis_of_any_scale(20..500);
+                sleep(duration).await;
+                self.host(node).apply_time = Duration::ZERO;
             }
             Fault::SlowDisks => {
                 for node in NODES {
